@@ -2,11 +2,11 @@
 
 use ledger::action::text::{base64, from_base64};
 use serde_json::{Map, Value, json};
-use wire::job::JobSpec;
+use wire::job::{EarlySignal, JobSpec};
 use wire::{ArraySpec, Cause, FileAddress, JobId, Keep};
 
-use crate::quantity::cpus_text;
-use crate::{JobDraft, RETRY_WAIT_MS, array_text};
+use crate::quantity::{cpus_text, parse_wait_ms};
+use crate::{JobDraft, ParseError, RETRY_WAIT_MS, array_text};
 
 /// The causes that `retry_on` can name.
 const RETRY_CAUSES: [Cause; 5] = [Cause::Exit, Cause::Signal, Cause::Oom, Cause::Timeout, Cause::InputMissing];
@@ -62,6 +62,41 @@ impl RetryOn {
     }
 }
 
+/// The signals that a program can handle, by their names without `SIG`.
+const SIGNALS: [(&str, i32); 10] = [
+    ("HUP", libc::SIGHUP),
+    ("INT", libc::SIGINT),
+    ("QUIT", libc::SIGQUIT),
+    ("USR1", libc::SIGUSR1),
+    ("USR2", libc::SIGUSR2),
+    ("ALRM", libc::SIGALRM),
+    ("TERM", libc::SIGTERM),
+    ("CONT", libc::SIGCONT),
+    ("URG", libc::SIGURG),
+    ("XCPU", libc::SIGXCPU),
+];
+const CHILDREN: &str = "children:";
+
+/// Parses `USR1@90s`. A plain number is in seconds, and the default is 60. `children:` may precede the signal.
+pub fn parse_signal(text: &str) -> Result<EarlySignal, ParseError> {
+    let wrong =
+        || ParseError { value: text.into(), what: "a signal and a time", examples: "USR1@60s, TERM@5m or INT@30s" };
+    let rest = text.strip_prefix(CHILDREN).unwrap_or(text);
+    let (name, before) = rest.split_once('@').unwrap_or((rest, "60"));
+    let name = name.to_uppercase();
+    let is_named =
+        |(known, number): &(&str, i32)| *known == name.trim_start_matches("SIG") || number.to_string() == name;
+    let (_, number) = SIGNALS.into_iter().find(is_named).ok_or_else(wrong)?;
+    let before_ms = parse_wait_ms(before).or_else(|_| parse_wait_ms(&format!("{before}s"))).map_err(|_| wrong())?;
+    Ok(EarlySignal { number: number as u8, before_ms, is_for_children: text.starts_with(CHILDREN) })
+}
+
+fn signal_text(signal: EarlySignal) -> String {
+    let name = SIGNALS.into_iter().find(|(_, number)| *number == i32::from(signal.number));
+    let name = name.map_or_else(|| signal.number.to_string(), |(name, _)| name.to_owned());
+    format!("{}{name}@{}", if signal.is_for_children { CHILDREN } else { "" }, duration(signal.before_ms))
+}
+
 /// The content of a program as text. Programs that are not scripts are `base64:`, followed by their bytes in base64.
 fn program_text(program: &[u8]) -> String {
     std::str::from_utf8(program).map_or_else(|_| format!("{BASE64}{}", base64(program)), str::to_owned)
@@ -79,8 +114,8 @@ fn size(bytes: u64) -> String {
     unit.map_or_else(|| bytes.to_string(), |(bits, unit)| format!("{}{unit}", bytes >> bits))
 }
 
-fn duration(ms: u64) -> Value {
-    if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }.into()
+fn duration(ms: u64) -> String {
+    if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }
 }
 
 /// Everything that was asked for. Values that were not given are left out. `number_of` returns the number of another job.
@@ -137,12 +172,13 @@ pub fn definition(draft: &JobDraft, number_of: impl Fn(JobId) -> String) -> Valu
         ),
         ("cpus", (spec.cpus_milli != standard.cpus_milli).then(|| cpus_text(spec.cpus_milli).into())),
         ("mem", (spec.memory != 0).then(|| size(spec.memory).into())),
-        ("time_limit", (spec.time_limit_ms != 0).then(|| duration(spec.time_limit_ms))),
+        ("time_limit", (spec.time_limit_ms != 0).then(|| duration(spec.time_limit_ms).into())),
+        ("signal", spec.signal.map(|signal| signal_text(signal).into())),
         ("priority", (spec.priority != 0).then(|| spec.priority.into())),
         ("retries", (spec.retries != 0).then(|| spec.retries.into())),
         (
             "retry_wait",
-            (spec.retries != 0 && spec.retry_wait_ms != RETRY_WAIT_MS).then(|| duration(spec.retry_wait_ms)),
+            (spec.retries != 0 && spec.retry_wait_ms != RETRY_WAIT_MS).then(|| duration(spec.retry_wait_ms).into()),
         ),
         (
             "retry_on",
@@ -152,7 +188,7 @@ pub fn definition(draft: &JobDraft, number_of: impl Fn(JobId) -> String) -> Valu
         ("crash_limit", (spec.crash_limit != standard.crash_limit).then(|| spec.crash_limit.into())),
         ("max_fails", spec.max_fails.map(Value::from)),
         ("redundancy", (spec.redundancy != 0).then(|| spec.redundancy.into())),
-        ("save_every", (spec.save_every_ms != 0).then(|| duration(spec.save_every_ms))),
+        ("save_every", (spec.save_every_ms != 0).then(|| duration(spec.save_every_ms).into())),
         ("keep", (spec.keep != Keep::All).then(|| spec.keep.word().into())),
         ("researcher", (spec.researcher != 0).then(|| ledger::Name(spec.researcher).to_string().into())),
         ("protocol", (spec.payer != 0).then(|| ledger::Name(spec.payer).to_string().into())),
@@ -191,6 +227,15 @@ mod tests {
         for text in ["", "exit=0", "exit=256", "worker_lost", "Signal"] {
             assert!(text.parse::<RetryOn>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_signal_has_a_name_or_number_and_a_time() {
+        let again = |text| parse_signal(text).ok().map(signal_text);
+        assert_eq!(again("USR1").as_deref(), Some("USR1@60s"));
+        assert_eq!(again("children:sigterm@90").as_deref(), Some("children:TERM@90s"));
+        assert_eq!(again("2@1500ms").as_deref(), Some("INT@1500ms"));
+        assert!(["", "KILL", "9@1", "USR1@", "USR1@soon", "B:USR1"].into_iter().all(|text| again(text).is_none()));
     }
 
     #[test]

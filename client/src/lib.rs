@@ -24,6 +24,7 @@ mod output;
 pub mod quantity;
 mod query;
 pub mod reason;
+mod requeue;
 mod results;
 mod selector;
 mod session;

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use client::ParseError;
-use client::definition::{RetryOn, program_bytes};
+use client::definition::{RetryOn, parse_signal, program_bytes};
 use client::quantity::{parse_cpus_milli, parse_duration_ms, parse_size, parse_wait_ms};
 use client::{Connection, FutureResults, InputSource, JobDraft, ParentJob, RETRY_WAIT_MS};
 use serde_json::Value;
@@ -45,6 +45,7 @@ pub const FIELDS: &[BodyField] = &[
     optional("cpus", Text, "CPUs per chunk, such as 2 or 0.5"),
     optional("mem", Text, "Memory per chunk, such as 4GiB"),
     optional("time_limit", Text, "Maximum run time of a chunk, such as 90s or 1h30m"),
+    optional("signal", Text, "Signal that the program gets some time before its time limit, such as USR1@60s"),
     optional("priority", Number(i32::MIN as i64, i32::MAX as u64), "Higher priorities run first"),
     optional("retries", COUNT, "How many times to retry a failed chunk"),
     optional(
@@ -152,6 +153,7 @@ pub fn read(connection: &mut Connection, fields: &JsonBody) -> Result<JobDraft, 
     if let Some(limit) = fields.text("time_limit")? {
         spec.time_limit_ms = parse_duration_ms(&limit).map_err(wrong("time_limit"))?;
     }
+    spec.signal = fields.text("signal")?.map(|signal| parse_signal(&signal).map_err(wrong("signal"))).transpose()?;
     if let Some(interval) = fields.text("save_every")? {
         spec.save_every_ms = parse_duration_ms(&interval).map_err(wrong("save_every"))?;
     }

@@ -262,6 +262,9 @@ fn storage_nodes_learn_who_may_store_and_read_a_file() {
     master.receives_from(ANN, share(1));
     assert_eq!(rights_of_all(&mut master), [0b11, 0b10, 0b11]);
     master.core.state().check_invariants();
+    let requeue = ReadOutput { request: 5, job_uuid: J2, stream: 1, flags: wire::READ_REQUEUE, ..ReadOutput::DEFAULT };
+    let refused = master.receives_from(BOB, requeue.frame(CLIENT, b""));
+    assert!(refused[0].contains("not_allowed") && refused[0].contains("may requeue"), "{refused:?}");
     master.receives_from(ANN, share(0));
     assert_eq!(rights_of_all(&mut master), [0b11, 0b10, 0b01]);
     // The inputs of a job that has ended are not shared any more.

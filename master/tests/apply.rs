@@ -238,6 +238,22 @@ fn the_loss_of_a_stopped_worker_is_no_crash() {
 }
 
 #[test]
+fn a_requeued_chunk_starts_again_without_using_a_retry() {
+    let mut replica = a_replica(JobSpec { retries: 1, max_fails: Some(0), ..a_spec(1) });
+    let requeued = || [a_run(0, &[ChunkResult { cause: Cause::Requeued, ..exit(0) }])];
+    for attempt in 1..=3 {
+        replica.one(failed(W1, J1, attempt, &requeued()).frame());
+        assert_eq!(replica.state_of(0), (None, attempt + 1, 0));
+    }
+    replica.one(failed(W1, J1, 3, &requeued()).frame());
+    assert_eq!(replica.state_of(0), (None, 4, 0), "a repeated report changes nothing");
+    replica.one(failed(W1, J1, 4, &[a_run(0, &[exit(1)])]).frame());
+    assert_eq!(replica.state_of(0), (None, 5, 0));
+    replica.one(failed(W1, J1, 5, &[a_run(0, &[exit(1)])]).frame());
+    assert_eq!(replica.state_of(0), (Some(ChunkState::Failed), 5, 0));
+}
+
+#[test]
 fn a_repeated_loss_only_frees_the_holder() {
     let mut replica = a_replica(a_spec(2));
     let request = lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 2, 1)]);

@@ -39,6 +39,18 @@ fn reads_are_forwarded_to_the_worker_and_answers_to_the_client() {
 }
 
 #[test]
+fn a_requeue_is_forwarded_only_for_the_attempt_that_it_names() {
+    let mut master = a_busy_master();
+    let requeue = |attempt| {
+        let (job_uuid, flags) = (J1, wire::READ_REQUEUE);
+        ReadOutput { request: 7, job_uuid, chunk: 1, attempt, stream: 1, flags, ..ReadOutput::DEFAULT }
+            .frame(CLIENT, b"")
+    };
+    assert_eq!(master.receives(CLIENT_PEER, requeue(2)), ["1: output #7 attempt 0 ''"]);
+    assert_eq!(master.receives(CLIENT_PEER, requeue(1)), ["3: read #1 chunk 1 attempt 1 at 0"]);
+}
+
+#[test]
 fn the_leader_answers_for_chunks_that_do_not_run() {
     let mut master = a_busy_master();
     let nothing = ["1: output #7 attempt 0 ''"];

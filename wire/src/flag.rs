@@ -26,6 +26,8 @@ pub const SESSION_INPUT_ENDS: u32 = 1;
 pub const SESSION_ENDS: u32 = 2;
 /// `read_output.flags`: start the command of the session, unless it has started.
 pub const SESSION_STARTS: u32 = 4;
+/// `read_output.flags`: stop the program of this attempt, so that the chunk starts again.
+pub const READ_REQUEUE: u32 = 8;
 /// `watch.flags`: start with a snapshot.
 pub const WATCH_FRESH: u32 = 1;
 /// `watch_batch.flags`: this is a snapshot.

@@ -18,6 +18,7 @@ export_encoding!(Input JobControl);
 
 encode_fields! {
     Dependency: kind, job;
+    EarlySignal: number, before_ms, is_for_children;
     JobControl: is_held, priority, running_max, begin_at, time_limit_ms, memory;
     ResultInput: job, is_same_chunk, path, to;
     Service: reservation, workload, port, until, volumes;
@@ -45,6 +46,17 @@ pub struct JobControl {
     pub time_limit_ms: u64,
     /// Memory for each chunk, in bytes; 0 = not specified. It grows when a chunk has run out of it and is retried.
     pub memory: u64,
+}
+
+/// A signal that a program gets before its time limit, so that it can save its state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct EarlySignal {
+    /// Number of the signal in Linux, from 1 to 31.
+    pub number: u8,
+    /// Time before the limit, in milliseconds.
+    pub before_ms: u64,
+    /// The signal goes to the processes that the program has started, instead of the program itself.
+    pub is_for_children: bool,
 }
 
 /// Results of another job that are an input. They need not exist before the first chunk that uses them starts.
@@ -221,6 +233,7 @@ pub struct JobSpec {
     pub copy_for: u64,
     /// The reserved container that the job is. Only masters make such jobs.
     pub service: Option<Service>,
+    pub signal: Option<EarlySignal>,
 }
 
 impl Default for JobSpec {
@@ -270,6 +283,7 @@ impl Default for JobSpec {
             copy_of: JobId::NIL,
             copy_for: 0,
             service: None,
+            signal: None,
         }
     }
 }
@@ -299,6 +313,7 @@ impl JobSpec {
         self.service.is_some().put(to);
         self.service.iter().for_each(|service| service.put(to));
         self.chunk_environment.put(to);
+        self.signal.iter().for_each(|signal| signal.put(to));
     }
 
     /// The settings that can be changed later, as they were submitted.
@@ -352,6 +367,9 @@ impl JobSpec {
         }
         if !from.is_empty() {
             spec.chunk_environment = Encoding::take(from)?;
+        }
+        if !from.is_empty() {
+            spec.signal = Some(Encoding::take(from)?).filter(|signal: &EarlySignal| signal.number != 0);
         }
         Ok(spec)
     }
@@ -432,6 +450,7 @@ mod tests {
             stderr: b"/logs/%{CHUNK}".to_vec(),
             host_tmp: true,
             save_every_ms: 600_000,
+            signal: Some(EarlySignal { number: 10, before_ms: 60_000, is_for_children: true }),
             keep: Keep::Streams,
             uses: vec![JobId([4; 16])],
             after: vec![Dependency { kind: DependencyKind::Each, job: JobId([5; 16]) }],

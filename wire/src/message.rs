@@ -560,7 +560,7 @@ messages! {
         job_uuid: JobId;
         /// Index of the chunk.
         chunk: u32;
-        /// Current attempt of the chunk; set by the leader.
+        /// Current attempt of the chunk; set by the leader. To requeue a chunk, the client names the attempt, so that a repeated request does not stop the next one.
         attempt: u32;
         /// 1 = standard output, 2 = standard error.
         stream: u8;
@@ -574,7 +574,7 @@ messages! {
         /// Session: size of the client's terminal; 0 = it has none.
         rows: u16;
         columns: u16;
-        /// Session: bit 0: the input ends with this message; bit 1: end the command; bit 2: start it, unless it has started.
+        /// Session: bit 0: the input ends with this message; bit 1: end the command; bit 2: start it, unless it has started. Bit 3, without a session: requeue the chunk. The worker stops the program, and reports a failure with the cause `requeued`.
         flags: u32;
     } body "Session: type of the terminal, number of words of the command as a varint, the words, then input. Terminal and words matter only at the start."
 

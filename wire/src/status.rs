@@ -111,10 +111,10 @@ numbered!(
     /// Why a chunk failed; `None` = it did not. `InputMissing` = an input could not be read, or may have been read
     /// wrongly, whatever the exit code of the program. `Canceled` = the program was killed because of a cancel: its
     /// outputs are kept, but the result changes nothing. `WorkerLost` in a result = the program had written this when its
-    /// worker last saved it.
+    /// worker last saved it. `Requeued` = its owner stopped the program so that it starts again; this uses no retry.
     Cause: u8 { None = 0 "none", Exit = 1 "exit", Signal = 2 "signal", Oom = 3 "oom", Timeout = 4 "timeout",
         WorkerLost = 5 "worker_lost", InputMissing = 6 "input_missing", Policy = 7 "policy",
-        Canceled = 8 "canceled" }
+        Canceled = 8 "canceled", Requeued = 9 "requeued" }
 );
 
 impl Cause {

@@ -595,6 +595,7 @@ impl Shell {
                 self.start(slot, run);
             }
             Action::Save { slot, run: _, save, has_files } => self.save(slot, save, has_files),
+            Action::Signal { slot, run, signal } => self.slots.at(slot).signal(run, signal),
             Action::Terminate { slot, run } => {
                 self.cancel_start(slot, run, libc::SIGTERM);
                 self.slots.at(slot).terminate(run);

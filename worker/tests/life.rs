@@ -143,6 +143,24 @@ fn a_program_is_terminated_at_its_time_limit_and_killed_after_the_grace_period()
 }
 
 #[test]
+fn a_program_gets_its_signal_before_the_time_limit_but_not_at_its_start() {
+    let mut worker = a_worker().with_one_load_balancer().build();
+    worker.spec.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 200, is_for_children: false });
+    worker.spec.time_limit_ms = 500;
+    worker.assign(1, job(J1), 0, 2);
+    worker.exits(job(J1), 1, RunEnd::Code(0));
+    assert_eq!(worker.wait_quietly(199 * MS), [""; 0]);
+    assert_eq!(worker.wait_quietly(MS), ["signal 10 to 0"]);
+    assert_eq!(worker.wait_quietly(200 * MS), ["terminate 0"]);
+
+    let mut worker = a_worker().with_one_load_balancer().build();
+    worker.spec.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 500, is_for_children: false });
+    worker.spec.time_limit_ms = 500;
+    worker.assign(1, job(J1), 0, 1);
+    assert_eq!(worker.wait_quietly(500 * MS), ["terminate 0"]);
+}
+
+#[test]
 fn a_program_that_ends_in_the_grace_period_has_timed_out() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.time_limit_ms = 500;
@@ -377,6 +395,28 @@ fn output_is_sent_while_the_requested_attempt_runs() {
     worker.exits(job(J1), 0, RunEnd::Code(0));
     assert_eq!(worker.receives(MASTER, read(0, 1, 1, 0, 1)), empty, "its outputs are being collected");
     assert!(worker.receives(LB1, read(0, 1, 1, 0, 1))[0].contains("takes no read_output"), "only masters may ask");
+}
+
+#[test]
+fn a_requeued_program_is_terminated_once_and_reported_as_requeued_unless_it_is_canceled() {
+    let mut worker = a_worker().with_one_load_balancer().build();
+    worker.assign(1, job(J1), 0, 2);
+    let requeue = |chunk, attempt| {
+        let (request, job_uuid, flags) = (7, job(J1), wire::READ_REQUEUE);
+        ReadOutput { request, job_uuid, chunk, attempt, stream: 1, flags, ..ReadOutput::DEFAULT }
+            .frame(NodeId([9; 16]), b"")
+    };
+    assert_eq!(worker.receives(MASTER, requeue(0, 2)), ["master: output 7 of attempt 0"], "another attempt");
+    assert_eq!(worker.receives(MASTER, requeue(0, 1)), ["master: output 7 of attempt 1", "terminate 0"]);
+    assert_eq!(worker.receives(MASTER, requeue(0, 1)), ["master: output 7 of attempt 1"]);
+    assert_eq!(worker.ends(job(J1), 0, RunEnd::Code(0)), ["collect 0 Remains"]);
+    let sent = worker.tick();
+    assert!(sent.contains(&"master: batch 1 j1 attempt 1: 0+1 requeued with 0 files".to_owned()), "{sent:?}");
+
+    worker.kill(1, job(J1), 1, 1, 5);
+    worker.receives(MASTER, requeue(1, 1));
+    worker.ends(job(J1), 1, RunEnd::Signal(15));
+    assert_eq!(worker.tick().iter().filter(|word| word.contains("batch")).count(), 0);
 }
 
 #[test]

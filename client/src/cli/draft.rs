@@ -180,6 +180,7 @@ impl<'a> DraftBuilder<'a> {
         spec.memory = flags.mem.unwrap_or(0);
         spec.priority = flags.priority.unwrap_or(0);
         spec.time_limit_ms = flags.time_limit.unwrap_or(0);
+        spec.signal = flags.signal;
         spec.retries = flags.retries.unwrap_or(0);
         spec.retry_wait_ms = flags.retry_wait.unwrap_or(RETRY_WAIT_MS);
         if let Some(retry_on) = &flags.retry_on {

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use client::definition::RetryOn;
+use client::definition::{RetryOn, parse_signal};
 use client::quantity::{parse_cpus_milli, parse_duration_ms, parse_size, parse_wait_ms};
 use ledger::Name;
+use wire::job::EarlySignal;
 use wire::{ArraySpec, DependencyKind, JobId, Keep};
 
 use super::flag_value::begin_ms;
@@ -71,8 +72,8 @@ pub struct JobFlags {
     pub env: Vec<OsString>,
     /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
     ///
-    /// The value may contain %{JOB}, %{CHUNK}, %{ATTEMPT}, and %{NODE}, the name of the worker. %{CHUNK:4} has at least four
-    /// digits, and %% is a percent sign.
+    /// The value may contain %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), and %{NODE}, the name of
+    /// the worker. %{CHUNK:4} has at least four digits, and %% is a percent sign.
     #[arg(long, value_name = "NAME=VALUE")]
     pub chunk_env: Vec<OsString>,
     /// CPUs that each chunk needs, e.g. 2 or 0.5 [default: 1]
@@ -84,6 +85,12 @@ pub struct JobFlags {
     /// Maximum run time of a chunk, e.g. 90s, 1h30m or HH:MM:SS
     #[arg(short, long, value_name = "TIME", value_parser = parse_positive_time)]
     pub time_limit: Option<u64>,
+    /// Send a signal to the program some time before its time limit, e.g. USR1@60s
+    ///
+    /// The program can then save its state. With children:USR1@60s, the processes that it has started get the signal
+    /// instead. Nothing is sent unless the time limit is longer than this time.
+    #[arg(long, value_name = "SIGNAL@TIME", value_parser = parse_signal)]
+    pub signal: Option<EarlySignal>,
     /// Priority of the job; higher numbers run first [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub priority: Option<i32>,
@@ -211,6 +218,7 @@ impl JobFlags {
             cpus: self.cpus.or(script.cpus),
             mem: self.mem.or(script.mem),
             time_limit: self.time_limit.or(script.time_limit),
+            signal: self.signal.or(script.signal),
             priority: self.priority.or(script.priority),
             retries: self.retries.or(script.retries),
             retry_wait: self.retry_wait.or(script.retry_wait),

@@ -25,7 +25,7 @@ use super::flags::parse_memory;
 use super::label::LineLabel;
 use super::output::{Output, eprint, fields, local_time, printable};
 use super::submit::submit_all;
-use super::{results, shell, timeline, wait};
+use super::{requeue, results, shell, timeline, wait};
 
 #[derive(Subcommand)]
 pub enum JobCommand {
@@ -73,6 +73,13 @@ pub enum JobCommand {
         /// Submit also the jobs that were aborted because of this one
         #[arg(long)]
         with_dependents: bool,
+    },
+    /// Stop running chunks and start them again, as a new attempt of the same job
+    ///
+    /// The programs get SIGTERM. This uses no retry, and the next attempt finds their files in $ZG_PREVIOUS_DIR.
+    Requeue {
+        /// A job or some of its chunks, e.g. 36, 36.1 or 36.1-3
+        chunks: ChunkSelector,
     },
     /// Start nothing more of jobs; what runs continues
     Hold {
@@ -198,6 +205,7 @@ impl JobCommand {
             }
             Self::Cancel { job } => cancel(&mut connection, output, &job),
             Self::Resubmit { chunks, with_dependents } => resubmit(&mut connection, output, &chunks, with_dependents),
+            Self::Requeue { chunks } => requeue::execute(&mut connection, output, &chunks),
             Self::Hold { job } => change(&mut connection, output, &job, &[(JOB_HOLD, 0)], "held"),
             Self::Release { job } => change(&mut connection, output, &job, &[(JOB_RELEASE, 0)], "released"),
             Self::Set { job, priority, running_max, begin, time_limit, mem } => {

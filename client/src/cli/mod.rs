@@ -22,6 +22,7 @@ mod node;
 mod output;
 mod pattern;
 mod printer;
+mod requeue;
 mod result;
 mod results;
 mod script;

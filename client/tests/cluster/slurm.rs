@@ -1,5 +1,6 @@
 //! Slurm's commands. `client/tests/tools` has the tools that call them.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -22,6 +23,9 @@ fn on_a_cluster_with_slurm_commands() {
     let cases = cases![
         a_script_runs_where_it_was_submitted,
         elements_have_ids_that_other_commands_take,
+        a_requeued_element_starts_again_under_its_id,
+        a_signal_precedes_the_time_limit,
+        the_calls_of_nextflow_get_what_its_parser_expects,
         what_cannot_be_met_is_refused_by_name,
     ];
     run_cases(dev, cases);
@@ -82,6 +86,72 @@ fn elements_have_ids_that_other_commands_take(dev: &Dev) {
     assert_eq!(slurm(dev, "squeue -h").text(), "");
 }
 
+fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
+    dev.write(
+        "again.sh",
+        "#!/bin/sh\necho $SLURM_JOB_ID $SLURM_RESTART_COUNT\n[ $SLURM_RESTART_COUNT = 1 ] || sleep 60\n",
+    );
+    let job = slurm(dev, "sbatch --parsable --array 4-5 again.sh").expect_success().text().trim().to_owned();
+    let output = |element: u32| dev.folder().join(format!("slurm-{job}_{element}.out"));
+    dev.wait_until("both have started", || [4, 5].iter().all(|it| output(*it).metadata().is_ok_and(|it| it.len() > 0)));
+    slurm(dev, &format!("scontrol requeue {job}_5")).expect_success();
+    dev.wait_until("one has finished", || dev.job(&job)["chunks"]["finished"] == 1);
+    assert_eq!(lines(&output(5)), [format!("{job}0000000005 0"), format!("{job}0000000005 1")]);
+    assert_eq!(lines(&output(4)).len(), 1);
+    assert_eq!(dev.json(&["job", "requeue", &job])["job"]["requeued"], 1);
+    dev.expect_finished(&job);
+    slurm(dev, &format!("scontrol requeue {job}")).expect_error(1, &["resubmit"]);
+}
+
+fn a_signal_precedes_the_time_limit(dev: &Dev) {
+    dev.write("task.sh", "trap 'echo task; exit' USR1\nsleep 5 &\nwait\n");
+    dev.write("warned.sh", "#!/bin/sh\ntrap 'echo script' USR1\nsrun -n 2 sh task.sh &\nwait\necho end\n");
+    let cases = [("B:USR1@59", &["end", "script"][..]), ("USR1@59", &["end", "task", "task"])];
+    for (signal, expected) in cases {
+        slurm(dev, &format!("sbatch --wait --time 1 --signal {signal} -o {signal}.out warned.sh")).expect_success();
+        assert_eq!(lines(&dev.folder().join(format!("{signal}.out"))), expected);
+    }
+}
+
+/// The calls and the patterns are those of `SlurmExecutor` in Nextflow 26.
+fn the_calls_of_nextflow_get_what_its_parser_expects(dev: &Dev) {
+    let log = dev.folder().join(".command.log");
+    let submit = |directives: &str, script: &str| {
+        let shared = "#SBATCH -J nf-align_(1)\n#SBATCH --no-requeue\n#SBATCH --signal B:USR2@30\n#SBATCH -t 01:00:00\n\
+                      #SBATCH --mem 200M\n#SBATCH -p long\n#SBATCH -A lab";
+        dev.write(".command.run", format!("#!/bin/bash\n{directives}\n{shared}\nNXF_CHDIR=.\n{script}\n"));
+        let said = slurm(dev, "sbatch .command.run").expect_success().text();
+        let id = said.strip_prefix("Submitted batch job ").expect("the pattern of Nextflow").trim_end().to_owned();
+        assert!(id.parse::<u64>().is_ok(), "{said}");
+        id
+    };
+    let states = |options: &[&str]| -> BTreeMap<String, String> {
+        let mut squeue = Command::new(dev.folder().join("bin/squeue"));
+        squeue.args(["--noheader", "-o", "%i %t", "-t", "all"]).args(options).env("ZG_CLUSTER", &dev.cluster);
+        let text = run(squeue.env("USER", "ann")).expect_success().text();
+        let columns = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
+            [id, state] => (id.to_owned(), state.to_owned()),
+            _ => panic!("Nextflow skips this line: '{line}'"),
+        };
+        text.lines().map(columns).collect()
+    };
+    let reaches = |id: &str, state: &str| {
+        for options in [&["-p", "long", "-u", "ann"][..], &["--only-job-state"]] {
+            let is_there = || states(options).get(id).filter(|found| *found == state).map(drop);
+            assert!(until(is_there).is_some(), "{id} is not {state}: {:?}", states(options));
+        }
+    };
+    reaches(&submit(&format!("#SBATCH -o {}", log.display()), "echo done"), "CD");
+    assert_eq!(lines(&log), ["done"]);
+    let script = "case $SLURM_ARRAY_TASK_ID in 0) exit 0;; 1) exit 1;; *) sleep 60;; esac";
+    let array = submit("#SBATCH --array 0-2\n#SBATCH -o /dev/null", script);
+    for (element, state) in [(0, "CD"), (1, "F"), (2, "R")] {
+        reaches(&format!("{array}_{element}"), state);
+    }
+    slurm(dev, &format!("scancel {array}_2")).expect_success();
+    reaches(&format!("{array}_2"), "CA");
+}
+
 fn what_cannot_be_met_is_refused_by_name(dev: &Dev) {
     dev.write("plain.txt", "echo hi\n");
     for (line, words) in [
@@ -91,7 +161,7 @@ fn what_cannot_be_met_is_refused_by_name(dev: &Dev) {
         ("sbatch plain.txt", "plain.txt is no batch script"),
         ("sacct -o JobID,Mood", "\"Mood\""),
         ("scancel", "no job"),
-        ("scontrol requeue 1", "resubmit"),
+        ("scontrol suspend 1", "'suspend 1' is not supported"),
     ] {
         slurm(dev, line).expect_error(2, &[words]);
     }

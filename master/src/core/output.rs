@@ -1,5 +1,5 @@
 //! Forwards requests to read the output of running chunks to their workers, and the answers to the clients. Commands
-//! that users run beside a chunk are read in the same way.
+//! that users run beside a chunk, and requests to requeue it, take the same way.
 //!
 //! The leader stores no output. If a request or answer is lost, for example because the leader changed, the client asks
 //! again. The leader's view of what runs where may be slightly old, so requests name the attempt.
@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
-use wire::{Duration, ErrorCode, FixedPart, Instant, JobId, NodeId, OutputRead, OutputStream, PeerId, ReadOutput};
+use wire::{
+    Duration, ErrorCode, FixedPart, Instant, JobId, NodeId, OutputRead, OutputStream, PeerId, READ_REQUEUE, ReadOutput,
+};
 
 use super::access::{may_see, name_of, owns};
 use super::event::{ErrorReply, Turn};
@@ -76,8 +78,10 @@ impl OutputRelay {
             let detail = format!("job {} is a copy: its output can be read when all copies have ended", job.number);
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
-        if read.session != 0 && !owns(by, job) {
-            let detail = format!("only {} may run commands beside job {}", name_of(job.owner), job.number);
+        let is_requeue = read.flags & READ_REQUEUE != 0;
+        if (read.session != 0 || is_requeue) && !owns(by, job) {
+            let what = if is_requeue { "requeue" } else { "run commands beside" };
+            let detail = format!("only {} may {what} job {}", name_of(job.owner), job.number);
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
         if !job.range().contains(chunk) {
@@ -93,6 +97,7 @@ impl OutputRelay {
             return invalid(format!("unknown output stream {}", read.stream));
         }
         let run = if job.open.contains(chunk) { presence.run_of(state, job, chunk) } else { None };
+        let run = run.filter(|(_, attempt)| !is_requeue || *attempt == read.attempt);
         let found = run.and_then(|(worker, attempt)| Some((worker, attempt, *self.workers.get(&worker)?)));
         let Some((worker, attempt, to)) = found else {
             let answer = OutputRead { request: read.request, ..OutputRead::DEFAULT };

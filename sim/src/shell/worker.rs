@@ -200,6 +200,8 @@ impl WorkerShell {
             Action::Start { run, job, chunk, attempt, slot: _, memory: _ } => {
                 self.start_program(run, job, chunk, attempt, context)
             }
+            // Simulated programs ignore it.
+            Action::Signal { .. } => {}
             Action::Terminate { run, slot: _ } => {
                 // Some programs ignore the signal.
                 if !context.random.happens(100) {

@@ -6,8 +6,8 @@ use std::borrow::Cow;
 /// A `%` in a path that starts no known placeholder.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{NODE}}, numbers with leading zeros \
-     such as %{{CHUNK:4}}, and %% for a percent sign)"
+    "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{RESTARTS}}, %{{NODE}}, numbers \
+     with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
 )]
 pub struct PlaceholderError {
     pub name: String,
@@ -40,6 +40,7 @@ impl PlaceholderValues<'_> {
             "JOB" => self.job,
             "CHUNK" => self.chunk,
             "ATTEMPT" => self.attempt.into(),
+            "RESTARTS" => self.attempt.saturating_sub(1).into(),
             "NODE" if width == 0 => return Some(self.node.to_owned()),
             _ => return None,
         };
@@ -102,6 +103,7 @@ mod tests {
         assert_eq!(expand("/a/%{JOB}/%{CHUNK}.%%out"), Ok("/a/7/12.%out".into()));
         assert_eq!(expand("%{NODE}-%{ATTEMPT}-%{CHUNK:4}%{JOB:1}"), Ok("w1-2-00127".into()));
         assert_eq!(expand("{}"), Ok("{}".into()));
+        assert_eq!(expand("%{RESTARTS}"), Ok("1".into()));
         for (pattern, name) in [
             ("a %{CHUNKS}", "%{CHUNKS}"),
             ("%{JOB:0}", "%{JOB:0}"),

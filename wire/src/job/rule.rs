@@ -44,6 +44,10 @@ pub enum SpecError {
     NotUsed { job: JobId },
     #[error("a chunk needs more than 0 cpus")]
     NoCpu,
+    #[error("{number} is not a signal from 1 to 31")]
+    Signal { number: u8 },
+    #[error("a program in a container image cannot get a signal before its time limit")]
+    SignalInImage,
 }
 
 impl JobSpec {
@@ -52,6 +56,11 @@ impl JobSpec {
         self.check_chunks(chunk_count)?;
         self.check_command(body)?;
         self.check_inputs(body)?;
+        match self.signal.map(|signal| signal.number) {
+            Some(number @ (0 | 32..)) => return Err(SpecError::Signal { number }),
+            Some(_) if self.image_input.is_some() => return Err(SpecError::SignalInImage),
+            Some(_) | None => {}
+        }
         for path in [&self.submit_dir].into_iter().chain(&self.outputs) {
             no_nul("path", path)?;
         }

@@ -12,12 +12,12 @@ use wire::{
     Kill, Killed, Kind, PeerId, Retract, RetractAnswer, StatusState, WorkerRequest, WorkerStatus,
 };
 
+use super::Worker;
 use super::event::{Action, JobDetails};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
 use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
 use super::slots::{SlotRun, Stop};
-use super::{Timer, Worker};
 
 /// An inventory fits into one frame even if each chunk within the credit is an item of its own.
 const _: () = assert!(
@@ -156,11 +156,9 @@ impl Worker {
         }
         job.time_limit = time_limit;
         let runs = self.slots.runs().filter(|(_, run)| run.job == request.job_uuid);
-        for (slot, run) in runs.filter(|(_, run)| run.stop == Stop::No && run.result.is_none()) {
-            match time_limit {
-                Some(limit) => self.timers.set(Timer::TimeLimit(slot), run.started_at + limit),
-                None => self.timers.stop(Timer::TimeLimit(slot)),
-            }
+        let runs = runs.filter(|(_, run)| run.stop == Stop::No && run.result.is_none());
+        for (slot, started_at) in runs.map(|(slot, run)| (slot, run.started_at)).collect::<Vec<_>>() {
+            self.set_time_limit(slot, request.job_uuid, started_at);
         }
     }
 

@@ -1,6 +1,6 @@
 //! The events that a worker's core takes, the actions that it returns, and the data in them.
 
-use wire::job::{JobBody, JobSpec};
+use wire::job::{EarlySignal, JobBody, JobSpec};
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
 use wire::{
@@ -277,6 +277,12 @@ pub enum Action {
         save: u64,
         /// Include the output directory.
         has_files: bool,
+    },
+    /// Send the signal that precedes the run's time limit.
+    Signal {
+        slot: SlotIndex,
+        run: u64,
+        signal: EarlySignal,
     },
     /// Send SIGTERM to all processes of the run.
     Terminate {

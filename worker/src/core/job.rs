@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use wire::job::EarlySignal;
 use wire::{ChunkRange, ChunkSet, Duration, Executor, Instant, JobId, Keep, PeerId, SandboxLevel};
 
 use super::event::{Action, JobDetails};
@@ -22,6 +23,7 @@ pub(super) enum StagingState {
 pub(super) struct WorkerJob {
     pub(super) need: Need,
     pub(super) time_limit: Option<Duration>,
+    pub(super) signal: Option<EarlySignal>,
     pub(super) chunk_count: u32,
     pub(super) staging: StagingState,
     /// Chunks that are queued, run, or have an unconfirmed result.
@@ -106,6 +108,7 @@ impl Worker {
         let job = WorkerJob {
             need: Need { cpus_milli: spec.cpus_milli, memory: spec.memory },
             time_limit: (spec.time_limit_ms > 0).then(|| Duration::from_millis(spec.time_limit_ms)),
+            signal: spec.signal,
             chunk_count: details.chunk_count,
             staging: if has_files { StagingState::Absent } else { StagingState::Ready },
             held: ChunkSet::new(),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use wire::result::ChunkResult;
 use wire::{
     Cause, ChunkRange, Duration, ErrorCode, Executor, FixedPart, Instant, JobId, Kind, OutputRead, OutputStream,
-    PeerId, ReadOutput, SandboxLevel, SessionCommand, StatusState, WallTime, WorkerRequest, WorkerStatus,
+    PeerId, READ_REQUEUE, ReadOutput, SandboxLevel, SessionCommand, StatusState, WallTime, WorkerRequest, WorkerStatus,
     limit::OUTPUT_READ_SIZE_MAX,
 };
 
@@ -63,11 +63,20 @@ impl Worker {
         actions.push(Action::Send { to, frame: status.seed_frame(self.settings.node, &[]) });
     }
 
-    /// Sends output of a running chunk, or of a command beside it. The answer is empty if the requested attempt does not run
-    /// here.
-    pub(super) fn on_read_output(&self, from: PeerId, request: &ReadOutput, body: &[u8], actions: &mut Vec<Action>) {
-        let mut runs = self.slots.within(request.job_uuid, ChunkRange::one(request.chunk));
-        let found = runs.find(|(_, run)| run.attempt == request.attempt && run.result.is_none());
+    /// Sends output of a running chunk or of a command beside it, or requeues the chunk. The answer is empty if the
+    /// requested attempt does not run here.
+    pub(super) fn on_read_output(
+        &mut self,
+        from: PeerId,
+        request: &ReadOutput,
+        body: &[u8],
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        let runs = self.slots.within(request.job_uuid, ChunkRange::one(request.chunk));
+        let found = runs
+            .map(|(slot, run)| (slot, *run))
+            .find(|(_, run)| run.attempt == request.attempt && run.result.is_none());
         let empty = OutputRead { request: request.request, ..OutputRead::DEFAULT };
         let Some(((slot, run), stream)) = found.zip(OutputStream::from_number(request.stream)) else {
             return self.send(from, empty, b"", actions);
@@ -79,6 +88,10 @@ impl Worker {
             run: self.settings.boot.0 ^ run.run,
             ..empty
         };
+        if request.flags & READ_REQUEUE != 0 {
+            self.send(from, answer, b"", actions);
+            return self.end_run(slot, Stop::Requeued, now, actions);
+        }
         if request.session != 0 {
             let Ok((command, input)) = SessionCommand::decode(body) else {
                 return self.send(from, empty, b"", actions);
@@ -134,7 +147,7 @@ impl Worker {
         while !self.is_disk_low && !self.is_stopping && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
             let Some(index) = self.first_ready(false) else { return };
             let job = self.jobs.at(self.queue.at(index).job).expect("a job with chunks is known");
-            let (need, time_limit, seed_peer) = (job.need, job.time_limit, job.seed_peer);
+            let (need, seed_peer) = (job.need, job.seed_peer);
             // Smaller chunks must not overtake a large one, or it might never start.
             let Some(slot) = self.slots.fits(self.queue.at(index).job, need) else { return };
             let Queued { job, range, attempt, origin } = self.queue.take(index, 1);
@@ -152,9 +165,7 @@ impl Worker {
                 result: None,
             };
             self.slots.occupy(slot, run);
-            if let Some(limit) = time_limit {
-                self.timers.set(Timer::TimeLimit(slot), now + limit);
-            }
+            self.set_time_limit(slot, job, now);
             let memory = need.memory;
             actions.push(Action::Start { slot, run: run.run, job, chunk: run.chunk, attempt, memory });
             self.expect_save(slot, job, now);
@@ -162,6 +173,29 @@ impl Worker {
                 self.send_seed_status(peer, job, StatusState::Running, actions);
             }
         }
+    }
+
+    /// Sets the timers of a run's time limit, and of the signal before it.
+    pub(super) fn set_time_limit(&mut self, slot: SlotIndex, job: JobId, started_at: Instant) {
+        let job = self.jobs.at(job).expect("a job with chunks is known");
+        let Some(limit) = job.time_limit else { return self.stop_time_limit(slot) };
+        self.timers.set(Timer::TimeLimit(slot), started_at + limit);
+        // A signal at the start would end a program before it can handle it.
+        match job.signal.map(|signal| Duration::from_millis(signal.before_ms)).filter(|before| *before < limit) {
+            Some(before) => self.timers.set(Timer::Signal(slot), started_at + (limit - before)),
+            None => self.timers.stop(Timer::Signal(slot)),
+        }
+    }
+
+    fn stop_time_limit(&mut self, slot: SlotIndex) {
+        self.timers.stop(Timer::TimeLimit(slot));
+        self.timers.stop(Timer::Signal(slot));
+    }
+
+    pub(super) fn send_signal(&mut self, slot: SlotIndex, actions: &mut Vec<Action>) {
+        let Some(run) = self.slots.at(slot) else { return };
+        let signal = self.jobs.at(run.job).and_then(|job| job.signal);
+        actions.extend(signal.map(|signal| Action::Signal { slot, run: run.run, signal }));
     }
 
     /// The position in the queue of the first chunks whose files are here, from jobs with or without a program.
@@ -218,15 +252,15 @@ impl Worker {
     pub(super) fn end_run(&mut self, slot: SlotIndex, stop: Stop, now: Instant, actions: &mut Vec<Action>) {
         let Some(run) = self.slots.at(slot) else { return };
         let was_stopped = run.stop != Stop::No;
-        // A canceled run stays canceled.
-        if run.stop != Stop::Canceled {
+        // A canceled run stays canceled, and one that fills the disk cannot be requeued.
+        if run.stop != Stop::Canceled && (run.stop, stop) != (Stop::Overfull, Stop::Requeued) {
             run.stop = stop;
         }
         if was_stopped || run.result.is_some() {
             return;
         }
         actions.push(Action::Terminate { slot, run: run.run });
-        self.timers.stop(Timer::TimeLimit(slot));
+        self.stop_time_limit(slot);
         self.timers.set(Timer::Grace(slot), now + self.settings.kill_grace);
     }
 
@@ -250,7 +284,7 @@ impl Worker {
     }
 
     fn stop_timers(&mut self, slot: SlotIndex) {
-        self.timers.stop(Timer::TimeLimit(slot));
+        self.stop_time_limit(slot);
         self.timers.stop(Timer::Grace(slot));
         self.timers.stop(Timer::Save(slot));
     }
@@ -348,6 +382,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         // These also hold if the program ended by itself before it was killed.
         Stop::TimedOut => Cause::Timeout,
         Stop::Overfull => Cause::Policy,
+        Stop::Requeued => Cause::Requeued,
         Stop::Canceled => Cause::Canceled,
         Stop::No => match end {
             RunEnd::OutOfMemory => Cause::Oom,

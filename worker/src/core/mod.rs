@@ -56,6 +56,8 @@ enum Timer {
     Noops,
     /// The time limit of the run in this slot.
     TimeLimit(SlotIndex),
+    /// The signal that the run in this slot gets before its time limit.
+    Signal(SlotIndex),
     /// The time between SIGTERM and SIGKILL for the run in this slot.
     Grace(SlotIndex),
     /// Saves what the run in this slot has written so far.
@@ -242,7 +244,7 @@ impl Worker {
                 self.on_result_confirmed(confirmed.batch, confirmed.index, now, actions);
             }
             ToWorker::Answer(answer, body) => self.on_answer(&answer, body, actions),
-            ToWorker::ReadOutput(request, body) => self.on_read_output(from, &request, body, actions),
+            ToWorker::ReadOutput(request, body) => self.on_read_output(from, &request, body, now, actions),
         }
     }
 
@@ -258,6 +260,7 @@ impl Worker {
                 Timer::IdleJobs => self.remove_idle_jobs(now, actions),
                 Timer::Noops => self.end_noops(at),
                 Timer::TimeLimit(slot) => self.end_run(slot, Stop::TimedOut, now, actions),
+                Timer::Signal(slot) => self.send_signal(slot, actions),
                 Timer::Grace(slot) => self.on_grace_over(slot, actions),
                 Timer::Save(slot) => self.save_run(slot, at, now, actions),
             }

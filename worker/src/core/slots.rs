@@ -27,6 +27,8 @@ pub(super) enum Stop {
     TimedOut,
     /// It used the most of a disk that is almost full.
     Overfull,
+    /// Its owner wants it to start again.
+    Requeued,
     Canceled,
 }
 

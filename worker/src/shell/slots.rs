@@ -402,6 +402,10 @@ impl Slot {
         self.link.iter_mut().for_each(|link| link.leave(run, session));
     }
 
+    pub(super) fn signal(&mut self, run: u64, signal: wire::job::EarlySignal) {
+        self.link.iter_mut().for_each(|link| link.signal(run, signal.number, signal.is_for_children));
+    }
+
     pub(super) fn terminate(&mut self, run: u64) {
         self.link.iter_mut().for_each(|link| link.terminate(run));
     }

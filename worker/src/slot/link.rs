@@ -169,6 +169,11 @@ impl SlotLink {
         self.send_if_unfinished(run, &SlotCommand::Terminate { run });
     }
 
+    /// Sends a signal to the program of a run, or to the processes that it has started.
+    pub fn signal(&mut self, run: u64, number: u8, is_for_children: bool) {
+        self.send_if_unfinished(run, &SlotCommand::Signal { run, number, is_for_children });
+    }
+
     /// Sends SIGKILL to all processes of a run. Its report follows when none is left.
     pub fn kill(&mut self, run: u64) {
         self.send_if_unfinished(run, &SlotCommand::Kill { run });

@@ -325,6 +325,13 @@ impl SlotProcess {
                 }
                 self.drop_waiting(run, Signal::KILL);
             }
+            SlotCommand::Signal { run, number, is_for_children } => {
+                let main = self.running.as_ref().filter(|_| self.is_running(run)).map(|running| running.main);
+                if let Some((main, signal)) = main.zip(Signal::from_named_raw(number.into())) {
+                    let only_main = || Tree::from([(main, tree::own_pid())]);
+                    tree::signal(&if is_for_children { tree::descendants(main) } else { only_main() }, signal);
+                }
+            }
             SlotCommand::Join { session, start } => self.join(session, &start),
             SlotCommand::Leave { session, .. } => {
                 let leaders = self.joined.iter().filter(|(_, (_, joined))| *joined == session);

@@ -14,6 +14,7 @@
 //!   3 Kill       -
 //!   4 Join       u64 session | the body of Start
 //!   5 Leave      u64 session
+//!   6 Signal     u8 signal | u8 1 = for the children of the program
 //!  16 Ready      - (the run is 0)
 //!  17 Started    u32 pid
 //!  18 Exited     u8 0 = exited, 1 = killed by a signal, 2 = out of memory, 3 = output too large | i32 exit code, signal or 0 | u64 cpu_us |
@@ -131,6 +132,8 @@ pub enum SlotCommand {
     Join { session: u64, start: StartProgram },
     /// Kill such a command, with what it started in the same process group.
     Leave { run: u64, session: u64 },
+    /// Send a signal to the program of a run, or to the processes that it has started.
+    Signal { run: u64, number: u8, is_for_children: bool },
 }
 
 /// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed` for each run.
@@ -366,6 +369,7 @@ impl SlotCommand {
     const KILL: u8 = 3;
     const JOIN: u8 = 4;
     const LEAVE: u8 = 5;
+    const SIGNAL: u8 = 6;
 
     /// Appends the command's frame, or nothing if it is too long.
     pub fn append_to(&self, buffer: &mut Vec<u8>) -> Result<(), TooLong> {
@@ -382,6 +386,9 @@ impl SlotCommand {
             SlotCommand::Join { session, start } => start.append_to(buffer, Self::JOIN, &session.to_le_bytes())?,
             SlotCommand::Leave { run, session } => {
                 append_frame(buffer, Self::LEAVE, *run, |body| body.extend_from_slice(&session.to_le_bytes()));
+            }
+            SlotCommand::Signal { run, number, is_for_children } => {
+                append_frame(buffer, Self::SIGNAL, *run, |body| body.extend([*number, (*is_for_children).into()]));
             }
             SlotCommand::Terminate { run } => append_frame(buffer, Self::TERMINATE, *run, |_| ()),
             SlotCommand::Kill { run } => append_frame(buffer, Self::KILL, *run, |_| ()),
@@ -411,6 +418,7 @@ impl SlotCommand {
                 SlotCommand::Join { session, start: StartProgram::decode(run, &mut fields)? }
             }
             Self::LEAVE => SlotCommand::Leave { run, session: fields.u64()? },
+            Self::SIGNAL => SlotCommand::Signal { run, number: fields.u8()?, is_for_children: fields.u8()? != 0 },
             Self::TERMINATE => SlotCommand::Terminate { run },
             Self::KILL => SlotCommand::Kill { run },
             _ => return Err(Malformed),
@@ -555,6 +563,7 @@ mod tests {
             SlotCommand::Kill { run: u64::MAX },
             SlotCommand::Join { session: 9, start: a_start() },
             SlotCommand::Leave { run: 8, session: 9 },
+            SlotCommand::Signal { run: 8, number: 10, is_for_children: true },
         ];
         for command in commands {
             let mut buffer = Vec::new();

@@ -336,6 +336,7 @@ impl Scenario {
             Action::Save { run, save, has_files, .. } => {
                 format!("save {} as {save}{}", self.chunk_of(*run), if *has_files { " with files" } else { "" })
             }
+            Action::Signal { slot, signal, .. } => format!("signal {} to {slot}", signal.number),
             Action::Terminate { slot, .. } => format!("terminate {slot}"),
             Action::Kill { slot, .. } => format!("kill {slot}"),
             Action::Collect { slot, take, .. } => format!("collect {slot} {take:?}"),

@@ -129,6 +129,8 @@ struct SqueueCommand {
     /// One row for each element of an array
     #[arg(short = 'r', long)]
     array: bool,
+    #[arg(long = "only-job-state")]
+    _only_job_state: bool,
     #[arg(short = 'a', long = "all")]
     _all: bool,
     #[arg(short = 'S', long = "sort", value_name = "LIST", allow_hyphen_values = true)]

@@ -6,7 +6,9 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
+use client::definition::parse_signal;
 use client::quantity::parse_size;
+use wire::job::EarlySignal;
 use wire::{ArraySpec, DependencyKind};
 
 use super::super::failure::Failure;
@@ -58,6 +60,7 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &Streams) -> Result<JobF
     let nice = nice.transpose().map_err(|error| usage("nice", error.to_string()))?;
     let mut flags = JobFlags {
         time_limit: text(matches, "time").map(time_limit).transpose()?.flatten(),
+        signal: text(matches, "signal").map(signal).transpose()?,
         after: text(matches, "dependency").map(dependencies).transpose()?.unwrap_or_default(),
         begin: text(matches, "begin").map(begin).transpose()?,
         stdin: text(matches, "input").map(OsString::from),
@@ -113,6 +116,7 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &Streams) -> Result<JobF
     let mut set = |name: &str, value: &str| flags.chunk_env.push(format!("{name}={value}").into());
     ["SLURM_JOB_ID", "SLURM_JOBID"].into_iter().for_each(|name| set(name, id));
     ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "SLURMD_NODENAME"].into_iter().for_each(|name| set(name, "%{NODE}"));
+    set("SLURM_RESTART_COUNT", "%{RESTARTS}");
     if array.is_some() {
         set("SLURM_ARRAY_JOB_ID", "%{JOB}");
         set("SLURM_ARRAY_TASK_ID", "%{CHUNK}");
@@ -168,6 +172,15 @@ fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
     };
     let seconds = seconds.ok_or_else(wrong)?.saturating_add(days.unwrap_or(0).saturating_mul(86_400));
     Ok(Some(seconds.saturating_mul(1_000)))
+}
+
+/// Parses `USR1@60` or `B:USR1@60`. Only with `B:` does the script itself get the signal. `R:` concerns reservations.
+fn signal(value: &str) -> Result<EarlySignal, Failure> {
+    let (letters, signal) = value.split_once(':').unwrap_or(("", value));
+    let signal = parse_signal(signal).ok().filter(|_| letters.chars().all(|letter| "BRbr".contains(letter)));
+    let wrong =
+        || Failure::usage(format!("--signal: '{value}' is not a signal and a time such as USR1@60 or B:TERM@60"));
+    Ok(EarlySignal { is_for_children: !letters.contains(['B', 'b']), ..signal.ok_or_else(wrong)? })
 }
 
 /// Parses `now+1hour`, `16:00` or `2027-01-31T08:00:00`, and returns milliseconds from now.

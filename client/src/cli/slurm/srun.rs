@@ -120,6 +120,11 @@ fn run_step(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
         }));
         started.push(child);
     }
+    // The signal of `sbatch --signal` is meant for the tasks.
+    for signal in [libc::SIGUSR1, libc::SIGUSR2] {
+        // SAFETY: no handler is installed.
+        unsafe { libc::signal(signal, libc::SIG_IGN) };
+    }
     let ended = started.iter_mut().map(|child| child.wait().map_err(failed));
     let codes: Vec<u8> = ended.map(|status| status.map(code_of)).collect::<Result<_, _>>()?;
     for printer in printers {

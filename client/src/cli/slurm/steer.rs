@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Parser;
-use client::{ClientError, Connection};
+use client::{ChunkSelector, ClientError, Connection};
 use serde_json::Value;
 use wire::job::{PlaceholderValues, expand};
 use wire::{ChunkRange, ErrorCode, JOB_HOLD, JOB_RELEASE, JobId, Role, WallTime, bytes_text};
@@ -11,6 +11,7 @@ use wire::{ChunkRange, ErrorCode, JOB_HOLD, JOB_RELEASE, JobId, Role, WallTime, 
 use super::super::context::{CommandResult, Context};
 use super::super::failure::Failure;
 use super::super::output::{eprint, print};
+use super::super::requeue::requeue;
 use super::format::{Piece, line, of_names};
 use super::id::{SlurmId, parse_list};
 use super::queue::{Choice, parsed};
@@ -91,14 +92,14 @@ fn cancel(connection: &mut Connection, id: &SlurmId) -> Result<bool, Failure> {
     Ok(!ranges.is_empty())
 }
 
-/// `scontrol show job|hostnames|partition|node|config`, `hold`, `release`, `write batch_script` and `ping`.
+/// `scontrol show job|hostnames|partition|node|config`, `hold`, `release`, `requeue`, `write batch_script` and `ping`.
 pub fn scontrol(context: &Context, words: Vec<OsString>) -> CommandResult {
     let words: Vec<String> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let is_one_line = words.iter().any(|word| word == "-o" || word == "--oneliner");
     let words: Vec<&str> =
         words.iter().map(String::as_str).filter(|word| !word.starts_with('-') || *word == "-").collect();
     let unknown = || {
-        let known = "show job|hostnames|partition|node|config, hold, release, write batch_script and ping";
+        let known = "show job|hostnames|partition|node|config, hold, release, requeue, write batch_script and ping";
         Failure::usage(format!("'{}' is not supported", words.join(" "))).hint(format!("There are {known}"))
     };
     match &words[..] {
@@ -178,9 +179,11 @@ pub fn scontrol(context: &Context, words: Vec<OsString>) -> CommandResult {
                 }
             }
         }
-        ["requeue", ..] => {
-            let message = "a job cannot start again under the same number";
-            return Err(Failure::usage(message).hint("Lost nodes are handled already. For others: zg job resubmit"));
+        ["requeue", rest @ ..] if !rest.is_empty() => {
+            let mut connection = context.connect()?;
+            for id in rest.iter().map(|id| ids(id)).collect::<Result<Vec<_>, _>>()?.concat() {
+                requeue(&mut connection, &ChunkSelector { job: id.job.to_string(), chunks: id.elements, state: None })?;
+            }
         }
         ["ping"] => {
             let status = context.connect()?.status()?;

@@ -414,7 +414,8 @@ impl AcceptedJob {
     /// Gives the chunks of the job more memory if one of these has run out of it and is retried: twice as much as asked for
     /// after its first failure, four times as much after the second, and so on.
     fn grow(&mut self, piece: ChunkRange, tries: Tries, run: &Run, memory_max: u64, changes: &mut JobChanges) {
-        let needs_more = |result: &ChunkResult| result.cause == Cause::Oom && self.settings.is_retried(result, tries);
+        let needs_more =
+            |result: &ChunkResult| result.cause == Cause::Oom && self.settings.next_tries(result, tries).is_some();
         if self.settings.memory == 0 || !run.within(piece).any(|(_, result)| needs_more(&result)) {
             return;
         }
@@ -427,13 +428,13 @@ impl AcceptedJob {
     }
 
     fn fail_piece(&mut self, worker: NodeId, piece: ChunkRange, tries: Tries, run: &Run, changes: &mut JobChanges) {
-        let parts = run.within(piece).map(|(part, result)| (part, self.settings.is_retried(&result, tries)));
-        let parts: Vec<(ChunkRange, bool)> = parts.collect();
+        let parts = run.within(piece).map(|(part, result)| (part, self.settings.next_tries(&result, tries)));
+        let parts: Vec<(ChunkRange, Option<Tries>)> = parts.collect();
         for same in parts.chunk_by(|a, b| a.1 == b.1) {
             let range = ChunkRange::new(same[0].0.first, same.iter().map(|(part, _)| part.count).sum());
-            if same[0].1 {
-                let again = Tries { attempt: tries.attempt + 1, ..tries };
-                self.wait_again(range, again, self.settings.wait_ms(again), changes);
+            if let Some(again) = same[0].1 {
+                let wait_ms = if again.failures() > tries.failures() { self.settings.wait_ms(again) } else { 0 };
+                self.wait_again(range, again, wait_ms, changes);
             } else {
                 self.accept(worker, tries.attempt, range, run);
                 self.end(range, ChunkState::Failed, changes);

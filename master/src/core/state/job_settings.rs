@@ -92,11 +92,16 @@ impl JobSettings {
         Ok((fixed.job_uuid, Self::new(&JobSpec::decode(body.spec)?, fixed.chunk_count)))
     }
 
-    pub(super) fn is_retried(&self, result: &ChunkResult, tries: Tries) -> bool {
+    /// The tries with which a chunk starts again after this failure. `None` = the chunk has failed.
+    pub(super) fn next_tries(&self, result: &ChunkResult, tries: Tries) -> Option<Tries> {
+        let next = Tries { attempt: tries.attempt.checked_add(1)?, ..tries };
+        if result.cause == Cause::Requeued {
+            return Some(Tries { stops: tries.stops + 1, ..next });
+        }
         let is_listed = self.retry_on & result.cause.bit() != 0;
         let is_exit_listed = result.cause != Cause::Exit
             || self.retry_exit_codes.is_empty()
             || result.exit_code.is_some_and(|code| self.retry_exit_codes.contains(&code));
-        is_listed && is_exit_listed && tries.failures() < self.retries && tries.attempt < u32::MAX
+        (is_listed && is_exit_listed && tries.failures() < self.retries).then_some(next)
     }
 }

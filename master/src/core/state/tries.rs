@@ -14,7 +14,7 @@ pub struct Tries {
     pub attempt: u32,
     /// Number of attempts that were lost with their worker.
     pub crashes: u32,
-    /// Number of attempts that ended because their worker was stopped.
+    /// Number of attempts that ended because their worker was stopped, or because they were requeued.
     pub stops: u32,
 }
 

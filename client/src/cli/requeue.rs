@@ -1,0 +1,32 @@
+//! `zg job requeue` and `scontrol requeue`: stop running chunks, so that they start again.
+
+use client::{ChunkSelector, Connection};
+use serde_json::json;
+use wire::record::JobRecord;
+
+use super::chunk;
+use super::context::CommandResult;
+use super::failure::Failure;
+use super::output::Output;
+
+pub fn execute(connection: &mut Connection, output: &Output, selector: &ChunkSelector) -> CommandResult {
+    let (job, count) = requeue(connection, selector)?;
+    let value = json!({ "id": job.job.to_string(), "number": job.number, "requeued": count });
+    let chunks = if count == 1 { "chunk" } else { "chunks" };
+    output.value("job", value, || format!("job {}: {count} {chunks} requeued", job.number));
+    Ok(0)
+}
+
+/// Requeues the selected chunks that run, and returns their job and their number. Fails if none runs.
+pub fn requeue(connection: &mut Connection, selector: &ChunkSelector) -> Result<(JobRecord, usize), Failure> {
+    let job = connection.job(&selector.job)?;
+    let chunks = chunk::select(connection, &job, selector)?;
+    // A program that requeues its own chunk must see this command succeed, although all its processes get SIGTERM.
+    // SAFETY: no handler is installed.
+    unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
+    match connection.requeue(job.job, &chunks)? {
+        0 => Err(Failure::new("not_running", format!("none of these chunks of job {} is running", job.number))
+            .hint(format!("To run ended chunks again as a new job: zg job resubmit {}", job.number))),
+        count => Ok((job, count)),
+    }
+}
