@@ -7,12 +7,19 @@ use ledger::Rejection;
 use serde_json::{Map, Value, json};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::{Bundle, OutputEntry};
-use wire::{Cause, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode};
+use wire::{Cause, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, JobId};
 
 use crate::{ClientError, Connection, shape};
 
 /// The statuses of results and details.
 pub const STATUSES: [&str; 6] = ["QUEUED", "RUNNING", "COMPLETE", "ERROR", "CANCELLED", "KILLED"];
+
+/// Selects results. The default selects all.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ResultFilter {
+    pub task: Option<u64>,
+    pub job: Option<JobId>,
+}
 
 /// How to stop a result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,9 +35,26 @@ struct Progress {
     counts: [u64; 6],
     started_us: u64,
     ended_us: u64,
+    /// Number of the job. `None` if it was deleted, or has ended and is not shared with this account.
+    job: Option<u64>,
 }
 
 impl Progress {
+    /// The progress that the ledger has recorded at the end of a run.
+    fn of_end(end: &Value, job: Option<u64>) -> Self {
+        let [finished, failed, canceled, killed] =
+            ["finished", "failed", "canceled", "killed"].map(|name| number(&end[name]));
+        let counts = [0, 0, finished, failed, canceled, killed];
+        Self { counts, started_us: number(&end["started_us"]), ended_us: number(&end["ended_us"]), job }
+    }
+
+    fn of_job(job: &JobRecord) -> Self {
+        let counts = job.counts;
+        let canceled = (counts.canceled + counts.aborted).saturating_sub(counts.killed);
+        let counts = [counts.waiting, counts.running, counts.finished, counts.failed, canceled, counts.killed];
+        Self { counts, started_us: job.started_at.0, ended_us: job.finished_at.0, job: Some(job.number) }
+    }
+
     fn status(&self) -> &'static str {
         let [queued, running, _, error, canceled, killed] = self.counts;
         match () {
@@ -53,19 +77,21 @@ fn number(value: &Value) -> u64 {
 }
 
 impl Connection {
-    /// Returns a page of results of one task or of all tasks, and the key after which the next page begins.
+    /// Returns a page of results, and the key after which the next page begins.
     pub fn results(
         &mut self,
-        task: Option<u64>,
+        filter: ResultFilter,
         is_newest_first: bool,
         after: Option<&str>,
         limit: u32,
     ) -> Result<(Vec<Value>, Option<String>), ClientError> {
-        let task = task.map(|task| format!("&task_id={task}")).unwrap_or_default();
+        let task = filter.task.map(|task| format!("&task_id={task}")).unwrap_or_default();
+        let job = filter.job.map(|job| format!("&job={job}")).unwrap_or_default();
         let after = after.map(|after| format!("&after={after}")).unwrap_or_default();
-        let page = self.view(&format!("results?last={is_newest_first}&limit={limit}{task}{after}"))?;
+        let page = self.view(&format!("results?last={is_newest_first}&limit={limit}{task}{job}{after}"))?;
         let runs = page.body.as_array().cloned().unwrap_or_default();
-        let results = runs.iter().map(|run| Ok(result_json(run, &self.progress(run)?)));
+        let mut live = None;
+        let results = runs.iter().map(|run| Ok(result_json(run, &self.progress_among(run, &mut live)?)));
         Ok((results.collect::<Result<_, ClientError>>()?, page.next))
     }
 
@@ -181,9 +207,10 @@ impl Connection {
 
     fn job_of(&mut self, run: &Value) -> Result<JobRecord, ClientError> {
         match self.job(run["job"].as_str().unwrap_or_default()) {
-            Err(ClientError::Refused { code: ErrorCode::UnknownJob, .. }) => {
-                refused("result_unknown", format!("the details of result {} have been deleted", run["result_id"]))
-            }
+            Err(ClientError::Refused { code: ErrorCode::UnknownJob, .. }) => refused(
+                "result_unknown",
+                format!("the details of result {} were deleted, or belong to another account", run["result_id"]),
+            ),
             job => job,
         }
     }
@@ -201,20 +228,30 @@ impl Connection {
         }
     }
 
-    /// The ledger keeps the progress of ended jobs, because their records may be deleted.
     fn progress(&mut self, run: &Value) -> Result<Progress, ClientError> {
-        let end = &run["end"];
-        if !end.is_null() {
-            let [finished, failed, canceled, killed] =
-                ["finished", "failed", "canceled", "killed"].map(|name| number(&end[name]));
-            let counts = [0, 0, finished, failed, canceled, killed];
-            return Ok(Progress { counts, started_us: number(&end["started_us"]), ended_us: number(&end["ended_us"]) });
+        self.progress_among(run, &mut None)
+    }
+
+    /// The progress of a run. `live` caches the unfinished jobs of all accounts: those of others can only be read as a list.
+    fn progress_among(&mut self, run: &Value, live: &mut Option<Vec<JobRecord>>) -> Result<Progress, ClientError> {
+        match self.job_of(run) {
+            Ok(job) => return Ok(Progress::of_job(&job)),
+            Err(ClientError::Ledger(_)) => {}
+            Err(error) => return Err(error),
         }
-        let job = self.job_of(run)?;
-        let counts = job.counts;
-        let canceled = (counts.canceled + counts.aborted).saturating_sub(counts.killed);
-        let counts = [counts.waiting, counts.running, counts.finished, counts.failed, canceled, counts.killed];
-        Ok(Progress { counts, started_us: job.started_at.0, ended_us: job.finished_at.0 })
+        // The ledger keeps the progress of ended jobs, because their records may be deleted.
+        if !run["end"].is_null() {
+            return Ok(Progress::of_end(&run["end"], None));
+        }
+        let jobs = match live {
+            Some(jobs) => jobs,
+            None => live.insert(self.jobs_of(false, true)?),
+        };
+        match jobs.iter().find(|job| run["job"] == job.job.to_string()) {
+            Some(job) => Ok(Progress::of_job(job)),
+            // It has ended meanwhile.
+            None => Ok(Progress::of_end(&self.run_of(&run["result_id"].to_string())?["end"], None)),
+        }
     }
 }
 
@@ -244,6 +281,7 @@ fn result_json(run: &Value, progress: &Progress) -> Value {
         "end": end,
         "duration": duration(start, end),
         "counts": counts.collect::<Map<_, _>>(),
+        "job": progress.job,
     })
 }
 
@@ -296,7 +334,7 @@ mod tests {
 
     #[test]
     fn e8_and_e55_the_status_of_a_result_follows_from_its_details() {
-        let status = |counts| Progress { counts, started_us: 0, ended_us: 0 }.status();
+        let status = |counts| Progress { counts, started_us: 0, ended_us: 0, job: None }.status();
         for (counts, expected) in [
             ([3, 0, 0, 0, 0, 0], "QUEUED"),
             ([1, 0, 0, 1, 0, 0], "RUNNING"),
@@ -308,7 +346,7 @@ mod tests {
         ] {
             assert_eq!(status(counts), expected, "{counts:?}");
         }
-        let progress = Progress { counts: [0, 0, 2, 1, 0, 0], started_us: 10_000_000, ended_us: 25_900_000 };
+        let progress = Progress { counts: [0, 0, 2, 1, 0, 0], started_us: 10_000_000, ended_us: 25_900_000, job: None };
         let result = result_json(&json!({}), &progress);
         assert_eq!((&result["start"], &result["end"], &result["duration"]), (&json!(10), &json!(25), &json!(15)));
     }

@@ -28,8 +28,8 @@ use crate::signer::Signer;
 
 /// Pause between two checks for new tasks.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// An image is kept until its task is deleted.
-const PIN_SECONDS: u64 = u32::MAX as u64;
+/// Keeps an image until its task is ready. From then on, the masters keep it for the task.
+const PIN_SECONDS: u64 = 600;
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of an image's configuration in a registry.
 const CONFIG_SIZE_MAX: i64 = 8 << 20;
@@ -83,12 +83,12 @@ impl Importer {
 
     fn import(&self, connection: &mut Connection, task: &Value) -> Result<(), Problem> {
         let signer = Signer::of(connection)?;
-        let id = &task["task_id"];
+        let (id, import) = (&task["task_id"], &task["imports"]);
         if task["status"] == "SUBMITTED" {
-            set_status(connection, &signer, json!({ "task_id": id, "status": "IMPORTING" }))?;
+            set_status(connection, &signer, json!({ "task_id": id, "status": "IMPORTING", "import": import }))?;
         }
         let repository = task["repository"].as_str().unwrap_or_default();
-        let status = match self.store(connection, repository) {
+        let mut status = match self.store(connection, repository) {
             Ok(Imported { hash, length, is_program }) => {
                 let kind = if is_program { PROGRAM } else { "" };
                 json!({ "task_id": id, "status": "READY", "digest": hex(&hash.0), "size": length, "error": kind })
@@ -100,6 +100,7 @@ impl Importer {
                 json!({ "task_id": id, "status": "ERROR", "error": printable[..end] })
             }
         };
+        status["import"] = import.clone();
         set_status(connection, &signer, status)
     }
 
@@ -210,10 +211,10 @@ fn room(path: &Path) -> u64 {
     node::disk::free_bytes(path).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN)
 }
 
-/// Sets the status of a task, unless another gateway was faster.
+/// Sets the status of a task, unless another gateway was faster, or the task was refreshed or removed meanwhile.
 fn set_status(connection: &mut Connection, signer: &Signer, arguments: Value) -> Result<(), Problem> {
     match signer.execute(connection, Kind::SetTaskStatus, &arguments) {
-        Err(problem) if problem.code() != "state_invalid" => Err(problem),
+        Err(problem) if !["state_invalid", "task_unknown"].contains(&problem.code()) => Err(problem),
         _ => Ok(()),
     }
 }

@@ -3,13 +3,14 @@
 //! A task is a container image, a result is a job that runs it, and a detail is a chunk of that job. The ledger stores
 //! how they belong together; their states come from the masters, as for any other job.
 
-use axum::http::StatusCode;
 use axum::http::header::LOCATION;
+use axum::http::{Method, StatusCode};
 use client::Connection;
-use client::task::{STATUSES, Stop};
+use client::task::{ResultFilter, STATUSES, Stop};
 use ledger::tasks::TIMES_MAX;
 use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};
+use wire::Scope;
 
 use crate::call::{BodyKind, Call, LIMIT, LIMIT_MAX, Route, get, post};
 use crate::field::FieldType::{CommandLine, Number, Pairs, Text, Word};
@@ -32,6 +33,7 @@ const RUN: &[BodyField] = &[
     optional("parameters", Pairs, "Environment variables"),
     optional("researcher", ACCOUNT, "The account that pays for the run"),
 ];
+const REFRESH: &[BodyField] = &[optional("repository", Text, "The new image. Default: the same repository")];
 const STOP: &[BodyField] =
     &[required("operation", Word(&["CANCEL", "KILL"]), "CANCEL stops queued executions, KILL also running ones")];
 
@@ -43,8 +45,10 @@ pub static ROUTES: &[Route] = &[
     post("/task/", "Register a container image as a task", create).body(BodyKind::Json(CREATE)),
     get("/task/{task_id}/", "Get a task", task),
     post("/task/{task_id}/", "Run a task", run).body(BodyKind::Json(RUN)),
+    post("/task/{task_id}/", "Remove a task; the results of its runs stay", remove).method(&Method::DELETE),
+    post("/task/{task_id}/refresh/", "Import the image of a task again, or replace it by another one", refresh).body(BodyKind::Json(REFRESH)),
     get("/result/", "List results; with last, the newest first", results)
-        .query(&["task_id", "status", "after", "limit", "last"]),
+        .query(&["task_id", "job", "status", "after", "limit", "last"]),
     get("/result/{result_id}/", "Get a result", result),
     post("/result/{result_id}/", "Stop a result", stop).body(BodyKind::Json(STOP)),
     get(
@@ -100,7 +104,7 @@ fn task_row(connection: &mut Connection, call: &Call) -> Result<Value, Problem> 
 fn task(connection: &mut Connection, call: &Call) -> ApiResult {
     let row = task_row(connection, call)?;
     let mut task = task_json(&row);
-    for name in ["digest", "size", "error", "created_at", "updated_at", "results"] {
+    for name in ["owner", "digest", "size", "error", "created_at", "updated_at", "results"] {
         task[name] = row[name].clone();
     }
     reply::json(task)
@@ -108,7 +112,7 @@ fn task(connection: &mut Connection, call: &Call) -> ApiResult {
 
 /// Returns the idempotency key for the ledger.
 ///
-/// The ledger stores keys by the account that signs, which is the gateway's for all callers. So the key is derived from
+/// The ledger stores the keys of runs by the account that signs, which is the gateway's for all callers. So the key is derived from
 /// the caller's account, too. Without a key, a new one is made, since a command whose answer was lost is signed again.
 fn idempotency_key(call: &Call) -> Result<String, Problem> {
     derive_key(call.caller.account, call.header("idempotency-key"))
@@ -132,7 +136,8 @@ fn create(connection: &mut Connection, call: &Call) -> ApiResult {
         return Err(Problem::new("name_invalid", "name must have 1 to 100 characters"));
     }
     let key = idempotency_key(call)?;
-    let arguments = json!({ "repository": repository, "name": name.unwrap_or_default(), "idempotency_key": key });
+    let (name, caller) = (name.unwrap_or_default(), call.caller.account.to_string());
+    let arguments = json!({ "repository": repository, "name": name, "idempotency_key": key, "on_behalf_of": caller });
     let created = Signer::of(connection)?.execute(connection, Kind::CreateTask, &arguments).map_err(with_task)?;
     let id = created["task_id"].clone();
     // A task whose import failed is imported again, which creates no task.
@@ -141,6 +146,31 @@ fn create(connection: &mut Connection, call: &Call) -> ApiResult {
     let mut response = reply::created(&format!("/task/{id}/"), json!({ "task_id": id }))?;
     *response.status_mut() = status;
     Ok(response)
+}
+
+fn refresh(connection: &mut Connection, call: &Call) -> ApiResult {
+    let repository = call.fields.text("repository")?.unwrap_or_default();
+    change(connection, call, Kind::RefreshTask, json!({ "repository": repository }))?;
+    task(connection, call)
+}
+
+fn remove(connection: &mut Connection, call: &Call) -> ApiResult {
+    let id = change(connection, call, Kind::RemoveTask, json!({}))?;
+    reply::json(json!({ "task_id": id }))
+}
+
+/// Executes an action on the task of the path for the caller, and returns the task's ID.
+fn change(connection: &mut Connection, call: &Call, kind: Kind, mut arguments: Value) -> Result<Value, Problem> {
+    let (task, caller) = (task_row(connection, call)?, call.caller.account.to_string());
+    // The ledger checks the account, but does not know the scope of the token.
+    if task["owner"] != caller && call.caller.scope < Scope::Admin {
+        let (id, owner) = (&task["task_id"], task["owner"].as_str().unwrap_or_default());
+        let message = format!("only '{owner}', or an operator with an admin token, may change task {id}");
+        return Err(Problem::new("not_authorized", message));
+    }
+    (arguments["task_id"], arguments["on_behalf_of"]) = (task["task_id"].clone(), caller.into());
+    Signer::of(connection)?.execute(connection, kind, &arguments).map_err(with_task)?;
+    Ok(task["task_id"].clone())
 }
 
 /// Adds the ID of the existing task if the repository or the name is taken. The ledger's message ends with it.
@@ -201,7 +231,11 @@ fn run(connection: &mut Connection, call: &Call) -> ApiResult {
 
 fn results(connection: &mut Connection, call: &Call) -> ApiResult {
     let task = call.query.get("task_id").map(|_| call.number("task_id")).transpose()?;
-    let status = call.query.get("status");
+    let job = call
+        .query
+        .get("job")
+        .map(|job| job.parse().map_err(|_| Problem::field("job", format!("'{job}' is not a UUID"))));
+    let (filter, status) = (ResultFilter { task, job: job.transpose()? }, call.query.get("status"));
     if let Some(status) = status.filter(|status| !STATUSES.contains(&status.as_str())) {
         return Err(Problem::new("state_unknown", format!("'{status}' is not one of {}", STATUSES.join(", "))));
     }
@@ -212,7 +246,7 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
     let page_limit = if status.is_some() { limit.max(LIMIT) } else { limit };
     loop {
         let page;
-        (page, next) = connection.results(task, is_newest_first, next.as_deref(), page_limit)?;
+        (page, next) = connection.results(filter, is_newest_first, next.as_deref(), page_limit)?;
         results.extend(page.into_iter().filter(|result| status.is_none_or(|status| result["status"] == **status)));
         if next.is_none() || results.len() >= limit as usize {
             break;

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tar::EntryType;
 
+use crate::compression::is_compressed;
 use crate::entry::{HEADERS_SIZE_MAX, Limited};
 use crate::error::ImageError;
 
@@ -111,6 +112,12 @@ struct Platform {
     os: String,
 }
 
+impl<'a> ArchivePart<'a> {
+    pub(crate) fn whole(file: &'a File) -> io::Result<Self> {
+        Ok(Self { file, at: 0, end: file.metadata()?.len() })
+    }
+}
+
 impl Read for ArchivePart<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let size = buffer.len().min(usize::try_from(self.end - self.at).unwrap_or(usize::MAX));
@@ -124,11 +131,7 @@ impl<'a> Archive<'a> {
     pub(crate) fn open(mut file: &'a File) -> Result<Self, ImageError> {
         let unread = |error| ImageError::of_read("the archive", error);
         let wrong = |why: &str| Err(ImageError::Wrong(why.into()));
-        let mut magic = [0; 2];
-        if file.read_at(&mut magic, 0).is_ok_and(|read| read == 2) && magic == *b"\x1f\x8b" {
-            return wrong("the archive is compressed: run gunzip on it first");
-        }
-        if !is_archive(file).map_err(unread)? {
+        if !is_tar(ArchivePart::whole(file).map_err(unread)?) {
             return wrong("not a tar archive: create one with `docker save`");
         }
         let length = file.metadata().map_err(unread)?.len();
@@ -249,11 +252,15 @@ impl<'a> Archive<'a> {
     }
 }
 
-/// Whether a file is a tar archive.
+/// Whether a file is a tar archive, or compressed and therefore meant to be one.
 pub fn is_archive(file: &File) -> io::Result<bool> {
-    let mut magic = [0; 5];
-    file.read_at(&mut magic, 257)?;
-    Ok(magic == *b"ustar")
+    let whole = ArchivePart::whole(file)?;
+    Ok(is_compressed(whole)? || is_tar(whole))
+}
+
+fn is_tar(mut part: ArchivePart<'_>) -> bool {
+    let mut head = [0; 262];
+    part.read_exact(&mut head).is_ok() && head.ends_with(b"ustar")
 }
 
 /// The name of a file in an OCI layout.

@@ -6,6 +6,7 @@
 //! link.
 
 mod archive;
+mod compression;
 pub mod engine;
 mod entry;
 mod error;

@@ -2,18 +2,16 @@
 
 use std::cell::Cell;
 use std::fs::{self, File, FileTimes, Permissions};
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use flate2::bufread::MultiGzDecoder;
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use sha2::{Digest, Sha256};
 
 use crate::archive::{Archive, ArchivePart, ProcessConfig};
+use crate::compression::{decompress, is_compressed};
 use crate::entry::{HEADERS_SIZE_MAX, Limited, TarEntry};
 use crate::error::ImageError;
 use crate::tree::{DirectoryNode, FileTree, Rights, TreeNode};
@@ -73,9 +71,12 @@ struct Unpacking {
 /// caller has to remove the directory.
 ///
 /// Owners are set if the process has the permission to. Devices, extended attributes, and setuid and setgid bits are
-/// dropped.
-pub fn unpack(archive: &File, into: &Path, limits: Limits) -> Result<Image, ImageError> {
-    let archive = Archive::open(archive)?;
+/// dropped. The archive may be compressed with gzip or zstd.
+pub fn unpack(archive: &File, into: &Path, mut limits: Limits) -> Result<Image, ImageError> {
+    let plain = decompressed(archive, into, limits.bytes_max)?;
+    // Both the copy and the files take room on the disk.
+    limits.bytes_max -= plain.as_ref().map_or(0, |(_, length)| *length);
+    let archive = Archive::open(plain.as_ref().map_or(archive, |(file, _)| file))?;
     let description = archive.describe()?;
     let (staging, root) = (into.join("files"), into.join("rootfs"));
     fs::create_dir_all(&staging).map_err(|error| machine(&staging, error))?;
@@ -99,6 +100,28 @@ pub fn unpack(archive: &File, into: &Path, limits: Limits) -> Result<Image, Imag
     unpacking.write(&tree.root, &root).map_err(|(path, error)| unwritten(&root, &path, error))?;
     fs::remove_dir_all(&unpacking.staging).map_err(|error| machine(&unpacking.staging, error))?;
     Ok(image)
+}
+
+/// Returns an uncompressed copy of a compressed archive, with its length: its members are not read in order. The copy
+/// has no name, so it is deleted when it is closed.
+fn decompressed(archive: &File, into: &Path, bytes_max: u64) -> Result<Option<(File, u64)>, ImageError> {
+    let unread = |error| ImageError::of_read("the archive", error);
+    let whole = ArchivePart::whole(archive).map_err(unread)?;
+    if !is_compressed(whole).map_err(unread)? {
+        return Ok(None);
+    }
+    let path = into.join("archive.tar");
+    let create = || {
+        fs::create_dir_all(into)?;
+        let file = File::create_new(&path)?;
+        fs::remove_file(&path).map(|()| file)
+    };
+    let mut plain = create().map_err(|error| machine(&path, error))?;
+    let mut from = decompress(whole).map_err(unread)?.take(bytes_max);
+    match io::copy(&mut from, &mut plain).map_err(unread)? {
+        length if length == bytes_max => Err(ImageError::TooLarge { what: "bytes", max: bytes_max }),
+        length => Ok(Some((plain, length))),
+    }
 }
 
 impl Unpacking {
@@ -281,56 +304,5 @@ impl<R: Read> Read for Measured<'_, R> {
         }
         self.sha256.update(&buffer[..read]);
         Ok(read)
-    }
-}
-
-/// Decompresses a layer, which may be plain, gzip or zstd.
-fn decompress(part: ArchivePart<'_>) -> io::Result<Box<dyn Read + '_>> {
-    let mut layer = BufReader::new(part);
-    let magic = layer.fill_buf()?;
-    Ok(if magic.starts_with(b"\x1f\x8b") {
-        Box::new(MultiGzDecoder::new(layer))
-    } else if is_zstd(magic) {
-        Box::new(ZstdReader { from: layer, decoder: FrameDecoder::new(), is_in_frame: false })
-    } else {
-        Box::new(layer)
-    })
-}
-
-/// Whether a file starts with a zstd frame, possibly a skippable one.
-fn is_zstd(magic: &[u8]) -> bool {
-    magic.starts_with(b"\x28\xb5\x2f\xfd")
-        || magic.len() >= 4 && magic[0] & 0xf0 == 0x50 && magic[1..4] == *b"\x2a\x4d\x18"
-}
-
-/// Decompresses all zstd frames of a file. The package decodes only a single one.
-struct ZstdReader<R> {
-    from: R,
-    decoder: FrameDecoder,
-    is_in_frame: bool,
-}
-
-impl<R: BufRead> Read for ZstdReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            if self.decoder.can_collect() > 0 {
-                return self.decoder.read(buffer);
-            }
-            if self.is_in_frame && !self.decoder.is_finished() {
-                let decoded = self.decoder.decode_blocks(&mut self.from, BlockDecodingStrategy::UptoBlocks(1));
-                decoded.map_err(io::Error::other)?;
-                continue;
-            }
-            if self.from.fill_buf()?.is_empty() {
-                return Ok(0);
-            }
-            match self.decoder.reset(&mut self.from) {
-                Ok(()) => self.is_in_frame = true,
-                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame { length, .. })) => {
-                    io::copy(&mut self.from.by_ref().take(length.into()), &mut io::sink())?;
-                }
-                Err(error) => return Err(io::Error::other(error)),
-            }
-        }
     }
 }

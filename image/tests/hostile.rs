@@ -105,11 +105,15 @@ fn an_archive_that_expands_beyond_the_limit_is_refused() {
     packed.write_all(&layer).expect("it packs");
     let packed = packed.finish().expect("it packs");
     assert!(packed.len() < 64 << 10);
-    let archive = saved(&config(&[layer], "{}"), &[packed]);
+    let archive = saved(&config(&[layer], "{}"), std::slice::from_ref(&packed));
     let site = Site::new();
     let refused = site.unpack_within(&archive, Limits { bytes_max: 1 << 20, ..LIMITS }).expect_err("it is refused");
     assert!(matches!(refused, ImageError::TooLarge { .. }), "{refused}");
     assert!(refused.to_string().contains("1048576 bytes"), "{refused}");
+    // The same bytes as a whole archive.
+    let refused =
+        Site::new().unpack_within(&packed, Limits { bytes_max: 1 << 20, ..LIMITS }).expect_err("it is refused");
+    assert!(matches!(refused, ImageError::TooLarge { .. }), "{refused}");
 }
 
 #[test]
@@ -194,7 +198,7 @@ fn a_file_that_is_not_an_image_archive_is_refused_with_the_reason() {
     let refusals = [
         (vec![0; 1024], "docker save"),
         (Layer::default().file("etc/passwd", "").end(), "docker save"),
-        (b"\x1f\x8b\x08\0compressed as a whole".to_vec(), "gunzip"),
+        (b"\x1f\x8b\x08\0compressed as a whole".to_vec(), "the archive: "),
         (vec![b'x'; 2000], "tar"),
         (Layer::default().file("manifest.json", "[").end(), "manifest.json"),
         (Layer::default().file("manifest.json", "[]").end(), "manifest.json"),

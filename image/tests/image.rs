@@ -143,6 +143,19 @@ fn layers_of_an_oci_layout_may_be_compressed() {
 }
 
 #[test]
+fn a_whole_archive_may_be_compressed() {
+    let archive = image_of(vec![Layer::default().file("a", "text")]);
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+    gzip.write_all(&archive).expect("it packs");
+    let zstd = ruzstd::encoding::compress_to_vec(&archive[..], ruzstd::encoding::CompressionLevel::Fastest);
+    for packed in [gzip.finish().expect("it packs"), zstd] {
+        let site = Site::new();
+        site.unpack(&packed).expect("it unpacks");
+        assert_eq!(site.read("a"), "text");
+    }
+}
+
+#[test]
 fn an_image_for_another_processor_is_refused() {
     let layer = Layer::default().file("a", "").end();
     let config = config(std::slice::from_ref(&layer), "{}");

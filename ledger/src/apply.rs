@@ -148,6 +148,7 @@ impl Ledger {
             Kind::CreateTask => return Ok(pack(&self.create_task(sender, body)?)),
             Kind::SetTaskStatus => self.set_task_status(sender, body)?,
             Kind::RemoveTask => self.remove_task(sender, body)?,
+            Kind::RefreshTask => self.refresh_task(sender, body)?,
             Kind::RunTask => return Ok(pack(&self.run_task(sender, &command.digest(), body)?)),
         }
         Ok(Vec::new())

@@ -83,6 +83,11 @@ impl<'a> Reader<'a> {
         self.bool().then(|| read(self))
     }
 
+    /// An optional argument that was added to an action later. A body may end before it.
+    pub(crate) fn appended<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        if self.rest.is_empty() { None } else { self.optional(read) }
+    }
+
     /// A list whose items take at least `size_min` bytes each.
     pub(crate) fn list<T>(&mut self, size_min: usize, read: impl Fn(&mut Self) -> T) -> Vec<T> {
         let count = self.u32() as usize;

@@ -157,12 +157,14 @@ kinds! {
     RegisterNode = 0x0409 "register_node" (account: Name, farm_id: Or(&U32, "0"), node_uuid: Or(&Uuid, NO_UUID),
         cpu: U32, memory: U32, hdd: Or(&U32, "0"), ssd: Or(&U32, "0"), rate: NO_PAY);
     StartPackage = 0x040a "package_start" (name: Text);
-    CreateTask = 0x0501 "task_create" (repository: Text, name: NOTE, idempotency_key: NOTE) -> (task_id: U64);
+    CreateTask = 0x0501 "task_create" (repository: Text, name: NOTE, idempotency_key: NOTE,
+        on_behalf_of: Optional(&Name)) -> (task_id: U64);
     SetTaskStatus = 0x0502 "task_status" (task_id: U64, status: Word(&TaskStatus::WORDS), digest: Optional(&Hash),
-        size: Or(&U64, "0"), error: NOTE);
+        size: Or(&U64, "0"), error: NOTE, import: Optional(&U64));
     RunTask = 0x0503 "task_run" (task_id: U64, times: Or(&U64, "1"), command: List(&Text), parameters: Pairs,
         researcher: Optional(&Name), idempotency_key: NOTE) -> (result_id: U64, first_detail_id: U64);
-    RemoveTask = 0x0504 "task_remove" (task_id: U64);
+    RemoveTask = 0x0504 "task_remove" (task_id: U64, on_behalf_of: Optional(&Name));
+    RefreshTask = 0x0505 "task_refresh" (task_id: U64, repository: NOTE, on_behalf_of: Optional(&Name));
 }
 
 impl Kind {

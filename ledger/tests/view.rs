@@ -156,6 +156,60 @@ fn runs_are_listed_in_both_directions() {
 }
 
 #[test]
+fn a_refresh_replaces_the_image_of_a_task_or_leaves_the_old_one() {
+    let mut world = World::new();
+    let create = |repository: &str| Body::default().text(repository).text("").text("");
+    let refresh = |repository: &str| Body::default().u64(1).text(repository).raw(&[0]);
+    let status = |status: u8| Body::default().u64(1).raw(&[status]);
+    let importing = || status(1).raw(&[0]).u64(0).text("");
+    let ready = |digest: u8, import| status(2).raw(&[1]).raw(&[digest; 32]).u64(9).text("").raw(&[1]).u64(import);
+    let state = |world: &World| {
+        let task = world.ledger.task(1).expect("it exists");
+        (task.status.word(), task.repository.clone(), task.digest.map(|digest| digest[0]))
+    };
+    world.accept("alice", Kind::CreateTask, create("redis"));
+    world.accept("operator", Kind::SetTaskStatus, importing());
+    world.accept("operator", Kind::SetTaskStatus, ready(1, 1));
+
+    world.accept("alice", Kind::RefreshTask, refresh("redis:8"));
+    assert_eq!(
+        state(&world),
+        ("SUBMITTED", "redis:8".into(), Some(1)),
+        "it is not ready, so no run gets the old image"
+    );
+    assert_eq!(world.submit("alice", Kind::CreateTask, create("redis:latest")), Err("repository_exists"));
+    world.accept("operator", Kind::SetTaskStatus, status(3).raw(&[0]).u64(0).text("no such image"));
+    assert_eq!(state(&world), ("READY", "redis".into(), Some(1)));
+    assert!(world.ledger.task(1).is_ok_and(|task| task.error.ends_with("previous image stays: no such image")));
+
+    world.accept("alice", Kind::RefreshTask, refresh(""));
+    world.accept("operator", Kind::SetTaskStatus, importing());
+    assert_eq!(world.submit("operator", Kind::SetTaskStatus, ready(2, 2)), Err("state_invalid"), "an earlier import");
+    world.accept("operator", Kind::SetTaskStatus, ready(3, 3));
+    assert_eq!(state(&world), ("READY", "redis".into(), Some(3)));
+    assert_eq!(world.ledger.task(1).map(|task| &*task.error), Ok(""));
+    world.accept("alice", Kind::CreateTask, create("redis:8"));
+    assert_eq!(world.submit("alice", Kind::RefreshTask, refresh("redis:8")), Err("repository_exists"));
+}
+
+#[test]
+fn only_gateways_and_operators_change_tasks_on_behalf_of_others() {
+    let mut world = World::new();
+    world.register("bob", 3);
+    let on_behalf_of = |body: Body, account: &str| body.raw(&[1]).name(account);
+    let create = || Body::default().text("redis").text("").text("");
+    let (refresh, remove) = (|| Body::default().u64(1).text(""), || Body::default().u64(1));
+    assert_eq!(world.submit("bob", Kind::CreateTask, on_behalf_of(create(), "alice")), Err("not_authorized"));
+    world.accept("operator", Kind::CreateTask, on_behalf_of(create(), "alice"));
+    assert_eq!(shown(&world, "tasks/1")["owner"], "alice");
+    for (sender, account) in [("bob", "bob"), ("bob", "alice"), ("operator", "bob")] {
+        assert_eq!(world.submit(sender, Kind::RefreshTask, on_behalf_of(refresh(), account)), Err("not_authorized"));
+        assert_eq!(world.submit(sender, Kind::RemoveTask, on_behalf_of(remove(), account)), Err("not_authorized"));
+    }
+    world.accept("operator", Kind::RemoveTask, on_behalf_of(remove(), "alice"));
+}
+
+#[test]
 fn tasks_and_their_idempotency_keys_belong_to_an_account() {
     let mut world = World::new();
     world.register("bob", 3);

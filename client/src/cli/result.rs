@@ -1,7 +1,7 @@
 //! `zg result`: the results of tasks. A result is one run of a task, and a detail is one of its executions.
 
 use clap::Subcommand;
-use client::task::Stop;
+use client::task::{ResultFilter, Stop};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -64,14 +64,15 @@ fn list(context: &Context, task: Option<u64>) -> Result<(), Failure> {
     let mut connection = context.connect()?;
     let (mut rows, mut after) = (Vec::new(), None);
     loop {
-        let (page, next) = connection.results(task, false, after.as_deref(), PAGE_LENGTH)?;
+        let (page, next) =
+            connection.results(ResultFilter { task, job: None }, false, after.as_deref(), PAGE_LENGTH)?;
         rows.extend(page);
         after = next;
         if after.is_none() {
             break;
         }
     }
-    let columns = ["result_id", "task_id", "status", "times", "start", "duration"];
+    let columns = ["result_id", "task_id", "job", "status", "times", "start", "duration"];
     context.output.value("results", rows.clone().into(), || json_text::table(&context.output, &columns, &rows));
     Ok(())
 }

@@ -17,6 +17,7 @@ fn on_one_cluster() {
     let cases = cases![
         // First, because it expects the ids of a cluster without jobs.
         an_image_is_registered_run_and_stopped_through_the_task_api,
+        the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs,
         a_job_is_submitted_followed_and_read_through_the_api,
         other_machines_are_served_over_tls_and_an_interrupted_upload_resumes,
         requests_without_a_token_or_from_another_origin_are_refused,
@@ -62,6 +63,14 @@ impl Http {
         let http = Self { address, token };
         until(|| (http.get("/readyz").status == 200).then_some(())).expect("it answers");
         http
+    }
+
+    /// The same with the token of a new account.
+    pub fn of_new_user(dev: &Dev, name: &str) -> Self {
+        dev.zg(&["user", "add", name]).expect_success();
+        let as_user = |words: &[&str]| dev.zg(&[&["--cluster", name], words].concat()).expect_success();
+        as_user(&["login", &format!("{name}.invitation")]);
+        Self { token: as_user(&["token", "new"]).text().trim().to_owned(), ..Self::of(dev) }
     }
 
     /// The process of the gateway. It is no node of the cluster, so no command prints it.
@@ -391,6 +400,45 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
         let reply = http.post(path, &body);
         assert_eq!((reply.status, reply.code().as_str()), (status, code), "{path} {body}");
     }
+}
+
+fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs(dev: &Dev) {
+    if !can_run_containers() {
+        return;
+    }
+    let (ann, bob) = (Http::of_new_user(dev, "ann"), Http::of_new_user(dev, "bob"));
+    let [first, second] = ["first", "second"].map(|word| {
+        let image = an_image(dev.folder(), word, &format!(r#"{{"Cmd":["sh","-c","echo {word}"]}}"#), &[]);
+        let packed = run(Command::new("gzip").arg("--stdout").arg(image)).expect_success().stdout;
+        ann.ask("POST", "/api/v1/files", &packed).json()["id"].as_str().expect("a uuid").to_owned()
+    });
+    let image = |file: &str| json!({ "repository": format!("file:{file}") });
+    let id = ann.post("/task/", &image(&first)).json()["task_id"].clone();
+    let (path, refresh) = (format!("/task/{id}/"), format!("/task/{id}/refresh/"));
+    let start = |body: Value| {
+        let task = ann.wait(&path, |task| task["status"] == "READY");
+        assert_eq!((&task["owner"], &task["error"]), (&json!("ann"), &Value::Null));
+        format!("/result/{}/", ann.post(&path, &body).json()["result_id"])
+    };
+    let output =
+        || ann.get(&format!("/api/v1/jobs/{}/chunks/0/logs?follow=1", ann.get(&start(json!({}))).json()["job"])).body;
+    let needed_by = |file: &str| ann.get(&format!("/api/v1/files/{file}/info")).json()["needed_by"].clone();
+    assert_eq!(output(), b"first\n");
+
+    assert_eq!(bob.post(&refresh, &json!({})).status, 403);
+    assert_eq!(bob.ask("DELETE", &path, b"").status, 403);
+    assert_eq!(ann.post(&refresh, &image(&second)).json()["available"], false);
+    assert_eq!(output(), b"second\n");
+    dev.wait_until("only the new image is referenced", || needed_by(&first) == 0 && needed_by(&second) == 1);
+
+    let long = start(json!({ "command": ["sleep", "60"] }));
+    bob.wait(&long, |result| result["status"] == "RUNNING");
+    assert_eq!(bob.get(&format!("/result/?task_id={id}")).json().as_array().map(Vec::len), Some(3));
+    assert_eq!(bob.post(&long, &json!({ "operation": "KILL" })).status, 404);
+    assert_eq!(ann.ask("DELETE", &path, b"").status, 200);
+    assert_eq!(ann.get(&path).code(), "task_unknown");
+    assert_eq!(ann.post(&long, &json!({ "operation": "KILL" })).json()["status"], "KILLED");
+    dev.wait_until("the image is released", || needed_by(&second) == 0);
 }
 
 fn the_sample_succeeds_only_if_every_run_does(dev: &Dev) {

@@ -106,10 +106,20 @@ def runs_an_image(person, image):
     person.sees("Tasks hello", "ready")
     person.fill(Times="5", Command="sh -c 'sleep 3; echo said $ZG_CHUNK'")
     person.press("button", "Run")
-    person.sees("Task 1 result 1", "running")
-    person.sees("Task 1 result 1", "complete\n5")
-    runs = person.rows("Runs")
-    assert len(runs) == 5 and all("complete" in run and "worker" in run for run in runs), runs
+    person.sees("Job 1 hello", "running")
+    person.sees("Job 1 hello", "5 finished")
+    chunks = lambda: [row for row in person.rows("Results") if "finished" in row and "worker" in row]
+    person.until("five results", lambda: len(chunks()) == 5)
+
+    person.press("link", "task 1")
+    person.until("finished run", lambda: [row.split()[0] for row in person.rows("Runs") if "finished" in row] == ["1"])
+    person.fill(New_image="example.invalid/hello")
+    person.press("button", "Refresh")
+    person.sees("Tasks hello", "ready", "the previous image stays", f"file:{address}")
+    person.press("button", "Remove")
+    person.press("button", "Remove task")
+    person.sees("No images yet")
+    person.press("link", "1")
 
 
 def submits_a_job_and_follows_its_output(person):

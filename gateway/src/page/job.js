@@ -35,7 +35,8 @@ function dependency(text, at) {
   return [at > 0 && ', ', { ok: 'success', any: 'end', fail: 'failure', each: 'each chunk' }[kind], ' of ', jobLink(number)];
 }
 
-function head(job) {
+/** `task` is the number of the task that the job runs, if any. */
+function head(job, task) {
   const { chunks, number } = job;
   const done = completedChunks(job);
   const isRunning = job.exit === null;
@@ -79,6 +80,7 @@ function head(job) {
         'Estimated time left',
         isRunning && done > 0 && duration((elapsed(job.started_at) * (chunks.total - done)) / done),
       ],
+      ['Run of', task && a({ href: `#/tasks/${task}` }, `task ${task}`)],
       ['Part of graph', job.graph !== null && jobLink(job.graph)],
       ['Starts after', job.after.length > 0 && job.after.map(dependency)],
       ['UUID', [code(job.id), ' ', copyButton(job.id)]],
@@ -201,6 +203,8 @@ async function showChunks(main, job, after, signal) {
 
 export async function open(main, { parts, query, signal }) {
   let job = await getJson(jobPath(parts[1]), signal);
+  // A cluster without a ledger has no tasks.
+  const [run] = await getJson(`/result/?job=${job.id}`, signal).catch(() => []);
   let updateChunks = null;
   /** The chunk counts at the last update of the chunks. */
   let counts = JSON.stringify(job.chunks);
@@ -213,7 +217,7 @@ export async function open(main, { parts, query, signal }) {
     render(why, !isClear && explanation(await getJson(`${jobPath(job.id)}/explain`, signal)));
   }, 2000);
   const draw = () => {
-    render(top, head(job));
+    render(top, head(job, run?.task_id));
     // The progress shows in the tab's title, too.
     const percent = Math.floor((100 * completedChunks(job)) / job.chunks.total);
     document.title = `${job.exit === null ? `${percent} %` : job.state} · ${isGraph ? 'Graph' : 'Job'} ${job.number} · Ziggurat`;

@@ -16,7 +16,6 @@ const VIEWS = {
   run: 'run',
   files: 'files',
   tasks: 'tasks',
-  results: 'tasks',
   ledger: 'ledger',
 };
 /** Views by the key that follows `g`. */
@@ -56,7 +55,7 @@ async function showView() {
   notify('');
   document.title = `${main.querySelector('h1')?.textContent ?? 'Ziggurat'} · Ziggurat`;
   for (const link of document.querySelectorAll('nav.places a')) {
-    const isCurrent = link.hash.slice(2) === (parts[0] === 'results' ? 'tasks' : parts[0]);
+    const isCurrent = link.hash.slice(2) === parts[0];
     link.ariaCurrent = isCurrent ? 'page' : null;
   }
   (main.querySelector('[data-first]') ?? main).focus({ preventScroll: true });

@@ -1,15 +1,15 @@
-// Tasks, which are registered container images, and the results of their runs.
+// Tasks, which are registered container images, and their runs. A run is a job, and is shown on the page of that job.
 
-import { getJson, getPage, postJson } from './api.js';
+import { getJson, getPage, postJson, request } from './api.js';
 import { attempt, confirmed, definitions, formRow, html, pageLinks, placeholder, render, table } from './element.js';
-import { feed, nodeNames, throttled } from './feed.js';
-import { timeAgo } from './jobs.js';
+import { feed, throttled } from './feed.js';
+import { stateLabel, timeAgo } from './jobs.js';
 import { count, duration, pairs, quoted, size, words } from './text.js';
 
 const { a, button, code, div, form, h1, h2, input, p, section, span, textarea } = html;
 
-/** The class that colours a status. */
-const CLASSES = {
+/** The state of a job that has the meaning and the colour of a status. */
+const STATES = {
   QUEUED: 'waiting',
   SUBMITTED: 'waiting',
   IMPORTING: 'running',
@@ -18,26 +18,26 @@ const CLASSES = {
   COMPLETE: 'finished',
   ERROR: 'failed',
   CANCELLED: 'canceled',
-  KILLED: 'aborted',
+  KILLED: 'canceled',
 };
-const statusLabel = (status) => span({ class: `state ${CLASSES[status]}` }, status.toLowerCase());
+const statusLabel = (status) => span({ class: `state ${STATES[status]}` }, status.toLowerCase());
 const secondsAgo = (seconds) => seconds && timeAgo(new Date(seconds * 1000).toISOString());
-const isCompleted = ({ status }) => !['QUEUED', 'RUNNING', 'SUBMITTED', 'IMPORTING'].includes(status);
 
 function resultTable(results) {
   const completed = ({ counts, times }) => `${count(times - counts.QUEUED - counts.RUNNING)} / ${count(times)}`;
   const columns = [
-    ['Result', ({ id }) => a({ href: `#/results/${id}` }, `${id}`), 'number'],
+    // The record of a job may be deleted, or belong to another account.
+    ['Job', ({ job }) => job !== null && a({ href: `#/jobs/${job}` }, `${job}`), 'number'],
     ['Task', (result) => a({ href: `#/tasks/${result.task_id}` }, `${result.task_id}`), 'number'],
     ['Command', ({ command }) => code(command.map(quoted).join(' ')), 'wide'],
-    ['Status', ({ status }) => statusLabel(status)],
+    ['State', ({ status }) => stateLabel(STATES[status])],
     ['Completed', completed, 'number'],
     ['Duration', (result) => result.duration !== null && duration(result.duration), 'number'],
     ['Submitted', (result) => secondsAgo(result.submitted_at), 'number'],
   ];
   return results.length
-    ? table('Results', columns, results, ({ id }) => `result-${id}`)
-    : placeholder('No results yet.');
+    ? table('Runs', columns, results, ({ id }) => `result-${id}`)
+    : placeholder('No runs yet.');
 }
 
 /** Results of one task or of all, newest first. */
@@ -95,7 +95,7 @@ async function showTasks(main, after, signal) {
     h1('Tasks'),
     list,
     section(h2('Register an image'), registration()),
-    section({ id: 'results' }, h2('Results'), results),
+    section({ id: 'results' }, h2('Runs'), results),
   );
   return load;
 }
@@ -115,9 +115,25 @@ async function showTask(main, id, after, signal) {
         command: words(command.value) ?? command.value,
         parameters: pairs(parameters.value),
       };
-      location.hash = `#/results/${(await postJson(`/task/${id}/`, body, key)).result_id}`;
+      const { result_id: result } = await postJson(`/task/${id}/`, body, key);
+      location.hash = `#/jobs/${(await getJson(`/result/${result}/`)).job}`;
     });
   };
+  const repository = input({ id: 'repository', placeholder: 'the same image, fetched again', spellcheck: 'false' });
+  const refresh = (event) => {
+    event.preventDefault();
+    attempt(async () => {
+      await postJson(`/task/${id}/refresh/`, { repository: repository.value.trim() });
+      repository.value = '';
+      await load();
+    });
+  };
+  const remove = () =>
+    attempt(async () => {
+      if (!(await confirmed('Remove this task? Its jobs and their results stay.', 'Remove task'))) return;
+      await request('DELETE', `/task/${id}/`);
+      location.hash = '#/tasks';
+    });
   const load = async () => {
     const [task, { rows, next }] = await Promise.all([
       getJson(`/task/${id}/`, signal),
@@ -125,12 +141,18 @@ async function showTask(main, id, after, signal) {
     ]);
     render(
       head,
-      div({ class: 'head' }, h1(a({ href: '#/tasks' }, 'Tasks'), ` ${task.name}`), statusLabel(task.status)),
+      div(
+        { class: 'head' },
+        h1(a({ href: '#/tasks' }, 'Tasks'), ` ${task.name}`),
+        statusLabel(task.status),
+        button({ type: 'button', class: 'grave', onclick: remove }, 'Remove'),
+      ),
       task.error && p({ class: 'problem' }, task.error),
       definitions([
         ['Image', code(task.repository)],
         ['Size', task.size && size(task.size)],
         ['Digest', task.digest && code(task.digest.slice(0, 16))],
+        ['Owner', task.owner],
         ['Registered', secondsAgo(task.created_at)],
       ]),
     );
@@ -144,80 +166,18 @@ async function showTask(main, id, after, signal) {
     formRow('Parameters', parameters),
     button({ class: 'main' }, 'Run'),
   );
-  main.append(head, section(h2('Run this task'), run), section({ id: 'results' }, h2('Results'), results));
+  main.append(
+    head,
+    section(h2('Run this task'), run),
+    section(h2('Refresh the image'), form({ onsubmit: refresh }, formRow('New image', repository), button('Refresh'))),
+    section({ id: 'results' }, h2('Runs'), results),
+  );
   return load;
 }
 
-async function showResult(main, id, after, signal) {
-  const [head, list] = [div(), div()];
-  const nameOf = await nodeNames(signal);
-  const stop = (path, operation) =>
-    attempt(async () => {
-      const question = 'Kill the running containers? They cannot be resumed.';
-      if (operation === 'KILL' && !(await confirmed(question, 'Kill'))) return;
-      await postJson(path, { operation });
-      await load();
-    });
-  const buttons = (path, status) => [
-    status !== 'RUNNING' && button({ type: 'button', class: 'small', onclick: () => stop(path, 'CANCEL') }, 'Cancel'),
-    status !== 'QUEUED' && button({ type: 'button', class: 'small grave', onclick: () => stop(path, 'KILL') }, 'Kill'),
-  ];
-  // A run is a chunk, whose page has the log. The container's name is JOB.CHUNK.ATTEMPT.
-  const chunkLink = ({ chunk, container_id: container }) =>
-    container ? a({ href: `#/jobs/${container.split('.').slice(0, 2).join('/')}` }, count(chunk)) : count(chunk);
-  const columns = [
-    ['Run', chunkLink, 'number'],
-    ['Status', ({ status }) => statusLabel(status)],
-    ['Exit', (run) => run.error ?? run.exit_code, 'number'],
-    ['Worker', ({ worker }) => worker && nameOf(worker)],
-    ['Container', (run) => run.container_id && code(run.container_id)],
-    ['Started', (run) => secondsAgo(run.start), 'number'],
-    ['Duration', (run) => run.duration !== null && duration(run.duration), 'number'],
-    [
-      'Actions',
-      (run) => !isCompleted(run) && !run.kill_requested && buttons(`/result/${id}/detail/${run.id}/`, run.status),
-    ],
-  ];
-  let isDone = false;
-  async function load() {
-    if (isDone) return;
-    const [result, { rows, next }] = await Promise.all([
-      getJson(`/result/${id}/`, signal),
-      getPage(`/result/${id}/detail/?limit=100${after ? `&after=${after}` : ''}`, signal),
-    ]);
-    isDone = isCompleted(result);
-    render(
-      head,
-      div(
-        { class: 'head' },
-        h1(a({ href: `#/tasks/${result.task_id}` }, `Task ${result.task_id}`), ` result ${id}`),
-        statusLabel(result.status),
-        !isDone && buttons(`/result/${id}/`),
-      ),
-      p(code({ class: 'command' }, result.command.map(quoted).join(' '))),
-      definitions([
-        ...Object.entries(result.counts)
-          .filter(([, number]) => number)
-          .map(([status, number]) => [status.toLowerCase(), count(number)]),
-        ['Duration', result.duration !== null && duration(result.duration)],
-        ['Submitted', secondsAgo(result.submitted_at)],
-      ]),
-    );
-    render(
-      list,
-      table('Runs', columns, rows, (run) => `run-${run.id}`),
-      pageLinks(`results/${id}`, after, next),
-    );
-  }
-  await load();
-  main.append(head, list);
-  return load;
-}
-
-export async function open(main, { parts: [kind, id], query, signal }) {
+export async function open(main, { parts: [, id], query, signal }) {
   const after = query.get('after');
-  const show = kind === 'tasks' ? showTask : showResult;
-  const load = await (id ? show(main, id, after, signal) : showTasks(main, after, signal));
+  const load = await (id ? showTask(main, id, after, signal) : showTasks(main, after, signal));
   const update = throttled(load, 2000);
   for (const event of ['job', 'jobs', 'ledger', 'refresh']) feed.addEventListener(event, update, { signal });
 }

@@ -1,4 +1,6 @@
-//! Tasks and their runs: registration, import status, requests to run (contracts.md §6).
+//! Tasks and their runs: registration, import status, refresh, removal, requests to run (contracts.md §6).
+//!
+//! A gateway signs the commands of its callers, and names the caller in the argument `on_behalf_of`.
 
 use crate::arguments::unpack;
 use crate::event::emit;
@@ -35,10 +37,18 @@ impl Ledger {
         self.tasks.tasks.values().filter(is_new).map(|task| &*task.repository)
     }
 
+    /// BLAKE3 hashes of the stored images of all tasks.
+    pub fn task_images(&self) -> impl Iterator<Item = Digest> {
+        self.tasks.tasks.values().filter_map(|task| task.digest)
+    }
+
     /// BLAKE3 hash and size of the image with this name, if a task has brought it to the cluster.
     pub fn stored_image(&self, repository: &str) -> Option<(Digest, u64)> {
         let whole = whole_repository(repository).ok()?;
-        let is_it = |task: &&Task| !task.is_program && whole_repository(&task.repository).as_ref() == Ok(&whole);
+        let is_it = |task: &&Task| {
+            let stored = task.previous.as_ref().unwrap_or(&task.repository);
+            !task.is_program && whole_repository(stored).as_ref() == Ok(&whole)
+        };
         self.tasks.tasks.values().find(is_it).and_then(|task| Some((task.digest?, task.size)))
     }
 
@@ -48,21 +58,43 @@ impl Ledger {
         if command.kind == Kind::RegisterReservation as u16 {
             return Self::reserved_images(command.body);
         }
-        let is_task = command.kind == Kind::CreateTask as u16;
-        let names = unpack(command.body, |from| (from.any_text().to_owned(), from.any_text(), from.text(0..=64)));
-        names.ok().filter(|_| is_task).map(|(repository, ..)| repository).into_iter().collect()
+        let repository = match Kind::from_number(command.kind) {
+            Some(Kind::CreateTask) => creation(command.body).ok().map(|(repository, ..)| repository),
+            Some(Kind::RefreshTask) => refresh(command.body).ok().map(|(_, repository, _)| repository),
+            _ => None,
+        };
+        repository.into_iter().collect()
+    }
+
+    /// The account that a command acts for. Only gateways and operators may name another one than their own.
+    fn acting_for(&self, sender: Name, other: Option<Name>) -> Result<Name> {
+        let Some(other) = other.filter(|other| *other != sender) else { return Ok(sender) };
+        ensure!(
+            self.accounts.has_roles(sender, OPERATOR | GATEWAY),
+            "not_authorized",
+            "'{sender}' may not act for '{other}'"
+        );
+        Ok(other)
+    }
+
+    /// Fails unless the command acts for the owner of the task or an operator.
+    fn expect_owner(&self, id: u64, sender: Name, other: Option<Name>) -> Result<()> {
+        let (account, owner) = (self.acting_for(sender, other)?, self.task(id)?.owner);
+        let may_change = owner == account || self.accounts.has_roles(account, OPERATOR);
+        ensure!(may_change, "not_authorized", "only '{owner}' or an operator may change task {id}");
+        Ok(())
     }
 
     /// Registers an image and returns the task's id. The same request again retries a failed import.
     pub(crate) fn create_task(&mut self, sender: Name, body: &[u8]) -> Result<u64> {
-        let (repository, name, key) =
-            unpack(body, |from| (from.any_text().to_owned(), from.any_text().to_owned(), from.text(0..=64)))?;
+        let (repository, name, key, other) = creation(body)?;
+        let sender = self.acting_for(sender, other)?;
         let whole = whole_repository(&repository)?;
         let name = if name.is_empty() { repository.clone() } else { name };
         let is_valid = (1..=100).contains(&name.chars().count()) && !name.contains(|c: char| c < ' ' || c == '\u{7f}');
         ensure!(is_valid, "name_invalid", "name must have 1 to 100 characters");
         let now = self.epoch();
-        let is_same = |task: &Task| whole_repository(&task.repository).as_ref() == Ok(&whole);
+        let is_same = |task: &Task| has_image(task, &whole);
         let find = |test: &dyn Fn(&Task) -> bool| self.tasks.tasks.iter().find(|(_, task)| test(task));
         if let Some((id, task)) = find(&|task| !key.is_empty() && (task.owner, &task.key) == (sender, &key)) {
             ensure!(is_same(task) && task.name == name, "idempotency_conflict", "key was used with another body");
@@ -114,31 +146,66 @@ impl Ledger {
 
     /// Removes a task. The results of its runs stay.
     pub(crate) fn remove_task(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let id = unpack(body, |from| from.u64())?;
-        let owner = self.task(id)?.owner;
-        let may_remove = owner == sender || self.accounts.has_roles(sender, OPERATOR);
-        ensure!(may_remove, "not_authorized", "only '{owner}' or an operator may remove task {id}");
+        let (id, other) = unpack(body, |from| (from.u64(), from.appended(|from| from.name())))?;
+        self.expect_owner(id, sender, other)?;
         self.tasks.tasks.remove(&id);
         emit!(self, "task.removed", task = id);
         Ok(())
     }
 
-    pub(crate) fn set_task_status(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (id, next, digest, size, error) = unpack(body, |from| {
-            let (id, next) = (from.u64(), from.one_of(TaskStatus::ALL));
-            (id, next, from.optional(|from| from.array()), from.u64(), from.text(0..=512))
-        })?;
-        ensure!(self.accounts.has_roles(sender, OPERATOR | GATEWAY), "not_authorized", "'{sender}' brings no images");
-        let before = self.task(id)?.status;
-        let may_change = before.may_become(next) && (next == TaskStatus::Ready) == digest.is_some();
-        let (before, after) = (before.word(), next.word());
-        ensure!(may_change, "state_invalid", "task {id} is {before} and cannot become {after}");
+    /// Imports the image of a task again, or another image under the same name. Runs that have begun keep the old one.
+    pub(crate) fn refresh_task(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let (id, repository, other) = refresh(body)?;
+        self.expect_owner(id, sender, other)?;
+        let repository = if repository.is_empty() { self.task(id)?.repository.clone() } else { repository };
+        let whole = whole_repository(&repository)?;
+        if let Some((taken, _)) = self.tasks.tasks.iter().find(|(other, task)| **other != id && has_image(task, &whole))
+        {
+            reject!("repository_exists", "{repository} is task {taken}");
+        }
         let updated = self.epoch();
         let task = self.tasks.tasks.get_mut(&id).expect("found above");
-        let is_program = next == TaskStatus::Ready && error == PROGRAM;
-        let error = if next == TaskStatus::Error { error } else { String::new() };
-        *task = Task { status: next, digest, size, is_program, error, updated, ..task.clone() };
-        emit!(self, "task.status", task = id, status = after);
+        let previous = std::mem::replace(&mut task.repository, repository);
+        if task.status == TaskStatus::Ready {
+            task.previous = Some(previous);
+        }
+        (task.status, task.error, task.updated) = (TaskStatus::Submitted, String::new(), updated);
+        task.imports += 1;
+        emit!(self, "task.status", task = id, status = TaskStatus::Submitted.word());
+        Ok(())
+    }
+
+    pub(crate) fn set_task_status(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let (id, next, digest, size, error, import) = unpack(body, |from| {
+            let (id, next) = (from.u64(), from.one_of(TaskStatus::ALL));
+            let (digest, size, error) = (from.optional(|from| from.array()), from.u64(), from.text(0..=512));
+            (id, next, digest, size, error, from.appended(|from| from.u64()))
+        })?;
+        ensure!(self.accounts.has_roles(sender, OPERATOR | GATEWAY), "not_authorized", "'{sender}' brings no images");
+        let Task { status: before, imports, .. } = *self.task(id)?;
+        // A slow gateway must not report the old image after a refresh.
+        ensure!(import.is_none_or(|import| import == imports), "state_invalid", "task {id} is at import {imports}");
+        let may_change = before.may_become(next) && (next == TaskStatus::Ready) == digest.is_some();
+        ensure!(may_change, "state_invalid", "task {id} is {} and cannot become {}", before.word(), next.word());
+        let updated = self.epoch();
+        let task = self.tasks.tasks.get_mut(&id).expect("found above");
+        (task.status, task.updated) = (next, updated);
+        match next {
+            TaskStatus::Ready => {
+                (task.digest, task.size, task.is_program) = (digest, size, error == PROGRAM);
+                (task.error, task.previous) = (String::new(), None);
+            }
+            TaskStatus::Error => match task.previous.take() {
+                Some(previous) => {
+                    (task.status, task.repository) = (TaskStatus::Ready, previous);
+                    task.error = format!("the refresh failed, and the previous image stays: {error}");
+                }
+                None => task.error = error,
+            },
+            TaskStatus::Submitted | TaskStatus::Importing => {}
+        }
+        let status = task.status.word();
+        emit!(self, "task.status", task = id, status);
         Ok(())
     }
 
@@ -192,6 +259,26 @@ impl Ledger {
         emit!(self, "result.status", result = id, finished = end.finished);
         self.finish(Input::RunEnded(job, end))
     }
+}
+
+/// The arguments of `task_create`: repository, name, idempotency key, and the account that it acts for.
+fn creation(body: &[u8]) -> Result<(String, String, String, Option<Name>)> {
+    unpack(body, |from| {
+        let (repository, name) = (from.any_text().to_owned(), from.any_text().to_owned());
+        (repository, name, from.text(0..=64), from.appended(|from| from.name()))
+    })
+}
+
+/// The arguments of `task_refresh`: task, repository, and the account that it acts for.
+fn refresh(body: &[u8]) -> Result<(u64, String, Option<Name>)> {
+    unpack(body, |from| (from.u64(), from.any_text().to_owned(), from.optional(|from| from.name())))
+}
+
+/// True if the task has this complete repository, or may return to it after a failed refresh.
+fn has_image(task: &Task, whole: &str) -> bool {
+    std::iter::once(&task.repository)
+        .chain(&task.previous)
+        .any(|known| whole_repository(known).is_ok_and(|known| known == whole))
 }
 
 fn check_parameter(name: &str) -> Result<()> {

@@ -44,15 +44,17 @@ impl TaskStatus {
 pub struct Task {
     pub repository: String,
     /// The account that registered it.
-    pub(crate) owner: Name,
+    pub owner: Name,
     pub name: String,
     pub status: TaskStatus,
-    /// BLAKE3 hash of the stored image.
+    /// BLAKE3 hash of the stored image. During a refresh, that of the previous one.
     pub digest: Option<Digest>,
     pub size: u64,
     /// The stored file is a program that runs without a container.
     pub is_program: bool,
     pub error: String,
+    /// During a refresh, the repository of the previous image. The task returns to it if the import fails.
+    pub(crate) previous: Option<String>,
     /// Number of times that the image was requested.
     pub imports: u64,
     /// Seconds since 1970.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{Query, View, after_key, value};
 use crate::ledger::Ledger;
 use crate::reply::require;
-use crate::text::{hex, uuid};
+use crate::text::{from_uuid, hex, uuid};
 use crate::{Result, Task, TaskRun};
 
 impl Ledger {
@@ -27,6 +27,7 @@ impl Ledger {
             "task_id": id,
             "repository": task.repository,
             "name": task.name,
+            "owner": task.owner.to_string(),
             "status": task.status.word(),
             "digest": task.digest.as_ref().map(|digest| hex(digest)),
             "size": task.size,
@@ -40,9 +41,13 @@ impl Ledger {
 
     pub(super) fn runs_page(&self, mut query: Query) -> Result<View> {
         let task = query.take("task_id", value::<u64>)?;
+        let job = query.take("job", |text| Ok(require!(from_uuid(text), "field_invalid", "'{text}' is not a UUID")))?;
         let is_newest_first = query.take("last", value::<bool>)?.unwrap_or(false);
         let (after, page) = query.page(value::<u64>)?;
-        let rows: Box<dyn Iterator<Item = _>> = if is_newest_first {
+        let rows: Box<dyn Iterator<Item = _>> = if let Some(job) = job {
+            let id = self.tasks.runs_by_job.get(&job).filter(|_| after.is_none());
+            Box::new(id.and_then(|id| self.tasks.runs.get_key_value(id)).into_iter())
+        } else if is_newest_first {
             Box::new(self.tasks.runs.range(..after.unwrap_or(u64::MAX)).rev())
         } else {
             Box::new(after_key(&self.tasks.runs, after))

@@ -119,6 +119,8 @@ pub struct State {
     pub ledger: Option<::ledger::Ledger>,
     /// Files that contain archived rows of the ledger. They are never deleted.
     pub(crate) shard_files: BTreeSet<FileId>,
+    /// The images of tasks. Each is kept until its task is refreshed or removed.
+    pub(crate) image_files: BTreeSet<FileId>,
     /// Configured number of copies of each file. This is a setting of this master, not part of the log.
     pub(crate) copies: u32,
 }
@@ -639,7 +641,7 @@ impl State {
         assert_eq!(ended.collect::<BTreeSet<_>>(), self.jobs_ended, "jobs_ended contains exactly the ended jobs");
         assert!(self.jobs.keys().all(|job| !self.forgotten.names(*job)), "deleted jobs are not in the state");
         let needs = self.jobs.values().flat_map(AcceptedJob::references);
-        self.files.check_invariants(needs.chain(self.shard_files.iter().copied()));
+        self.files.check_invariants(needs.chain(self.shard_files.iter().chain(&self.image_files).copied()));
         self.ledger.iter().for_each(::ledger::Ledger::check_invariants);
         assert!(self.removed.keys().all(|node| !self.members.contains_key(node)), "removed masters are not members");
     }

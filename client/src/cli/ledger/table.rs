@@ -79,9 +79,11 @@ const TEXT: Type = Type::Optional(&Type::Text);
 pub const GROUPS: [CommandGroup; 6] = [
     CommandGroup { name: "task", about: "Register container images as tasks, and run them", commands: &[
         act("register", Kind::CreateTask, "repository", "Register a container image as a task"),
-        view("list", List("tasks", "", ">task_id name status repository >size"), "List all tasks"),
+        view("list", List("tasks", "", ">task_id name owner status repository >size"), "List all tasks"),
         view("info", Show("tasks/{task_id}"), "Show a task"),
         act("run", Kind::RunTask, "task_id command", "Run a task as a new job"),
+        act("refresh", Kind::RefreshTask, "task_id repository",
+            "Import the image of a task again, or replace it by another one; if that fails, the old one stays"),
         act("remove", Kind::RemoveTask, "task_id", "Remove a task; the results of its runs stay"),
         act("set-status", Kind::SetTaskStatus, "task_id status", "Set a task's status (run by gateways)"),
     ] },

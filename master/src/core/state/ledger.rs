@@ -1,5 +1,7 @@
 //! Commands and results that change the ledger.
 
+use std::collections::BTreeSet;
+
 use ledger::{Applied, Genesis, Kind, Ledger, MeteredWork, Name, RunEnd, SignedCommand, StoredShard};
 
 use wire::event::LogEvent;
@@ -48,7 +50,21 @@ impl State {
         {
             return RequestOutcome::UnknownFile { file };
         }
-        self.apply_command(command, journal)
+        let outcome = self.apply_command(command, journal);
+        let changes_images = [Kind::SetTaskStatus, Kind::RemoveTask].map(|kind| kind as u16);
+        if SignedCommand::decode(command).is_ok_and(|command| changes_images.contains(&command.kind)) {
+            self.keep_images();
+        }
+        outcome
+    }
+
+    /// References the images that tasks have now, and releases the others.
+    fn keep_images(&mut self) {
+        let files = self.ledger.iter().flat_map(Ledger::task_images).map(|digest| FileId::of(Hash(digest)));
+        let files: BTreeSet<FileId> = files.filter(|file| self.files.get(*file).is_some()).collect();
+        files.difference(&self.image_files).for_each(|file| self.files.need(*file));
+        self.image_files.difference(&files).for_each(|file| self.files.release(*file, self.stamp));
+        self.image_files = files;
     }
 
     /// Refuses a job that the nodes of others cannot run for an agreement.

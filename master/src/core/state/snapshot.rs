@@ -10,7 +10,7 @@ use super::definitions::Definitions;
 use super::{AcceptedJob, AdminEvents, DeletedJobs, Directory, Epoch, FileTable, JobGraph, Membership, State};
 
 /// Version of the layout: the first byte.
-const VERSION: u8 = 14;
+const VERSION: u8 = 15;
 
 /// Upper bound of all counters. No cluster reaches it, and counting on from it cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
@@ -48,7 +48,7 @@ impl State {
         // The hash detects damage that `Ledger::decode` cannot.
         let ledger = self.ledger.as_ref().map(Ledger::encode).unwrap_or_default();
         to.plain(&content::hash_bytes(&ledger)).string(&ledger);
-        to.list(&self.shard_files);
+        to.list(&self.shard_files).list(&self.image_files);
         to.bytes
     }
 
@@ -136,11 +136,13 @@ impl State {
         if !ledger.is_empty() {
             state.ledger = Some(Ledger::decode(ledger).ok_or(damaged)?);
         }
-        for file in from.list::<FileId>()? {
-            if state.files.get(*file).is_none() || !state.shard_files.insert(*file) {
-                return Err(DecodeError::Body { what: "the file of a ledger shard is unknown or repeated" });
+        for files in [&mut state.shard_files, &mut state.image_files] {
+            for file in from.list::<FileId>()? {
+                if state.files.get(*file).is_none() || !files.insert(*file) {
+                    return Err(DecodeError::Body { what: "a file of the ledger is unknown or repeated" });
+                }
+                state.files.need(*file);
             }
-            state.files.need(*file);
         }
         from.end()?;
         let counts = [state.index, state.nodes_version, state.files.last_number, state.last_job_number];
