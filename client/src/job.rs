@@ -1,6 +1,6 @@
 //! Submits and cancels jobs.
 
-use wire::job::{JobBody, JobSpec};
+use wire::job::{Dependency, JobBody, JobSpec};
 use wire::record::JobRecord;
 use wire::{
     CancelJob, ChangeJob, ChunkRange, ErrorCode, FileAddress, FileId, FixedPart, JobId, Message, NodeId, NodeState,
@@ -115,7 +115,26 @@ impl JobDraft {
     }
 }
 
+/// In `--after`, stands for all live jobs of the same account with the same name.
+pub const SINGLETON: &str = "singleton";
+
+/// The job that an account submits with an idempotency key. A key that is a UUID is the job's own.
+pub fn job_of_key(account: ledger::Name, key: &str) -> JobId {
+    let derived = || JobId(wire::FileId::of(content::hash_bytes(format!("job {account} {key}").as_bytes())).0);
+    key.parse().unwrap_or_else(|_| derived())
+}
+
 impl Connection {
+    /// Makes `job` wait for the other live jobs of this account with the same name.
+    pub fn after_namesakes(&mut self, job: JobId, name: &[u8]) -> Result<Vec<Dependency>, ClientError> {
+        if name.is_empty() {
+            return Err(ClientError::Request("a job needs a name to start after singleton".into()));
+        }
+        let same =
+            self.jobs(false)?.into_iter().filter(|other| other.num_jobs == 0 && other.name == name && other.job != job);
+        Ok(same.map(|other| Dependency { kind: wire::DependencyKind::Any, job: other.job }).collect())
+    }
+
     /// Fails if no connected worker can run a chunk of one of these jobs. The masters check this again.
     pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<(), ClientError> {
         let nodes = self.nodes()?;

@@ -5,6 +5,7 @@
 //! its client, and every request can be repeated.
 
 pub mod account;
+pub mod argument;
 mod batch;
 mod chunk;
 pub mod cluster;
@@ -41,7 +42,7 @@ pub use error::{ClientError, ParseError};
 pub use file::{InputSource, ReadError, Staged, stage_reader};
 pub use future::{FutureResults, ParentJob};
 pub use graph::GraphDraft;
-pub use job::{JobDraft, RETRY_WAIT_MS, Submitted};
+pub use job::{JobDraft, RETRY_WAIT_MS, SINGLETON, Submitted, job_of_key};
 pub use keep::{Check, Checked};
 pub use ledger::escaped;
 pub use output::{OUTPUT_INTERVAL, OutputCursor, ReadOutcome};

@@ -11,22 +11,21 @@ use serde_json::Value;
 use wire::Scope;
 
 use crate::access::Caller;
-use crate::field::{BodyField, JsonBody};
+use crate::field::{ApiField, FieldType, JsonBody, LIMIT_MAX};
 use crate::pool::Pool;
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
 use crate::uploads::ReceivedFile;
 
-/// Rows of a list if the request does not say how many, and at most.
-pub const LIMIT: u32 = 100;
-pub const LIMIT_MAX: u32 = 1000;
+/// The number of rows in a page if the request has no limit.
+pub const LIMIT_DEFAULT: u32 = 100;
 
 /// The content of a request's body.
 #[derive(Clone, Copy, Debug)]
 pub enum BodyKind {
     Empty,
-    /// A JSON object with these fields.
-    Json(&'static [BodyField]),
+    /// A JSON object of this type.
+    Json(FieldType),
     /// The arguments of a signed command, in JSON.
     Command(ledger::Kind),
     /// A file of any size, whole or in parts.
@@ -51,58 +50,83 @@ pub enum Handler {
     Events(HandlerFn),
 }
 
+/// A successful response.
+#[derive(Clone, Copy, Debug)]
+pub enum Success {
+    /// JSON of this type, with this status.
+    Json(u16, FieldType),
+    /// The outcome of a signed command, with this status.
+    Command(u16, ledger::Kind),
+    /// Text or bytes of one of these content types, with this status.
+    Content(u16, &'static [&'static str]),
+}
+
 #[derive(Clone, Copy)]
 pub struct Route {
+    /// The name of the function in generated clients.
+    pub id: &'static str,
     pub method: &'static Method,
     pub path: &'static str,
     /// The scope that the caller's token needs.
     pub scope: Scope,
     pub about: &'static str,
-    /// The parameters that the query may have.
-    pub query: &'static [&'static str],
+    /// Those that the path names are in the path, those with a capital letter are headers, and the others are in the query.
+    pub parameters: &'static [ApiField],
     pub body: BodyKind,
-    /// The possible content types of a successful response.
-    pub content_types: &'static [&'static str],
+    /// The usual response, and further ones.
+    pub success: Option<Success>,
+    pub others: &'static [Success],
     pub handler: Handler,
 }
 
-pub const fn get(path: &'static str, about: &'static str, handler: HandlerFn) -> Route {
-    Route::new(path, about, Handler::Masters(handler))
+pub const fn get(id: &'static str, path: &'static str, about: &'static str, handler: HandlerFn) -> Route {
+    Route::new(id, path, about, Handler::Masters(handler))
 }
 
 /// A `GET` whose response is streamed.
-pub const fn stream(path: &'static str, about: &'static str, handler: StreamFn) -> Route {
-    Route::new(path, about, Handler::Stream(handler))
+pub const fn stream(id: &'static str, path: &'static str, about: &'static str, handler: StreamFn) -> Route {
+    Route::new(id, path, about, Handler::Stream(handler))
 }
 
-pub const fn post(path: &'static str, about: &'static str, handler: HandlerFn) -> Route {
-    Route { method: &Method::POST, scope: Scope::Write, ..get(path, about, handler) }
+pub const fn post(id: &'static str, path: &'static str, about: &'static str, handler: HandlerFn) -> Route {
+    Route { method: &Method::POST, scope: Scope::Write, ..get(id, path, about, handler) }
 }
 
 impl Route {
-    const fn new(path: &'static str, about: &'static str, handler: Handler) -> Self {
-        Self {
-            method: &Method::GET,
-            path,
-            scope: Scope::Read,
-            about,
-            query: &[],
-            body: BodyKind::Empty,
-            content_types: &["application/json"],
-            handler,
-        }
+    const fn new(id: &'static str, path: &'static str, about: &'static str, handler: Handler) -> Self {
+        let (method, scope, body) = (&Method::GET, Scope::Read, BodyKind::Empty);
+        Self { id, method, path, scope, about, parameters: &[], body, success: None, others: &[], handler }
     }
 
-    pub const fn query(self, query: &'static [&'static str]) -> Self {
-        Self { query, ..self }
+    pub const fn parameters(self, parameters: &'static [ApiField]) -> Self {
+        Self { parameters, ..self }
+    }
+
+    /// Responds with status 200 and JSON.
+    pub const fn returns(self, kind: FieldType) -> Self {
+        self.responds(Success::Json(200, kind))
+    }
+
+    /// Responds with status 201 and JSON.
+    pub const fn creates(self, kind: FieldType) -> Self {
+        self.responds(Success::Json(201, kind))
+    }
+
+    /// Responds with status 200 and text or bytes.
+    pub const fn sends(self, content_types: &'static [&'static str]) -> Self {
+        self.responds(Success::Content(200, content_types))
+    }
+
+    pub const fn responds(self, success: Success) -> Self {
+        Self { success: Some(success), ..self }
+    }
+
+    pub const fn or(self, others: &'static [Success]) -> Self {
+        Self { others, ..self }
     }
 
     pub const fn body(self, body: BodyKind) -> Self {
         Self { body, ..self }
-    }
-
-    pub const fn content_types(self, content_types: &'static [&'static str]) -> Self {
-        Self { content_types, ..self }
     }
 
     pub const fn scope(self, scope: Scope) -> Self {
@@ -114,7 +138,7 @@ impl Route {
     }
 
     /// The names of the path's parameters.
-    pub fn parameters(&self) -> impl Iterator<Item = &'static str> {
+    pub fn path_parameters(&self) -> impl Iterator<Item = &'static str> {
         self.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
     }
 
@@ -162,7 +186,7 @@ impl Call {
 
     /// How many rows the client wants.
     pub fn limit(&self) -> Result<u32, Problem> {
-        let Some(text) = self.query.get("limit") else { return Ok(LIMIT) };
+        let Some(text) = self.query.get("limit") else { return Ok(LIMIT_DEFAULT) };
         let limit = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
         limit.ok_or_else(|| Problem::new("limit_invalid", format!("limit must be from 1 to {LIMIT_MAX}")))
     }

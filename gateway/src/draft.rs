@@ -12,73 +12,56 @@ use serde_json::Value;
 use wire::job::{Dependency, Input, Variable, replace};
 use wire::{ArraySpec, DependencyKind, FileAddress, Keep, WallTime};
 
-use crate::field::FieldType::{Flag, Number, Pairs, Text, Texts};
-use crate::field::{ACCOUNT, BodyField, COUNT, JsonBody, optional};
+use crate::field::FieldType::{Flag, Number, Text};
+use crate::field::{ACCOUNT, COUNT, JsonBody, PAIRS, TEXTS, objects};
 use crate::problem::Problem;
 
-pub const FIELDS: &[BodyField] = &[
-    optional("command", Texts, "The program, looked up on the worker, and its arguments"),
-    optional(
-        "program",
-        Text,
-        "The script itself, if it is not installed on the workers. For other programs: base64:, followed by their bytes",
-    ),
-    optional("program_file", Text, "Address of a stored file to run as the program"),
-    optional("image", Text, "Address of a stored container image to run the command in"),
-    optional("name", Text, "Display name"),
-    optional("array", Text, "One chunk per number: 1-1000, 1-1000:2 or 1,3,5-8; with %N, at most N at a time"),
-    optional("entries", Texts, "Run one chunk per entry, available as $ZG_ENTRY"),
-    optional("replace", Text, "Text in the command that is replaced by the entry, else by the chunk's number"),
-    optional("stdin", Text, "Address of a stored file to use as standard input"),
-    optional(
-        "stdout",
-        Text,
-        "Absolute path on the worker's machine: standard output is appended to this file. %{JOB} and %{CHUNK} are \
-         replaced by numbers, and %% by a percent sign",
-    ),
-    optional("stderr", Text, "The same for standard error"),
-    optional("cwd", Text, "Directory of the worker's machine to run in. Default: a new one for each chunk"),
-    optional("no_sandbox", Flag, "Run on the worker's machine itself, without a sandbox"),
-    optional("host_tmp", Flag, "Show the machine's /tmp in the sandbox instead of a private one"),
-    optional("env", Pairs, "Environment variables"),
-    optional("chunk_env", Pairs, "Environment variables that may contain %{JOB}, %{CHUNK}, %{ATTEMPT} and %{NODE}"),
-    optional("cpus", Text, "CPUs per chunk, such as 2 or 0.5"),
-    optional("mem", Text, "Memory per chunk, such as 4GiB"),
-    optional("time_limit", Text, "Maximum run time of a chunk, such as 90s or 1h30m"),
-    optional("signal", Text, "Signal that the program gets some time before its time limit, such as USR1@60s"),
-    optional("priority", Number(i32::MIN as i64, i32::MAX as u64), "Higher priorities run first"),
-    optional("retries", COUNT, "How many times to retry a failed chunk"),
-    optional(
-        "retry_wait",
-        Text,
-        "Wait before the first retry, such as 10s; it doubles with each further one [default: 1s]",
-    ),
-    optional("retry_on", Text, "Failures to retry, such as exit=1,signal,oom,timeout [default: all]"),
-    optional("crash_limit", COUNT, "A chunk fails after this many of its workers were lost"),
-    optional("max_fails", COUNT, "Abort the job when more chunks than this have failed"),
-    optional("redundancy", COUNT, "Number of copies to run on workers of different owners, whose outputs are compared"),
-    optional(
-        "input",
-        Texts,
-        "Stored files to provide in $ZG_INPUT_DIR: ADDRESS or ADDRESS:NAME. Results of other jobs: job:JOB or \
-         job:JOB/PATH:NAME, and those of the chunk with the same number: job:JOB.%{CHUNK}",
-    ),
-    optional("output", Texts, "Patterns of output files to keep"),
-    optional("save_every", Text, "Interval at which $ZG_OUTPUT_DIR is saved while the program runs, such as 10m"),
-    optional("keep", Text, "What to keep of failed and canceled chunks: all, streams or none"),
-    optional("prefetch", Flag, "Fetch all inputs completely, instead of only the parts that are read"),
-    optional("noop", Flag, "Run nothing: each chunk succeeds as soon as it could start"),
-    optional(
-        "after",
-        Texts,
-        "Jobs that have to end first: ok:JOB, any:JOB, fail:JOB or each:JOB, with the number of the job",
-    ),
-    optional("hold", Flag, "Start nothing until the job is released"),
-    optional("begin", Text, "Start nothing before this time has passed, such as 8h"),
-    optional("protocol", ACCOUNT, "Owner of the research protocol that pays; the job then needs a time_limit"),
-    optional("researcher", ACCOUNT, "The account for whose research the job is"),
-    optional("idempotency_key", Text, "UUID of the job: a repeated request submits it only once"),
-];
+objects! {
+    pub JOB_REQUEST "JobRequest" {
+        "command"?: TEXTS, "The program, looked up on the worker, and its arguments";
+        "program"?: Text, "The script itself, if it is not installed on the workers. For other programs: base64:, followed by their bytes";
+        "program_file"?: Text, "Address of a stored file to run as the program";
+        "image"?: Text, "Address of a stored archive from docker save: the command runs in this image";
+        "name"?: Text, "Display name";
+        "array"?: Text, "One chunk per number: 1-1000, 1-1000:2 or 1,3,5-8; with %N, at most N at a time";
+        "entries"?: TEXTS, "Run one chunk per entry, available as $ZG_ENTRY";
+        "replace"?: Text, "Text in the command that is replaced by the entry, else by the chunk's number";
+        "stdin"?: Text, "Address of a stored file to use as standard input";
+        "stdout"?: Text, "Absolute path on the worker's machine: standard output is appended to this file. %{JOB} and %{CHUNK} are \
+            replaced by numbers, and %% by a percent sign";
+        "stderr"?: Text, "The same for standard error";
+        "cwd"?: Text, "Directory of the worker's machine to run in. Default: a new one for each chunk";
+        "no_sandbox"?: Flag, "Run on the worker's machine itself, without a sandbox";
+        "host_tmp"?: Flag, "Show the machine's /tmp in the sandbox instead of a private one";
+        "env"?: PAIRS, "Environment variables";
+        "chunk_env"?: PAIRS, "Environment variables that may contain %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} and %{NODE}";
+        "cpus"?: Text, "CPUs per chunk, such as 2 or 0.5";
+        "mem"?: Text, "Memory per chunk, such as 4GiB";
+        "time_limit"?: Text, "Maximum run time of a chunk, such as 90s or 1h30m";
+        "signal"?: Text, "Signal that the program gets some time before its time limit, such as USR1@60s";
+        "priority"?: Number(i32::MIN as i64, i32::MAX as u64), "Higher priorities run first";
+        "retries"?: COUNT, "How many times to retry a failed chunk";
+        "retry_wait"?: Text, "Wait before the first retry, such as 10s; it doubles with each further one [default: 1s]";
+        "retry_on"?: Text, "Failures to retry, such as exit=1,signal,oom,timeout [default: all]";
+        "crash_limit"?: COUNT, "A chunk fails after this many of its workers were lost";
+        "max_fails"?: COUNT, "Abort the job when more chunks than this have failed";
+        "redundancy"?: COUNT, "Number of copies to run on workers of different owners, whose outputs are compared";
+        "input"?: TEXTS, "Stored files to provide in $ZG_INPUT_DIR: ADDRESS or ADDRESS:NAME. Results of other jobs: job:JOB or \
+            job:JOB/PATH:NAME, and those of the chunk with the same number: job:JOB.%{CHUNK}";
+        "output"?: TEXTS, "Patterns of output files to keep";
+        "save_every"?: Text, "Interval at which $ZG_OUTPUT_DIR is saved while the program runs, such as 10m";
+        "keep"?: Text, "What to keep of failed and canceled chunks: all, streams or none";
+        "prefetch"?: Flag, "Fetch all inputs completely, instead of only the parts that are read";
+        "noop"?: Flag, "Run nothing: each chunk succeeds as soon as it could start";
+        "after"?: TEXTS, "Jobs that have to end first: ok:JOB, any:JOB, fail:JOB or each:JOB, with the number of the job. singleton: \
+            your earlier jobs with the same name";
+        "hold"?: Flag, "Start nothing until the job is released";
+        "begin"?: Text, "Start nothing before this time has passed, such as 8h";
+        "protocol"?: ACCOUNT, "Owner of the research protocol that pays; the job then needs a time_limit";
+        "researcher"?: ACCOUNT, "The account for whose research the job is";
+        "idempotency_key"?: Text, "Any text: requests with the same one submit the job only once";
+    }
+}
 
 fn bytes(texts: Option<Vec<String>>) -> Vec<Vec<u8>> {
     texts.unwrap_or_default().into_iter().map(String::into_bytes).collect()
@@ -104,11 +87,11 @@ fn absolute_path(fields: &JsonBody, name: &str) -> Result<Vec<u8>, Problem> {
     }
 }
 
-pub fn read(connection: &mut Connection, fields: &JsonBody) -> Result<JobDraft, Problem> {
+pub fn read(connection: &mut Connection, account: ledger::Name, fields: &JsonBody) -> Result<JobDraft, Problem> {
     let wrong = |name: &'static str| move |error: ParseError| Problem::field(name, error);
     let mut draft = JobDraft::new(bytes(fields.texts("command")?));
-    if let Some(key) = fields.text("idempotency_key")? {
-        draft.job = key.parse().map_err(|_| Problem::field("idempotency_key", format!("'{key}' is not a UUID")))?;
+    if let Some(key) = fields.text("idempotency_key")?.filter(|key| !key.is_empty()) {
+        draft.job = client::job_of_key(account, &key);
     }
     let spec = &mut draft.spec;
     spec.is_noop = fields.flag("noop")?;
@@ -181,6 +164,10 @@ pub fn read(connection: &mut Connection, fields: &JsonBody) -> Result<JobDraft, 
         spec.begin_at = WallTime(connection.clock().wall().0 + wait_ms * 1_000);
     }
     for text in fields.texts("after")?.unwrap_or_default() {
+        if text == client::SINGLETON {
+            spec.after.extend(connection.after_namesakes(draft.job, &spec.name)?);
+            continue;
+        }
         let (kind, job) = text.split_once(':').unwrap_or(("ok", &text));
         let unknown = || Problem::field("after", format!("'{text}' does not begin with ok:, any:, fail: or each:"));
         let kind = DependencyKind::from_word(kind).ok_or_else(unknown)?;

@@ -1,10 +1,10 @@
-//! The fields of JSON bodies: their description in the OpenAPI document, and typed access to their values.
+//! The types of parameters, bodies and responses, for the OpenAPI document, and typed access to the fields of a request.
 
 use serde_json::{Map, Value};
 
 use crate::problem::Problem;
 
-/// The type of a field, or of a parameter in a path or query.
+/// The type of a JSON value, or of a parameter.
 #[derive(Clone, Copy, Debug)]
 pub enum FieldType {
     Text,
@@ -12,34 +12,69 @@ pub enum FieldType {
     Pattern(&'static str),
     /// One of these words.
     Word(&'static [&'static str]),
+    /// A time as in RFC 3339.
+    Time,
+    /// An integer of 64 bits.
+    Integer,
     /// An integer from a minimum to a maximum.
     Number(i64, u64),
+    Float,
     Flag,
-    /// A list of strings.
-    Texts,
-    /// A list of strings, or one string that is split as a shell does.
-    CommandLine,
-    /// An object whose values are strings.
-    Pairs,
-    Object,
+    List(&'static FieldType),
+    /// An object with any names, and values of this type.
+    Map(&'static FieldType),
+    Object(&'static ObjectType),
+    /// An object with any fields.
+    AnyObject,
+    /// A value of one of these types.
+    Either(&'static [FieldType]),
+    /// A value of this type, or null.
+    Nullable(&'static FieldType),
 }
 
+/// An object with known fields. Generated clients have a class with its name.
+#[derive(Debug)]
+pub struct ObjectType {
+    pub name: &'static str,
+    pub fields: &'static [ApiField],
+}
+
+/// A field of an object, or a parameter in a path, a query or a header.
 #[derive(Clone, Copy, Debug)]
-pub struct BodyField {
+pub struct ApiField {
     pub name: &'static str,
     pub kind: FieldType,
     pub about: &'static str,
     pub is_required: bool,
 }
 
-pub const fn optional(name: &'static str, kind: FieldType, about: &'static str) -> BodyField {
-    BodyField { name, kind, about, is_required: false }
+pub const fn optional(name: &'static str, kind: FieldType, about: &'static str) -> ApiField {
+    ApiField { name, kind, about, is_required: false }
 }
 
-pub const fn required(name: &'static str, kind: FieldType, about: &'static str) -> BodyField {
-    BodyField { name, kind, about, is_required: true }
+pub const fn required(name: &'static str, kind: FieldType, about: &'static str) -> ApiField {
+    ApiField { name, kind, about, is_required: true }
 }
 
+/// Defines object types. Each field is `"name": type, "description";` with a `?` after the name if it may be missing.
+macro_rules! objects {
+    ($($visibility:vis $constant:ident $name:literal { $($field:literal $(? $($unused:literal)?)?: $kind:expr, $about:literal;)* })*) => {
+        $($visibility const $constant: $crate::field::FieldType = $crate::field::FieldType::Object(&$crate::field::ObjectType {
+            name: $name,
+            fields: &[$($crate::field::ApiField {
+                name: $field,
+                kind: $kind,
+                about: $about,
+                is_required: true $(&& false $($unused)?)?,
+            }),*],
+        });)*
+    };
+}
+
+pub(crate) use objects;
+
+pub const TEXTS: FieldType = FieldType::List(&FieldType::Text);
+pub const PAIRS: FieldType = FieldType::Map(&FieldType::Text);
 /// The name of an account. The thirteenth character has fewer possible values than the others.
 pub const ACCOUNT: FieldType = FieldType::Pattern("^([a-z1-5.]{0,11}[a-z1-5]|[a-z1-5.]{12}[a-j1-5])$");
 /// A public key or a hash.
@@ -47,6 +82,11 @@ pub const KEY: FieldType = FieldType::Pattern("^[0-9a-f]{64}$");
 pub const SIGNATURE: FieldType = FieldType::Pattern("^[0-9a-f]{128}$");
 pub const AGREEMENT: FieldType = FieldType::Pattern("^0x[0-9a-f]{40}$");
 pub const COUNT: FieldType = FieldType::Number(0, u32::MAX as u64);
+pub const NUMBER: FieldType = FieldType::Number(0, u64::MAX);
+pub const UUID: FieldType = FieldType::Pattern("^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$");
+
+/// The maximum number of rows in a page of a list.
+pub const LIMIT_MAX: u32 = 1000;
 
 /// The fields of a request's JSON body. A field that is null counts as missing.
 #[derive(Clone, Default, Debug)]
@@ -94,4 +134,14 @@ impl JsonBody {
 
 pub fn missing(name: &str) -> Problem {
     Problem::field(name, "missing")
+}
+
+/// Parameters of lists.
+pub const LIMIT: ApiField = optional("limit", FieldType::Number(1, LIMIT_MAX as u64), "Maximum number of rows");
+pub const AFTER: ApiField = after(NUMBER);
+pub const LAST: ApiField = optional("last", FieldType::Flag, "List the newest first");
+
+/// The key of the row after which a page begins.
+pub const fn after(kind: FieldType) -> ApiField {
+    optional("after", kind, "Continue after this row. The Link header of the previous page has the value")
 }

@@ -11,7 +11,7 @@ use client::{
 };
 use serde_json::{Value, json};
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ChunkRange, ChunkSet, ChunkState, EntryKind, JOB_HOLD, JOB_RELEASE, JobId, OutputStream};
+use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, JOB_HOLD, JOB_RELEASE, JobId, OutputStream};
 
 use crate::call::Call;
 use crate::draft;
@@ -32,7 +32,10 @@ pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 fn job(connection: &mut Connection, call: &Call) -> Result<JobRecord, Problem> {
-    Ok(connection.job(call.part("id"))?)
+    connection.job(call.part("id")).map_err(|error| match error {
+        ClientError::Request(why) => Problem::with_status(409, "job_is_graph", why),
+        error => error.into(),
+    })
 }
 
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -52,16 +55,22 @@ pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
         fields.0.entry("researcher").or_insert(own);
     }
     call.researcher()?;
-    let draft = draft::read(connection, &fields)?;
+    let draft = draft::read(connection, call.caller.account, &fields)?;
     connection.check_fit(std::slice::from_ref(&draft))?;
     submitted(&connection.submit(&draft).map_err(Problem::of_change)?)
 }
 
 pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = connection.job_or_graph(call.part("id"))?;
-    // The latest first, so that no job starts because another one was canceled.
-    let parts: Vec<(JobId, ChunkRange)> =
-        connection.jobs_in(&job)?.iter().rev().map(|job| (job.job, ChunkRange::new(0, u32::MAX))).collect();
+    let parts: Vec<(JobId, ChunkRange)> = match call.query.get("chunks").filter(|chunks| !chunks.is_empty()) {
+        Some(chunks) => {
+            let numbers = ArraySpec::parse(chunks).map_err(|error| Problem::field("chunks", error))?;
+            let job = self::job(connection, call)?;
+            job.array.positions(&numbers).ranges().map(|range| (job.job, range)).collect()
+        }
+        // The latest first, so that no job starts because another one was canceled.
+        None => connection.jobs_in(&job)?.iter().rev().map(|job| (job.job, ChunkRange::new(0, u32::MAX))).collect(),
+    };
     let canceled: u64 = connection.cancel_each(&parts).map_err(Problem::of_change)?.iter().sum();
     reply::json(json!({ "id": job.job.to_string(), "number": job.number, "canceled": canceled }))
 }
@@ -127,15 +136,32 @@ pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
         Some(state) => chunks_in_state(connection, &job, state, first, limit)?,
         None => connection.chunks_from(job.job, first, limit)?,
     };
-    // Storage may be down: the states are returned all the same, with outputs that are null.
-    let outputs = connection.outputs_of(&chunks)?;
+    let last = chunks.last().map(|chunk| chunk.chunk).filter(|last| u64::from(*last) + 1 < job.counts.total());
+    call.page(rows(connection, &job, &chunks)?.into(), last.map(|last| job.array.number(last).to_string()))
+}
+
+pub fn chunk(connection: &mut Connection, call: &Call) -> ApiResult {
+    let job = job(connection, call)?;
+    let chunks = connection.chunks_from(job.job, index_of(&job, call.part("n"))?, 1)?;
+    reply::json(rows(connection, &job, &chunks)?.pop().ok_or_else(|| unknown_chunk(&job, call.part("n")))?)
+}
+
+/// The position of the chunk with this number in its array.
+fn index_of(job: &JobRecord, number: &str) -> Result<u32, Problem> {
+    number.parse().ok().and_then(|number| job.array.index(number)).ok_or_else(|| unknown_chunk(job, number))
+}
+
+fn unknown_chunk(job: &JobRecord, number: &str) -> Problem {
+    Problem::new("chunk_unknown", format!("job {} has no chunk {number}", job.number))
+}
+
+/// Describes chunks. If storage is down, their outputs are null.
+fn rows(connection: &mut Connection, job: &JobRecord, chunks: &[ChunkRecord]) -> Result<Vec<Value>, Problem> {
     let row = |(chunk, outputs): (&ChunkRecord, Result<Vec<_>, String>)| {
         let outputs = outputs.inspect_err(|error| tracing::warn!("cannot list output files: {error}"));
         shape::chunk(&job.array, chunk, outputs.as_deref().ok())
     };
-    let rows: Vec<Value> = chunks.iter().zip(outputs).map(row).collect();
-    let last = chunks.last().map(|chunk| chunk.chunk).filter(|last| u64::from(*last) + 1 < job.counts.total());
-    call.page(rows.into(), last.map(|last| job.array.number(last).to_string()))
+    Ok(chunks.iter().zip(connection.outputs_of(chunks)?).map(row).collect())
 }
 
 /// Returns up to `limit` chunks in a state, starting at index `first`.
@@ -184,16 +210,26 @@ pub fn states(connection: &mut Connection, call: &Call) -> ApiResult {
 pub fn results(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
     let job = job(connection, call)?;
     let name = format!("job-{}", job.number);
-    let body = pool.stream(move |connection, writer| write_results(connection, &job, writer))?;
-    let mut response = reply::bytes("application/x-tar", body);
+    let selector = match call.query.get("chunk") {
+        Some(number) => format!("{}.{}", job.number, job.array.number(index_of(&job, number)?)),
+        None => job.number.to_string(),
+    };
+    let selector: ResultSelector = selector.parse().map_err(|_| Problem::field("chunk", "it cannot be selected"))?;
+    let body = pool.stream(move |connection, writer| write_results(connection, &job, &selector, writer))?;
+    // Generated clients do not know the content type of tar.
+    let mut response = reply::bytes("application/octet-stream", body);
     reply::set(&mut response, CONTENT_DISPOSITION, &format!("attachment; filename={name}.tar"));
     Ok(response)
 }
 
 /// Writes the files of a job as a tar archive.
-fn write_results(connection: &mut Connection, job: &JobRecord, writer: &mut dyn Write) -> Result<(), Problem> {
-    let selector: ResultSelector = job.number.to_string().parse().expect("a number selects a job");
-    let mut pages = ResultPages::new(job, &selector, Remains::Attempt(None)).expect("no chunk is selected");
+fn write_results(
+    connection: &mut Connection,
+    job: &JobRecord,
+    selector: &ResultSelector,
+    writer: &mut dyn Write,
+) -> Result<(), Problem> {
+    let mut pages = ResultPages::new(job, selector, Remains::Attempt(None)).expect("the selected chunk exists");
     let failed = |error: io::Error| Problem::internal(error.to_string());
     let mut archive = tar::Builder::new(writer);
     while let Some(page) = pages.next(connection)? {
@@ -248,8 +284,7 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
     let (offset, follow) = (call.number("offset")?, call.flag("follow")?);
     let tail = call.query.get("tail").map(|_| call.number("tail")).transpose()?;
     let job = job(connection, call)?;
-    let unknown = || Problem::new("chunk_unknown", format!("job {} has no chunk {}", job.number, call.part("n")));
-    let index = call.part("n").parse().ok().and_then(|number| job.array.index(number)).ok_or_else(unknown)?;
+    let (index, unknown) = (index_of(&job, call.part("n"))?, || unknown_chunk(&job, call.part("n")));
     let attempt = call.query.get("attempt").map(|_| call.number("attempt")).transpose()?;
     let chunk = match attempt {
         Some(attempt) => {

@@ -14,145 +14,252 @@ use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};
 use wire::Scope;
 
-use crate::call::{BodyKind, Call, Route, get, post};
-use crate::field::{ACCOUNT, AGREEMENT, BodyField, COUNT, FieldType, KEY, SIGNATURE, missing, optional, required};
+use crate::call::{BodyKind, Call, Route, Success, get, post};
+use crate::field::FieldType::{AnyObject, Flag, List, Pattern, Text};
+use crate::field::{
+    ACCOUNT, AFTER, AGREEMENT, ApiField, COUNT, FieldType, KEY, LIMIT, NUMBER, SIGNATURE, after, missing, objects,
+    optional, required,
+};
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
+use crate::schema::ledger::{self as schema, COMMAND_REPLY, WORKLOAD_ID};
 
-/// Reads: path, description and query parameters. The masters know each view by the same path.
-const VIEWS: &[(&str, &str, &[&str])] = &[
-    ("/api/v1/ledger", "Get the state of the ledger", &[]),
-    ("/api/v1/accounts", "List accounts", &["after", "limit"]),
-    ("/api/v1/accounts/{account}", "Get an account", &[]),
-    ("/api/v1/accounts/{account}/balances", "List the balances of an account", &["after", "limit"]),
-    ("/api/v1/accounts/{account}/history", "List what an account has earned with which work", &["after", "limit"]),
-    ("/api/v1/earnings", "List who has earned how much from whom", &["customer", "account", "after", "limit"]),
-    ("/api/v1/accounts/{account}/grants", "List the contracts that may spend for an account", &["after", "limit"]),
-    ("/api/v1/tokens/{contract}/{code}", "Get a token", &[]),
-    ("/api/v1/contracts/jobs/reg", "Get the connected registry", &[]),
-    ("/api/v1/contracts/jobs/workers", "List workers by researcher", &["worker", "researcher", "after", "limit"]),
-    ("/api/v1/contracts/jobs/workers/{worker}/{researcher}", "Get a worker's work for a researcher", &[]),
-    (
-        "/api/v1/contracts/jobs/dispatchers",
-        "List dispatchers by researcher",
-        &["dispatcher", "researcher", "after", "limit"],
-    ),
-    ("/api/v1/contracts/jobs/dispatchers/{dispatcher}/{researcher}", "Get a dispatcher's work for a researcher", &[]),
-    ("/api/v1/contracts/jobs/jobs", "List recorded work", &["worker", "researcher", "after", "limit"]),
-    ("/api/v1/contracts/jobs/shards", "List the shards of recorded work", &[]),
-    ("/api/v1/protocols", "List protocols, which set what researchers pay", &["owner", "researcher", "after", "limit"]),
-    ("/api/v1/protocols/{owner}/{researcher}", "Get a protocol", &[]),
-    (
-        "/api/v1/market/workers",
-        "List workers for sale",
-        &["min_length", "max_price", "app_type", "idle", "after", "limit"],
-    ),
-    ("/api/v1/market/workers/{account}", "Get a worker for sale", &[]),
-    ("/api/v1/market/agreements", "List agreements", &["client", "worker", "tester", "state", "after", "limit"]),
-    ("/api/v1/market/agreements/{agreement}", "Get an agreement", &[]),
-    ("/api/v1/market/mailbox", "List the letters to a key", &["to", "topic"]),
-    ("/api/v1/reservations", "List reservations", &["node_id", "state", "epoch", "cursor", "after", "limit"]),
-    ("/api/v1/reservations/{reservation_id}", "Get a reservation", &[]),
-    ("/api/v1/reservations/workloads", "List workloads of nodes", &["node_id", "epoch", "cursor", "after", "limit"]),
-    ("/api/v1/reservations/workloads/{gwid}", "Get a workload", &[]),
-    ("/api/v1/farms", "List farms", &["after", "limit"]),
-    ("/api/v1/farms/nodes", "List the nodes of farms", &["after", "limit"]),
-    ("/api/v1/farms/nodes/{node_id}", "Get a node of a farm", &[]),
+const OF_ACCOUNT: ApiField = required("account", ACCOUNT, "Name of the account");
+const OF_RESEARCHER: ApiField = required("researcher", ACCOUNT, "Account of the researcher");
+const WORKER: ApiField = optional("worker", ACCOUNT, "Only those of this worker");
+const RESEARCHER: ApiField = optional("researcher", ACCOUNT, "Only those of this researcher");
+const NODE: ApiField = optional("node_id", Text, "Only those of this node: the public key of its account, in base58");
+const SINCE: ApiField = optional("epoch", NUMBER, "Only reservations after this time, in seconds since 1970");
+const CURSOR: ApiField = optional("cursor", COUNT, "Only reservations from this number on");
+const STATE: ApiField = optional("state", Text, "Only those in these states, separated by commas");
+const AFTER_PAIR: ApiField = after(Pattern("^[a-z1-5]{1,12}-[a-z1-5]{1,12}$"));
+
+/// Reads: ID, path, description, parameters and response. The masters know each view by the same path.
+#[rustfmt::skip]
+const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
+    ("get_ledger", "/api/v1/ledger", "Get the state of the ledger", &[], schema::LEDGER),
+    ("list_accounts", "/api/v1/accounts", "List accounts", &[after(ACCOUNT), LIMIT], List(&schema::ACCOUNT_ROW)),
+    ("get_account", "/api/v1/accounts/{account}", "Get an account", &[OF_ACCOUNT], schema::ACCOUNT_ROW),
+    ("list_balances", "/api/v1/accounts/{account}/balances", "List the balances of an account",
+        &[OF_ACCOUNT, after(Pattern("^[a-z1-5]{1,12}-[A-Z]{1,7}$")), LIMIT], List(&schema::BALANCE)),
+    ("list_payments", "/api/v1/accounts/{account}/history", "List the earnings of an account, the newest first",
+        &[OF_ACCOUNT, AFTER, LIMIT], List(&schema::PAYMENT)),
+    ("list_earnings", "/api/v1/earnings", "List the sums that accounts have earned from each customer",
+        &[optional("customer", ACCOUNT, "Only those that this account pays"),
+            optional("account", ACCOUNT, "Only those that this account earns"),
+            after(Pattern("^[a-z1-5]{1,12}-[a-z1-5]{1,12}-[0-9]{1,18}$")), LIMIT],
+        List(&schema::EARNINGS)),
+    ("list_grants", "/api/v1/accounts/{account}/grants", "List the contracts that may spend for an account",
+        &[OF_ACCOUNT, after(ACCOUNT), LIMIT], List(&Text)),
+    ("get_token", "/api/v1/tokens/{contract}/{code}", "Get a currency token",
+        &[required("contract", ACCOUNT, "Contract of the token, such as zgtoken"),
+            required("code", Pattern("^[A-Z]{1,7}$"), "Code of the token, such as ZIG")],
+        schema::TOKEN),
+    ("get_registry", "/api/v1/contracts/jobs/reg", "Get the connected registry", &[], schema::REGISTRY),
+    ("list_workers", "/api/v1/contracts/jobs/workers", "List workers by researcher",
+        &[WORKER, RESEARCHER, AFTER_PAIR, LIMIT], List(&schema::CONTRIBUTION)),
+    ("get_worker", "/api/v1/contracts/jobs/workers/{worker}/{researcher}", "Get a worker's work for a researcher",
+        &[required("worker", ACCOUNT, "Account of the worker"), OF_RESEARCHER], schema::CONTRIBUTION),
+    ("list_dispatchers", "/api/v1/contracts/jobs/dispatchers", "List dispatchers by researcher",
+        &[optional("dispatcher", ACCOUNT, "Only those of this dispatcher"), RESEARCHER, AFTER_PAIR, LIMIT],
+        List(&schema::CONTRIBUTION)),
+    ("get_dispatcher", "/api/v1/contracts/jobs/dispatchers/{dispatcher}/{researcher}",
+        "Get a dispatcher's work for a researcher",
+        &[required("dispatcher", ACCOUNT, "Account of the dispatcher"), OF_RESEARCHER], schema::CONTRIBUTION),
+    ("list_work", "/api/v1/contracts/jobs/jobs", "List recorded work",
+        &[WORKER, RESEARCHER, after(Pattern("^[a-z1-5]{1,12}-[0-9]{1,18}$")), LIMIT], List(&schema::WORK)),
+    ("get_shards", "/api/v1/contracts/jobs/shards", "List the shards of recorded work", &[], schema::SHARDS),
+    ("list_protocols", "/api/v1/protocols", "List protocols, which set what researchers pay",
+        &[optional("owner", ACCOUNT, "Only those of this owner"), RESEARCHER, AFTER_PAIR, LIMIT], List(&schema::PROTOCOL)),
+    ("get_protocol", "/api/v1/protocols/{owner}/{researcher}", "Get a protocol",
+        &[required("owner", ACCOUNT, "Account that owns the protocol"), OF_RESEARCHER], schema::PROTOCOL),
+    ("list_offers", "/api/v1/market/workers", "List workers for sale",
+        &[optional("min_length", NUMBER, "Only workers that accept agreements of this many blocks"),
+            optional("max_price", Pattern("^[0-9]{1,12}(([.][0-9]{1,4})? ZIG)?$"), "Highest price for a block"),
+            optional("app_type", Text, "Only workers for this kind of work"),
+            optional("idle", Flag, "Only workers without an agreement"), after(ACCOUNT), LIMIT],
+        List(&schema::OFFER)),
+    ("get_offer", "/api/v1/market/workers/{account}", "Get a worker for sale", &[OF_ACCOUNT], schema::OFFER),
+    ("list_agreements", "/api/v1/market/agreements", "List agreements",
+        &[optional("client", ACCOUNT, "Only those that this account has bought"), WORKER,
+            optional("tester", ACCOUNT, "Only those of this tester"), STATE, after(AGREEMENT), LIMIT],
+        List(&schema::AGREEMENT_ROW)),
+    ("get_agreement", "/api/v1/market/agreements/{agreement}", "Get an agreement",
+        &[required("agreement", AGREEMENT, "Address of the agreement")], schema::AGREEMENT_ROW),
+    ("list_letters", "/api/v1/market/mailbox", "List the letters to a key",
+        &[required("to", KEY, "Public key of the recipient, in hex"),
+            optional("topic", AGREEMENT, "Only those about this agreement"), after(KEY), LIMIT],
+        List(&schema::LETTER)),
+    ("list_reservations", "/api/v1/reservations", "List reservations",
+        &[NODE, STATE, SINCE, CURSOR, after(COUNT), LIMIT], List(&schema::RESERVATION)),
+    ("get_reservation", "/api/v1/reservations/{reservation_id}", "Get a reservation",
+        &[required("reservation_id", COUNT, "Number of the reservation")], schema::RESERVATION),
+    ("list_workloads", "/api/v1/reservations/workloads", "List workloads of nodes",
+        &[NODE, SINCE, CURSOR, after(WORKLOAD_ID), LIMIT], List(&schema::WORKLOAD)),
+    ("get_workload", "/api/v1/reservations/workloads/{gwid}", "Get a workload",
+        &[required("gwid", WORKLOAD_ID, "The workload, as RESERVATION-NUMBER")], schema::WORKLOAD),
+    ("list_farms", "/api/v1/farms", "List farms", &[after(COUNT), LIMIT], List(&schema::FARM)),
+    ("list_farm_nodes", "/api/v1/farms/nodes", "List the nodes of farms", &[after(Text), LIMIT], List(&schema::FARM_NODE)),
+    ("get_farm_node", "/api/v1/farms/nodes/{node_id}", "Get a node of a farm",
+        &[required("node_id", Text, "The public key of the node's account, in base58")], schema::FARM_NODE),
 ];
 
-const OK: StatusCode = StatusCode::OK;
-const CREATED: StatusCode = StatusCode::CREATED;
-
-/// Commands, each with the status of its success. Parameters in the path are arguments of the command.
-const COMMANDS: &[(Method, &str, Kind, StatusCode)] = &[
-    (Method::POST, "/api/v1/accounts", Kind::RegisterAccount, CREATED),
-    (Method::PUT, "/api/v1/accounts/{account}/roles", Kind::SetRoles, OK),
-    (Method::PUT, "/api/v1/accounts/{account}/node", Kind::BindNode, OK),
-    (Method::POST, "/api/v1/accounts/{account}/grants", Kind::GrantCode, OK),
-    (Method::DELETE, "/api/v1/accounts/{account}/grants/{code}", Kind::RevokeCode, OK),
-    (Method::POST, "/api/v1/tokens", Kind::CreateToken, CREATED),
-    (Method::POST, "/api/v1/tokens/{contract}/issue", Kind::IssueToken, OK),
-    (Method::POST, "/api/v1/tokens/{contract}/retire", Kind::RetireToken, OK),
-    (Method::POST, "/api/v1/transfers", Kind::Transfer, OK),
-    (Method::POST, "/api/v1/contracts/jobs/conntoreg", Kind::ConnectRegistry, OK),
-    (Method::POST, "/api/v1/contracts/jobs/regworker", Kind::RegisterWorker, OK),
-    (Method::POST, "/api/v1/contracts/jobs/delworker", Kind::DeleteWorker, OK),
-    (Method::POST, "/api/v1/contracts/jobs/regdisptch", Kind::RegisterDispatcher, OK),
-    (Method::POST, "/api/v1/contracts/jobs/deldisptch", Kind::DeleteDispatcher, OK),
-    (Method::POST, "/api/v1/contracts/jobs/newjob", Kind::NewJob, OK),
-    (Method::POST, "/api/v1/contracts/jobs/removejob", Kind::RemoveJob, OK),
-    (Method::POST, "/api/v1/contracts/jobs/updatedptch", Kind::UpdateDispatcher, OK),
-    (Method::POST, "/api/v1/contracts/jobs/payout", Kind::Payout, OK),
-    (Method::POST, "/api/v1/contracts/jobs/claim", Kind::Claim, OK),
-    (Method::POST, "/api/v1/contracts/jobs/coldpush", Kind::PushCold, OK),
-    (Method::POST, "/api/v1/contracts/jobs/coldload", Kind::LoadCold, OK),
-    (Method::POST, "/api/v1/protocols", Kind::AddProtocol, CREATED),
-    (Method::POST, "/api/v1/protocols/{owner}/{researcher}/fund", Kind::FundProtocol, OK),
-    (Method::DELETE, "/api/v1/protocols/{owner}/{researcher}", Kind::DeleteProtocol, OK),
-    (Method::POST, "/api/v1/market/workers", Kind::RegisterMarketWorker, CREATED),
-    (Method::PUT, "/api/v1/market/workers/{account}/price", Kind::ChangePrice, OK),
-    (Method::DELETE, "/api/v1/market/workers/{account}", Kind::UnregisterMarketWorker, OK),
-    (Method::POST, "/api/v1/market/agreements", Kind::BuyContract, CREATED),
-    (Method::POST, "/api/v1/market/agreements/{agreement}/acknowledge", Kind::Acknowledge, OK),
-    (Method::POST, "/api/v1/market/agreements/{agreement}/ports", Kind::SetPorts, OK),
-    (Method::POST, "/api/v1/market/agreements/{agreement}/job", Kind::AttachJob, OK),
-    (Method::POST, "/api/v1/reservations", Kind::RegisterReservation, CREATED),
-    (Method::POST, "/api/v1/reservations/{reservation_id}/sign/customer", Kind::SignCustomer, CREATED),
-    (Method::POST, "/api/v1/reservations/{reservation_id}/sign/provision", Kind::SignProvision, CREATED),
-    (Method::POST, "/api/v1/reservations/{reservation_id}/sign/farmer", Kind::SignFarmer, CREATED),
-    (Method::POST, "/api/v1/reservations/{reservation_id}/sign/delete", Kind::SignDelete, CREATED),
-    (Method::PUT, "/api/v1/reservations/workloads/{gwid}/result", Kind::SetResult, OK),
-    (Method::DELETE, "/api/v1/reservations/workloads/{gwid}", Kind::DeleteWorkload, OK),
-    (Method::POST, "/api/v1/farms", Kind::RegisterFarm, CREATED),
-    (Method::POST, "/api/v1/farms/nodes", Kind::RegisterNode, CREATED),
-    (Method::POST, "/api/v1/packages/{name}/start", Kind::StartPackage, OK),
+/// Commands: ID, method, path, action, status of a success, and description. Parameters in the path are arguments of the
+/// action.
+#[rustfmt::skip]
+const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
+    ("register_account", Method::POST, "/api/v1/accounts", Kind::RegisterAccount, 201,
+        "Register an account"),
+    ("set_roles", Method::PUT, "/api/v1/accounts/{account}/roles", Kind::SetRoles, 200,
+        "Set the roles of an account"),
+    ("bind_node", Method::PUT, "/api/v1/accounts/{account}/node", Kind::BindNode, 200,
+        "Bind an account to a node"),
+    ("grant_code", Method::POST, "/api/v1/accounts/{account}/grants", Kind::GrantCode, 200,
+        "Allow a contract to spend from an account"),
+    ("revoke_code", Method::DELETE, "/api/v1/accounts/{account}/grants/{code}", Kind::RevokeCode, 200,
+        "Stop a contract from spending from an account"),
+    ("create_token", Method::POST, "/api/v1/tokens", Kind::CreateToken, 201,
+        "Create a currency token"),
+    ("issue_token", Method::POST, "/api/v1/tokens/{contract}/issue", Kind::IssueToken, 200,
+        "Issue money"),
+    ("retire_token", Method::POST, "/api/v1/tokens/{contract}/retire", Kind::RetireToken, 200,
+        "Destroy money"),
+    ("transfer", Method::POST, "/api/v1/transfers", Kind::Transfer, 200,
+        "Transfer money"),
+    ("connect_registry", Method::POST, "/api/v1/contracts/jobs/conntoreg", Kind::ConnectRegistry, 200,
+        "Connect the registry contract"),
+    ("register_worker", Method::POST, "/api/v1/contracts/jobs/regworker", Kind::RegisterWorker, 200,
+        "Register a worker for a researcher"),
+    ("delete_worker", Method::POST, "/api/v1/contracts/jobs/delworker", Kind::DeleteWorker, 200,
+        "Unregister a worker"),
+    ("register_dispatcher", Method::POST, "/api/v1/contracts/jobs/regdisptch", Kind::RegisterDispatcher, 200,
+        "Register a dispatcher for a researcher"),
+    ("delete_dispatcher", Method::POST, "/api/v1/contracts/jobs/deldisptch", Kind::DeleteDispatcher, 200,
+        "Unregister a dispatcher"),
+    ("record_work", Method::POST, "/api/v1/contracts/jobs/newjob", Kind::NewJob, 200,
+        "Record work"),
+    ("remove_work", Method::POST, "/api/v1/contracts/jobs/removejob", Kind::RemoveJob, 200,
+        "Remove recorded work"),
+    ("update_dispatcher", Method::POST, "/api/v1/contracts/jobs/updatedptch", Kind::UpdateDispatcher, 200,
+        "Record the work of a dispatcher"),
+    ("payout", Method::POST, "/api/v1/contracts/jobs/payout", Kind::Payout, 200,
+        "Pay a contributor"),
+    ("claim", Method::POST, "/api/v1/contracts/jobs/claim", Kind::Claim, 200,
+        "Collect the money that is due"),
+    ("push_cold", Method::POST, "/api/v1/contracts/jobs/coldpush", Kind::PushCold, 200,
+        "Move a shard to a stored file"),
+    ("load_cold", Method::POST, "/api/v1/contracts/jobs/coldload", Kind::LoadCold, 200,
+        "Load a shard from a stored file"),
+    ("add_protocol", Method::POST, "/api/v1/protocols", Kind::AddProtocol, 201,
+        "Add a research protocol"),
+    ("fund_protocol", Method::POST, "/api/v1/protocols/{owner}/{researcher}/fund", Kind::FundProtocol, 200,
+        "Add money to the fund of a protocol"),
+    ("delete_protocol", Method::DELETE, "/api/v1/protocols/{owner}/{researcher}", Kind::DeleteProtocol, 200,
+        "Delete a protocol"),
+    ("register_market_worker", Method::POST, "/api/v1/market/workers", Kind::RegisterMarketWorker, 201,
+        "Offer a worker for sale"),
+    ("change_price", Method::PUT, "/api/v1/market/workers/{account}/price", Kind::ChangePrice, 200,
+        "Change the price of a worker"),
+    ("unregister_market_worker", Method::DELETE, "/api/v1/market/workers/{account}", Kind::UnregisterMarketWorker, 200,
+        "Withdraw the offer of a worker"),
+    ("buy_contract", Method::POST, "/api/v1/market/agreements", Kind::BuyContract, 201,
+        "Buy time of workers"),
+    ("acknowledge", Method::POST, "/api/v1/market/agreements/{agreement}/acknowledge", Kind::Acknowledge, 200,
+        "Accept an agreement as its worker"),
+    ("set_ports", Method::POST, "/api/v1/market/agreements/{agreement}/ports", Kind::SetPorts, 200,
+        "Set the ports of a worker in an agreement"),
+    ("attach_job", Method::POST, "/api/v1/market/agreements/{agreement}/job", Kind::AttachJob, 200,
+        "Run a held job in an agreement"),
+    ("register_reservation", Method::POST, "/api/v1/reservations", Kind::RegisterReservation, 201,
+        "Register a reservation"),
+    ("sign_customer", Method::POST, "/api/v1/reservations/{reservation_id}/sign/customer", Kind::SignCustomer, 201,
+        "Sign a reservation as its customer"),
+    ("sign_provision", Method::POST, "/api/v1/reservations/{reservation_id}/sign/provision", Kind::SignProvision, 201,
+        "Allow the provision of a reservation"),
+    ("sign_farmer", Method::POST, "/api/v1/reservations/{reservation_id}/sign/farmer", Kind::SignFarmer, 201,
+        "Sign a reservation as a farmer"),
+    ("sign_delete", Method::POST, "/api/v1/reservations/{reservation_id}/sign/delete", Kind::SignDelete, 201,
+        "Allow the deletion of a reservation"),
+    ("set_workload_result", Method::PUT, "/api/v1/reservations/workloads/{gwid}/result", Kind::SetResult, 200,
+        "Report the result of a workload"),
+    ("delete_workload", Method::DELETE, "/api/v1/reservations/workloads/{gwid}", Kind::DeleteWorkload, 200,
+        "Report that a workload is deleted"),
+    ("register_farm", Method::POST, "/api/v1/farms", Kind::RegisterFarm, 201,
+        "Register a farm"),
+    ("register_farm_node", Method::POST, "/api/v1/farms/nodes", Kind::RegisterNode, 201,
+        "Add a node to a farm"),
+    ("start_package", Method::POST, "/api/v1/packages/{name}/start", Kind::StartPackage, 200,
+        "Start a package"),
 ];
 
-const BASE64: FieldType =
-    FieldType::Pattern("^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$");
-const LETTER: &[BodyField] = &[
-    required("from", ACCOUNT, "The sender's account"),
-    required("to", KEY, "The recipient's public key, in hex"),
-    required("topic", AGREEMENT, "The address of the agreement"),
-    required("ttl", COUNT, "Number of blocks to keep the letter"),
-    required("payload", BASE64, "The content, sealed for the recipient, in base64"),
-    required("signature", SIGNATURE, "The sender's signature, in hex"),
+/// The headers of a command.
+const SIGNED: &[ApiField] = &[
+    required("Zg-Account", ACCOUNT, "The account that signs"),
+    required("Zg-Nonce", Pattern("^[0-9]{1,19}$"), "A number above the nonce of the account's last command"),
+    required("Zg-Signature", SIGNATURE, "Ed25519 signature of the bytes that encode_command returns, in hex"),
 ];
-const ENCODE: &[BodyField] = &[
-    required("account", ACCOUNT, "The account that will sign"),
-    required("nonce", FieldType::Number(0, u64::MAX), "A number above the nonce of the account's last command"),
-    required("action", FieldType::Text, "The name of the action, such as toktransfer"),
-    optional("args", FieldType::Object, "The arguments of the action"),
-];
+
+const BASE64: FieldType = Pattern("^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$");
+
+objects! {
+    LETTER "LetterRequest" {
+        "from": ACCOUNT, "The sender's account";
+        "to": KEY, "The recipient's public key, in hex";
+        "topic": AGREEMENT, "The address of the agreement";
+        "ttl": COUNT, "Number of blocks to keep the letter";
+        "payload": BASE64, "The content, sealed for the recipient, in base64";
+        "signature": SIGNATURE, "The sender's signature, in hex";
+    }
+    ENCODE "EncodeRequest" {
+        "account": ACCOUNT, "The account that will sign";
+        "nonce": NUMBER, "A number above the nonce of the account's last command";
+        "action": Text, "The name of the action, such as toktransfer";
+        "args"?: AnyObject, "The arguments of the action";
+    }
+}
 
 static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
-    let views = VIEWS.iter().map(|(path, about, query)| get(path, about, view).query(query));
-    let commands = COMMANDS.iter().map(|(method, path, kind, _)| {
-        let name = Kind::ALL.iter().find(|(known, _)| known == kind).map_or("", |(_, name)| name);
-        post(path, name, command).method(method).body(BodyKind::Command(*kind))
+    let views = VIEWS
+        .iter()
+        .map(|(id, path, about, parameters, kind)| get(id, path, about, view).parameters(parameters).returns(*kind));
+    let commands = COMMANDS.iter().map(|(id, method, path, kind, status, about)| {
+        let route = post(id, path, about, command).method(method).parameters(SIGNED).body(BodyKind::Command(*kind));
+        // A purchase that finds no worker creates nothing.
+        let others: &[Success] =
+            if *kind == Kind::BuyContract { &[Success::Command(200, Kind::BuyContract)] } else { &[] };
+        route.responds(Success::Command(*status, *kind)).or(others)
     });
-    let others = [
-        get(
-            "/api/v1/contracts/jobs/shards/{shard}",
-            "Get the part of a shard that is in memory, in the format of its file",
-            shard,
-        )
-        .content_types(&["application/octet-stream"]),
-        post("/api/v1/market/mailbox", "Send a letter to the owner of a key", send_letter).body(BodyKind::Json(LETTER)),
-        post("/api/v1/commands", "Submit a signed command", raw_command).body(BodyKind::Bytes),
-        post("/api/v1/commands/encode", "Get the bytes to sign for a command; changes nothing", encode)
-            .body(BodyKind::Json(ENCODE))
-            .scope(Scope::Read),
-        post("/api/v1/protocols/payout", "Always refused: only the jobs contract pays out", |_, _| {
-            Err(Problem::new("contract_only", "registry.payout is called by jobs.payout only"))
-        })
-        .body(BodyKind::Bytes),
-    ];
-    views.chain(commands).chain(others).collect()
+    views.chain(commands).chain(OTHERS.iter().copied()).collect()
 });
 
-pub fn routes() -> impl Iterator<Item = &'static Route> {
-    ROUTES.iter()
+static OTHERS: &[Route] = &[
+    get(
+        "download_shard",
+        "/api/v1/contracts/jobs/shards/{shard}",
+        "Get the part of a shard that is in memory, in the format of its file",
+        shard,
+    )
+    .parameters(&[required("shard", Text, "Number of the shard")])
+    .sends(&["application/octet-stream"]),
+    post("send_letter", "/api/v1/market/mailbox", "Send a letter to the owner of a key", send_letter)
+        .body(BodyKind::Json(LETTER))
+        .creates(schema::SENT_LETTER),
+    post("submit_command", "/api/v1/commands", "Submit a signed command", raw_command)
+        .body(BodyKind::Bytes)
+        .returns(COMMAND_REPLY)
+        .or(&[Success::Json(201, COMMAND_REPLY)]),
+    post("encode_command", "/api/v1/commands/encode", "Get the bytes to sign for a command; changes nothing", encode)
+        .scope(Scope::Read)
+        .body(BodyKind::Json(ENCODE))
+        .returns(schema::ENCODED),
+    post("pay_protocol", "/api/v1/protocols/payout", "Always refused: only the jobs contract pays out", |_, _| {
+        Err(Problem::new("contract_only", "registry.payout is called by jobs.payout only"))
+    })
+    .body(BodyKind::Bytes),
+];
+
+pub fn routes() -> &'static [Route] {
+    &ROUTES
 }
 
 /// Returns what the masters show under the same path.
@@ -208,7 +315,7 @@ fn is_argument(argument: &str, parameter: &str) -> bool {
 /// The arguments of a command that are not in its path.
 pub fn body_arguments(kind: Kind, route: &Route) -> impl Iterator<Item = &'static action::Field> {
     let arguments = kind.action().arguments.iter();
-    arguments.filter(move |(name, _)| !route.parameters().any(|parameter| is_argument(name, parameter)))
+    arguments.filter(move |(name, _)| !route.path_parameters().any(|parameter| is_argument(name, parameter)))
 }
 
 /// The bytes that the account signs.
@@ -228,8 +335,8 @@ fn submit(connection: &mut Connection, kind: Kind, command: &[u8]) -> ApiResult 
     let result = action::result(kind, &reply.outcome?)?;
     // A purchase that found no worker succeeds with a reason, and creates nothing.
     let is_refused = result["reason"].as_str().is_some_and(|reason| !reason.is_empty());
-    let known = COMMANDS.iter().find(|(_, _, known, _)| *known == kind && !is_refused);
-    let status = known.map_or(OK, |(.., status)| *status);
+    let known = COMMANDS.iter().find(|(_, _, _, known, ..)| *known == kind && !is_refused);
+    let status = if known.is_some_and(|(.., status, _)| *status == 201) { StatusCode::CREATED } else { StatusCode::OK };
     let body = json!({
         "ok": true,
         "height": reply.height,
@@ -262,7 +369,7 @@ fn send_letter(connection: &mut Connection, call: &Call) -> ApiResult {
     let signature = signature("signature", &text("signature")?)?;
     let letter = draft.with_signature(connection.ledger_uuid()?, &signature);
     let reply = connection.command(&letter).map_err(Problem::of_change)?;
-    Ok((CREATED, axum::Json(json!({ "id": text::hex(&reply.outcome?) }))).into_response())
+    Ok((StatusCode::CREATED, axum::Json(json!({ "id": text::hex(&reply.outcome?) }))).into_response())
 }
 
 fn encode(connection: &mut Connection, call: &Call) -> ApiResult {

@@ -25,6 +25,7 @@ mod pool;
 mod problem;
 mod reply;
 mod route;
+mod schema;
 mod server;
 mod signer;
 mod tasks;

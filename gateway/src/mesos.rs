@@ -7,24 +7,35 @@ use serde_json::{Value, json};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{ChunkState, NodeState, Role};
 
-use crate::call::{BodyKind, Call, LIMIT_MAX, Route, get, post};
-use crate::field::{BodyField, FieldType, required};
+use crate::call::{BodyKind, Call, Route, get, post};
+use crate::field::FieldType::{Text, Word};
+use crate::field::{LIMIT, LIMIT_MAX, NUMBER, objects, optional};
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
+use crate::schema::mesos::{AGENTS, RESPONSE, STATE, TASKS};
 
 /// The port of a Mesos agent, for nodes whose address has none.
 const AGENT_PORT: u16 = 5051;
 const TASKS_MAX: usize = 1000;
-const OPERATE: &[BodyField] = &[required("type", FieldType::Word(&["GET_AGENTS", "GET_TASKS"]), "The call")];
+
+objects! {
+    OPERATE "MesosCall" {
+        "type": Word(&["GET_AGENTS", "GET_TASKS"]), "The call";
+    }
+}
 
 pub static ROUTES: &[Route] = &[
-    get("/master/slaves", "List workers with their contributions", slaves).query(&["slave_id"]),
-    get("/master/state", "Get the leader, the dispatchers and the workers", state),
-    get("/master/tasks", "List chunks, those of the newest jobs first", tasks)
-        .query(&["limit", "offset"])
+    get("list_mesos_agents", "/master/slaves", "List workers with their contributions", slaves)
+        .parameters(&[optional("slave_id", Text, "Only the worker with this UUID")])
+        .returns(AGENTS),
+    get("get_mesos_state", "/master/state", "Get the leader, the dispatchers and the workers", state).returns(STATE),
+    get("list_mesos_tasks", "/master/tasks", "List chunks, those of the newest jobs first", tasks)
+        .parameters(&[LIMIT, optional("offset", NUMBER, "Number of chunks to skip")])
+        .returns(TASKS)
         .reads_storage(),
-    post("/api/v1", "Run a call of the Mesos operator API: GET_AGENTS or GET_TASKS", operate)
+    post("call_mesos", "/api/v1", "Run a call of the Mesos operator API: GET_AGENTS or GET_TASKS", operate)
         .body(BodyKind::Json(OPERATE))
+        .returns(RESPONSE)
         .reads_storage(),
 ];
 

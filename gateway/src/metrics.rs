@@ -9,7 +9,9 @@ use wire::{NodeState, Role};
 use crate::call::Call;
 use crate::reply::{self, ApiResult};
 
-pub fn show(connection: &mut Connection, _: &Call) -> ApiResult {
+pub const PLAIN: &str = "text/plain; charset=utf-8";
+
+pub fn show(connection: &mut Connection, call: &Call) -> ApiResult {
     let (status, nodes) = (connection.status()?, connection.nodes()?);
     let mut metrics = Metrics::default();
     metrics.gauge("jobs_live", "Jobs that have not ended.", status.jobs_live);
@@ -39,5 +41,7 @@ pub fn show(connection: &mut Connection, _: &Call) -> ApiResult {
     let workers = nodes.iter().filter(|node| node.role == Role::Worker);
     let cpus = workers.map(|node| (labels(node), f64::from(node.cpus_milli) / 1000.0));
     metrics.gauges("worker_cpus", "CPUs that the worker offers.", cpus);
-    Ok(reply::bytes(CONTENT_TYPE, metrics.finish()))
+    // Prometheus asks for this content type. Generated clients refuse it.
+    let is_wanted = call.header("accept").is_some_and(|types| types.contains("openmetrics-text"));
+    Ok(reply::bytes(if is_wanted { CONTENT_TYPE } else { PLAIN }, metrics.finish()))
 }

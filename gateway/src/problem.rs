@@ -16,7 +16,7 @@ const STATUSES: &[(u16, &str)] = &[
     (400, "kind_unknown field_unknown"),
     (401, "unauthorized sender_unknown signature_invalid"),
     (403, "not_authorized contract_only registration_closed signer_not_listed grant_missing funder_mismatch"),
-    (404, "not_registered"),
+    (404, "not_registered not_found"),
     (
         409,
         "nonce_replayed account_exists pubkey_exists grant_exists token_exists supply_exceeded \

@@ -1,98 +1,211 @@
 //! All calls of the API, one entry each. The server takes its paths from this list, and the OpenAPI document its
-//! descriptions.
+//! descriptions and types.
 
 use axum::http::Method;
 use wire::Scope;
 
-use crate::call::{BodyKind, Route, get, post, stream};
+use crate::call::{BodyKind, Route, Success, get, post, stream};
+use crate::field::FieldType::{Flag, List, Pattern, Text, Word};
+use crate::field::{AFTER, ApiField, LAST, LIMIT, NUMBER, optional, required};
+use crate::schema::engine::{
+    CANCELED, CHUNK, CHUNK_STATE, DELETED, DRAINED, EXPLANATION, FILE, JOB, JOB_INPUT, NODE, PARTIAL_UPLOAD, STATUS,
+    STORED_FILE, SUBMITTED,
+};
+use crate::schema::ledger::EVENT;
 use crate::{cluster, draft, files, jobs, ledger, mesos, metrics, tasks};
 
-const BYTES: &[&str] = &["application/octet-stream"];
+const NODE_ID: ApiField = required("id", Text, "Name or UUID of the node");
+const JOB_ID: ApiField = required("id", Text, "Number of the job, its UUID, the beginning of its UUID, or last");
+const CHUNK_NUMBER: ApiField = required("n", NUMBER, "Number of the chunk in the array");
+const STATE: ApiField = optional("state", CHUNK_STATE, "Only the chunks in this state");
+const ADDRESS: ApiField = required(
+    "address",
+    Pattern("^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}(@[0-9]{1,18}[+][0-9]{1,18})?$"),
+    "UUID of a stored file, or UUID@OFFSET+LENGTH for a piece of it",
+);
+const CONTENT_RANGE: ApiField = optional(
+    "Content-Range",
+    Text,
+    "bytes FIRST-LAST/LENGTH sends a part, which must not leave a gap. bytes */LENGTH asks how much has been received",
+);
+const INCOMPLETE: Success = Success::Json(202, PARTIAL_UPLOAD);
 
-/// The calls for jobs, files and nodes.
-static ENGINE: &[Route] = &[
-    get("/api/v1/status", "Get the state of the cluster", cluster::status),
-    get("/metrics", "Get metrics in the OpenMetrics text format", metrics::show)
-        .content_types(&[node::metrics::CONTENT_TYPE]),
-    get("/api/v1/nodes", "List nodes", cluster::nodes),
-    get("/api/v1/nodes/{id}", "Get a node by its UUID or name", cluster::node),
-    get("/api/v1/nodes/{id}/chunks", "List the chunks that run on a node, newest jobs first", cluster::chunks)
-        .query(&["limit"]),
-    post("/api/v1/nodes/{id}/drain", "Drain a node: it accepts no new work", cluster::drain).scope(Scope::Admin),
-    post("/api/v1/nodes/{id}/undrain", "Let a drained node accept work again", cluster::undrain).scope(Scope::Admin),
-    get("/api/v1/jobs", "List jobs by number; with last, the newest first", jobs::list)
-        .query(&["after", "limit", "all", "last"]),
-    post("/api/v1/jobs", "Submit a job", jobs::submit).body(BodyKind::Json(draft::FIELDS)),
-    get("/api/v1/jobs/{id}", "Get a job by number, UUID or UUID prefix; last is the newest", jobs::info),
-    get("/api/v1/jobs/{id}/explain", "Say why a job waits, and group its failures by their cause", jobs::explain)
-        .reads_storage(),
-    post("/api/v1/jobs/{id}/hold", "Start nothing more of a job; what runs continues", jobs::hold),
-    post("/api/v1/jobs/{id}/release", "Let a held job start", jobs::release),
-    post(
-        "/api/v1/jobs/{id}/resubmit",
-        "Submit a job again as a new job, or with state only its chunks in this state",
-        jobs::resubmit,
-    )
-    .query(&["state"]),
-    post("/api/v1/jobs/{id}/cancel", "Cancel the chunks of a job that have not ended", jobs::cancel),
+static CLUSTER: &[Route] = &[
+    get("get_status", "/api/v1/status", "Get the state of the cluster", cluster::status).returns(STATUS),
+    get("get_metrics", "/metrics", "Get metrics in the OpenMetrics text format", metrics::show)
+        .sends(&[metrics::PLAIN]),
+    get("list_nodes", "/api/v1/nodes", "List nodes", cluster::nodes).returns(List(&NODE)),
+    get("get_node", "/api/v1/nodes/{id}", "Get a node", cluster::node).parameters(&[NODE_ID]).returns(NODE),
     get(
-        "/api/v1/jobs/{id}/inputs",
-        "List the input files of a job, with their paths in $ZG_INPUT_DIR; only the first 100 once the job has ended",
-        jobs::inputs,
+        "list_node_chunks",
+        "/api/v1/nodes/{id}/chunks",
+        "List the chunks that run on a node, newest jobs first",
+        cluster::chunks,
     )
-    .query(&["after", "limit"]),
+    .parameters(&[NODE_ID, LIMIT])
+    .returns(List(&CHUNK)),
+    post("drain_node", "/api/v1/nodes/{id}/drain", "Drain a node: it accepts no new work", cluster::drain)
+        .scope(Scope::Admin)
+        .parameters(&[NODE_ID])
+        .returns(DRAINED),
+    post("undrain_node", "/api/v1/nodes/{id}/undrain", "Let a drained node accept work again", cluster::undrain)
+        .scope(Scope::Admin)
+        .parameters(&[NODE_ID])
+        .returns(DRAINED),
     get(
-        "/api/v1/jobs/{id}/chunks",
-        "List the chunks of a job with their results. outputs is null while storage is not responding",
-        jobs::chunks,
-    )
-    .query(&["state", "after", "limit"])
-    .reads_storage(),
-    get(
-        "/api/v1/jobs/{id}/states",
-        "Get the states of all chunks, one byte each: 0 waiting, 1 running, 2 finished, 3 failed, 4 canceled, 5 aborted",
-        jobs::states,
-    )
-    .content_types(BYTES),
-    stream(
-        "/api/v1/jobs/{id}/chunks/{n}/logs",
-        "Get the output of a chunk from offset on, or its last tail bytes; with follow, until the chunk has ended. If the chunk \
-         runs again with another output, or overwrites its output, the response ends incomplete: start again from the beginning",
-        jobs::logs,
-    )
-    .query(&["stream", "offset", "tail", "follow", "attempt"])
-    .content_types(&["text/plain; charset=utf-8"]),
-    stream(
-        "/api/v1/jobs/{id}/results",
-        "Download all files that a job has made as a tar archive, with a directory for each chunk of an array",
-        jobs::results,
-    )
-    .content_types(&["application/x-tar"]),
-    get("/api/v1/files", "List files; with last, the newest first", files::list).query(&["after", "limit", "last"]),
-    post(
-        "/api/v1/files",
-        "Store a file, under a name for people; with an Idempotency-Key, it can be sent in parts",
-        files::put_new,
-    )
-        .query(&["name"])
-        .body(BodyKind::File),
-    stream("/api/v1/files/{address}", "Download a file or a piece of one; supports Range", files::get)
-        .content_types(files::CONTENT_TYPES),
-    get("/api/v1/files/{address}/info", "Get the record of a file", files::info),
-    post("/api/v1/files/{address}", "Store the file with this UUID, whole or in parts", files::put)
-        .method(&Method::PUT)
-        .body(BodyKind::File),
-    post("/api/v1/files/{address}", "Delete a file once no job uses it", files::delete).method(&Method::DELETE),
-    get(
+        "list_events",
         "/api/v1/events",
         "List past events of the ledger; with Accept: text/event-stream, stream all events of the cluster from now on",
         ledger::view,
     )
-    .query(&["after", "limit"])
-    .content_types(&["application/json", "text/event-stream"])
+    .parameters(&[AFTER, LIMIT])
+    .returns(List(&EVENT))
+    .or(&[Success::Content(200, &["text/event-stream"])])
     .streams_events(),
 ];
 
+static JOBS: &[Route] = &[
+    get("list_jobs", "/api/v1/jobs", "List jobs by number", jobs::list)
+        .parameters(&[
+            optional("all", Flag, "Include jobs that have ended"),
+            optional("last", Flag, "List all jobs, the newest first"),
+            AFTER,
+            LIMIT,
+        ])
+        .returns(List(&JOB)),
+    post("submit_job", "/api/v1/jobs", "Submit a job", jobs::submit)
+        .parameters(&[optional("Idempotency-Key", Text, "Any text: requests with the same one submit the job only once")])
+        .body(BodyKind::Json(draft::JOB_REQUEST))
+        .creates(SUBMITTED),
+    get("get_job", "/api/v1/jobs/{id}", "Get a job", jobs::info).parameters(&[JOB_ID]).returns(JOB),
+    get("explain_job", "/api/v1/jobs/{id}/explain", "Say why a job waits, and group its failures by cause", jobs::explain)
+        .parameters(&[JOB_ID])
+        .returns(EXPLANATION)
+        .reads_storage(),
+    post("hold_job", "/api/v1/jobs/{id}/hold", "Start nothing more of a job; running chunks continue", jobs::hold)
+        .parameters(&[JOB_ID])
+        .returns(JOB),
+    post("release_job", "/api/v1/jobs/{id}/release", "Let a held job start", jobs::release)
+        .parameters(&[JOB_ID])
+        .returns(JOB),
+    post("resubmit_job", "/api/v1/jobs/{id}/resubmit", "Submit a job again as a new job", jobs::resubmit)
+        .parameters(&[JOB_ID, STATE])
+        .creates(SUBMITTED),
+    post("cancel_job", "/api/v1/jobs/{id}/cancel", "Cancel the chunks of a job that have not ended", jobs::cancel)
+        .parameters(&[JOB_ID, optional("chunks", Text, "Only these chunks, such as 3 or 1,5-9")])
+        .returns(CANCELED),
+    get(
+        "list_job_inputs",
+        "/api/v1/jobs/{id}/inputs",
+        "List the input files of a job; only the first 100 once the job has ended",
+        jobs::inputs,
+    )
+    .parameters(&[JOB_ID, AFTER, LIMIT])
+    .returns(List(&JOB_INPUT)),
+    get("list_chunks", "/api/v1/jobs/{id}/chunks", "List the chunks of a job with their results", jobs::chunks)
+        .parameters(&[JOB_ID, STATE, AFTER, LIMIT])
+        .returns(List(&CHUNK))
+        .reads_storage(),
+    get("get_chunk", "/api/v1/jobs/{id}/chunks/{n}", "Get a chunk with its result", jobs::chunk)
+        .parameters(&[JOB_ID, CHUNK_NUMBER])
+        .returns(CHUNK)
+        .reads_storage(),
+    get(
+        "get_chunk_states",
+        "/api/v1/jobs/{id}/states",
+        "Get the states of all chunks, one byte each: 0 waiting, 1 running, 2 finished, 3 failed, 4 canceled, 5 aborted",
+        jobs::states,
+    )
+    .parameters(&[JOB_ID])
+    .sends(&["application/octet-stream"]),
+    stream(
+        "get_chunk_log",
+        "/api/v1/jobs/{id}/chunks/{n}/logs",
+        "Get the output of a chunk. If the chunk runs again with another output, or overwrites its output, the response ends \
+         incomplete: start again from the beginning",
+        jobs::logs,
+    )
+    .parameters(&[
+        JOB_ID,
+        CHUNK_NUMBER,
+        optional("stream", Word(&["stdout", "stderr"]), "Standard output (the default) or standard error"),
+        optional("offset", NUMBER, "Number of bytes to skip"),
+        optional("tail", NUMBER, "Only this many bytes at the end"),
+        optional("follow", Flag, "Continue until the chunk has ended"),
+        optional("attempt", NUMBER, "Number of the attempt. Default: the last one"),
+    ])
+    .sends(&["text/plain; charset=utf-8"]),
+    stream(
+        "download_results",
+        "/api/v1/jobs/{id}/results",
+        "Download all files that a job has made as a tar archive, with a directory for each chunk of an array",
+        jobs::results,
+    )
+    .parameters(&[JOB_ID, optional("chunk", NUMBER, "Only the files of this chunk, without its directory")])
+    .sends(&["application/octet-stream"]),
+];
+
+static FILES: &[Route] = &[
+    get("list_files", "/api/v1/files", "List files", files::list).parameters(&[LAST, AFTER, LIMIT]).returns(List(&FILE)),
+    post("upload_file", "/api/v1/files", "Store a file; with an Idempotency-Key, it can be sent in parts", files::put_new)
+        .parameters(&[
+            optional("name", Text, "Display name. A file with a name is kept for at least a week"),
+            optional(
+                "Idempotency-Key",
+                Text,
+                "Any text. A later request with the same one resumes the upload, or learns within a day that the file was stored",
+            ),
+            CONTENT_RANGE,
+        ])
+        .body(BodyKind::File)
+        .creates(STORED_FILE)
+        .or(&[INCOMPLETE]),
+    stream("download_file", "/api/v1/files/{address}", "Download a file or a piece of one", files::get)
+        .parameters(&[
+            ADDRESS,
+            optional("name", Text, "Name of the download. Its extension sets the content type of a picture"),
+            optional("Range", Text, "Only some bytes, such as bytes=0-99"),
+        ])
+        .sends(files::CONTENT_TYPES)
+        .or(&[Success::Content(206, files::CONTENT_TYPES)]),
+    get("get_file", "/api/v1/files/{address}/info", "Get the record of a file", files::info)
+        .parameters(&[ADDRESS])
+        .returns(FILE),
+    post("put_file", "/api/v1/files/{address}", "Store the file with this UUID, whole or in parts", files::put)
+        .method(&Method::PUT)
+        .parameters(&[ADDRESS, CONTENT_RANGE])
+        .body(BodyKind::File)
+        .creates(STORED_FILE)
+        .or(&[Success::Json(200, STORED_FILE), INCOMPLETE]),
+    post("delete_file", "/api/v1/files/{address}", "Delete a file once no job uses it", files::delete)
+        .method(&Method::DELETE)
+        .parameters(&[ADDRESS])
+        .returns(DELETED),
+];
+
+/// The calls that belong together. Generated clients have a module or a class for each group.
+pub struct RouteGroup {
+    pub tag: &'static str,
+    pub about: &'static str,
+    pub routes: &'static [Route],
+}
+
+pub fn groups() -> [RouteGroup; 6] {
+    let group = |tag, about, routes| RouteGroup { tag, about, routes };
+    [
+        group("jobs", "Submit jobs, follow them, and read their results", JOBS),
+        group("files", "Store and read files", FILES),
+        group("cluster", "The state of the cluster and its nodes", CLUSTER),
+        group("tasks", "Register container images as tasks, and run them", tasks::ROUTES),
+        group(
+            "ledger",
+            "Accounts, payments, the market and reservations. Changes are signed commands",
+            ledger::routes(),
+        ),
+        group("mesos", "The cluster in the format of the Mesos API", mesos::ROUTES),
+    ]
+}
+
 pub fn all() -> impl Iterator<Item = &'static Route> {
-    ENGINE.iter().chain(tasks::ROUTES).chain(mesos::ROUTES).chain(ledger::routes())
+    groups().into_iter().flat_map(|group| group.routes)
 }

@@ -26,7 +26,7 @@ use wire::Scope;
 use crate::access::AccessControl;
 use crate::call::{BodyKind, Call, Handler, Route, parse_query};
 use crate::config::{Config, Error};
-use crate::field::JsonBody;
+use crate::field::{FieldType, JsonBody, ObjectType};
 use crate::images::Importer;
 use crate::pool::{Pool, TokenPools};
 use crate::problem::Problem;
@@ -197,7 +197,7 @@ async fn ready(State(gateway): State<Arc<Gateway>>) -> Result<&'static str, Prob
 
 async fn describe(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
     gateway.access.check_token(&gateway.pool, &headers, Scope::Read, true).await?;
-    reply::json(openapi::document())
+    reply::json(openapi::document("/"))
 }
 
 /// Sets the cookie with which a browser can download files and receive events, to which no script can add the token.
@@ -277,7 +277,8 @@ const FORM_TYPES: [&str; 2] = ["multipart/form-data", "application/x-www-form-ur
 async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<(), Problem> {
     match call.body {
         BodyKind::Empty => {}
-        BodyKind::Json(fields) => {
+        BodyKind::Json(kind) => {
+            let FieldType::Object(ObjectType { fields, .. }) = kind else { unreachable!("a body is an object") };
             call.fields.0 = body::object(&body::read(body).await?)?;
             call.fields.0.values_mut().for_each(body::make_whole);
             if let Some(name) = call.fields.0.keys().find(|name| fields.iter().all(|field| field.name != *name)) {

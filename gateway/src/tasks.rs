@@ -12,56 +12,102 @@ use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};
 use wire::Scope;
 
-use crate::call::{BodyKind, Call, LIMIT, LIMIT_MAX, Route, get, post};
-use crate::field::FieldType::{CommandLine, Number, Pairs, Text, Word};
-use crate::field::{ACCOUNT, BodyField, optional, required};
+use crate::call::{BodyKind, Call, LIMIT_DEFAULT, Route, Success, get, post};
+use crate::field::FieldType::{Either, Flag, List, Number, Text, Word};
+use crate::field::{
+    ACCOUNT, AFTER, ApiField, LAST, LIMIT, LIMIT_MAX, NUMBER, PAIRS, TEXTS, UUID, objects, optional, required,
+};
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
+use crate::schema::task::{DETAIL, RESULT, RESULT_REFERENCE, RUN_STATUS, STOPPED, TASK, TASK_REFERENCE};
 use crate::signer::Signer;
 use crate::uploads;
 
-const CREATE: &[BodyField] = &[
-    required("repository", Text, "An image, such as redis:7 or registry.example.org/redis, or file:UUID"),
-    optional("name", Text, "Display name. Default: the repository"),
-    optional("status", Text, "Ignored"),
-];
-const RUN: &[BodyField] = &[
-    optional("operation", Word(&["RUN"]), "The operation"),
-    optional("task_id", Number(0, u64::MAX), "The same ID as in the path"),
-    optional("times", Number(1, TIMES_MAX), "How many times to run the image. Default: 1"),
-    optional("command", CommandLine, "Overrides the image's command. A string is split as a shell does"),
-    optional("parameters", Pairs, "Environment variables"),
-    optional("researcher", ACCOUNT, "The account that pays for the run"),
-];
-const REFRESH: &[BodyField] = &[optional("repository", Text, "The new image. Default: the same repository")];
-const STOP: &[BodyField] =
-    &[required("operation", Word(&["CANCEL", "KILL"]), "CANCEL stops queued executions, KILL also running ones")];
+objects! {
+    CREATE "TaskRequest" {
+        "repository": Text, "An image, such as redis:7 or registry.example.org/redis, or file:UUID";
+        "name"?: Text, "Display name. Default: the repository";
+        "status"?: Text, "Ignored";
+    }
+    RUN "RunRequest" {
+        "operation"?: Word(&["RUN"]), "The operation";
+        "task_id"?: NUMBER, "The same ID as in the path";
+        "times"?: Number(1, TIMES_MAX), "How many times to run the image. Default: 1";
+        "command"?: Either(&[Text, TEXTS]), "Overrides the image's command. A string is split as a shell does";
+        "parameters"?: PAIRS, "Environment variables";
+        "researcher"?: ACCOUNT, "The account that pays for the run";
+    }
+    REFRESH "RefreshRequest" {
+        "repository"?: Text, "The new image. Default: the same repository";
+    }
+    STOP "StopRequest" {
+        "operation": Word(&["CANCEL", "KILL"]), "CANCEL stops queued executions, KILL also running ones";
+    }
+}
 
 /// The maximum length of an `Idempotency-Key`, in bytes.
 const KEY_SIZE_MAX: usize = 64;
 
+const TASK_ID: ApiField = required("task_id", NUMBER, "Number of the task");
+const RESULT_ID: ApiField = required("result_id", NUMBER, "Number of the result");
+const DETAIL_ID: ApiField = required("detail_id", NUMBER, "Number of the execution");
+const KEY: ApiField =
+    optional("Idempotency-Key", Text, "At most 64 bytes: requests with the same key take effect only once");
+
 pub static ROUTES: &[Route] = &[
-    get("/task/", "List tasks", tasks).query(&["available", "after", "limit"]),
-    post("/task/", "Register a container image as a task", create).body(BodyKind::Json(CREATE)),
-    get("/task/{task_id}/", "Get a task", task),
-    post("/task/{task_id}/", "Run a task", run).body(BodyKind::Json(RUN)),
-    post("/task/{task_id}/", "Remove a task; the results of its runs stay", remove).method(&Method::DELETE),
-    post("/task/{task_id}/refresh/", "Import the image of a task again, or replace it by another one", refresh).body(BodyKind::Json(REFRESH)),
-    get("/result/", "List results; with last, the newest first", results)
-        .query(&["task_id", "job", "status", "after", "limit", "last"]),
-    get("/result/{result_id}/", "Get a result", result),
-    post("/result/{result_id}/", "Stop a result", stop).body(BodyKind::Json(STOP)),
-    get(
-        "/result/{result_id}/detail/",
-        "List the executions of a result. output_digest is null until an execution has succeeded, and while storage is not \
-         responding",
-        details,
+    get("list_tasks", "/task/", "List tasks", tasks)
+        .parameters(&[optional("available", Flag, "Only tasks that can be run"), AFTER, LIMIT])
+        .returns(List(&TASK)),
+    post("create_task", "/task/", "Register a container image as a task, or repeat a failed import", create)
+        .parameters(&[KEY])
+        .body(BodyKind::Json(CREATE))
+        .creates(TASK_REFERENCE)
+        .or(&[Success::Json(200, TASK_REFERENCE)]),
+    get("get_task", "/task/{task_id}/", "Get a task", task).parameters(&[TASK_ID]).returns(TASK),
+    post("run_task", "/task/{task_id}/", "Run a task", run)
+        .parameters(&[TASK_ID, KEY])
+        .body(BodyKind::Json(RUN))
+        .returns(RESULT_REFERENCE),
+    post("remove_task", "/task/{task_id}/", "Remove a task; the results of its runs stay", remove)
+        .method(&Method::DELETE)
+        .parameters(&[TASK_ID])
+        .returns(TASK_REFERENCE),
+    post(
+        "refresh_task",
+        "/task/{task_id}/refresh/",
+        "Import the image of a task again, or replace it by another one. If that fails, the task keeps its image and has an error",
+        refresh,
     )
-    .query(&["after", "limit"])
-    .reads_storage(),
-    get("/result/{result_id}/detail/{detail_id}/", "Get an execution", detail).reads_storage(),
-    post("/result/{result_id}/detail/{detail_id}/", "Stop an execution", stop_detail)
+    .parameters(&[TASK_ID])
+    .body(BodyKind::Json(REFRESH))
+    .returns(TASK),
+    get("list_results", "/result/", "List results", results)
+        .parameters(&[
+            optional("task_id", NUMBER, "Only the results of this task"),
+            optional("job", UUID, "Only the result whose job has this UUID"),
+            optional("status", RUN_STATUS, "Only results with this status"),
+            LAST,
+            AFTER,
+            LIMIT,
+        ])
+        .returns(List(&RESULT)),
+    get("get_result", "/result/{result_id}/", "Get a result", result).parameters(&[RESULT_ID]).returns(RESULT),
+    post("stop_result", "/result/{result_id}/", "Stop a result", stop)
+        .parameters(&[RESULT_ID])
         .body(BodyKind::Json(STOP))
+        .returns(STOPPED),
+    get("list_details", "/result/{result_id}/detail/", "List the executions of a result", details)
+        .parameters(&[RESULT_ID, AFTER, LIMIT])
+        .returns(List(&DETAIL))
+        .reads_storage(),
+    get("get_detail", "/result/{result_id}/detail/{detail_id}/", "Get an execution", detail)
+        .parameters(&[RESULT_ID, DETAIL_ID])
+        .returns(DETAIL)
+        .reads_storage(),
+    post("stop_detail", "/result/{result_id}/detail/{detail_id}/", "Stop an execution", stop_detail)
+        .parameters(&[RESULT_ID, DETAIL_ID])
+        .body(BodyKind::Json(STOP))
+        .returns(STOPPED)
         .reads_storage(),
 ];
 
@@ -234,6 +280,7 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = call
         .query
         .get("job")
+        .filter(|job| !job.is_empty())
         .map(|job| job.parse().map_err(|_| Problem::field("job", format!("'{job}' is not a UUID"))));
     let (filter, status) = (ResultFilter { task, job: job.transpose()? }, call.query.get("status"));
     if let Some(status) = status.filter(|status| !STATUSES.contains(&status.as_str())) {
@@ -243,7 +290,7 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
     let mut next = call.query.get("after").map(|after| client::escaped(after));
     let mut results = Vec::new();
     // The masters cannot filter by status, so results are filtered here until the page is full.
-    let page_limit = if status.is_some() { limit.max(LIMIT) } else { limit };
+    let page_limit = if status.is_some() { limit.max(LIMIT_DEFAULT) } else { limit };
     loop {
         let page;
         (page, next) = connection.results(filter, is_newest_first, next.as_deref(), page_limit)?;

@@ -21,7 +21,8 @@ use wire::{ArraySpec, FileAddress, FileId, JobId, WallTime, bytes_text, limit};
 use super::command::{self, Program};
 use super::failure::Failure;
 use super::flag_value::{absolute_pattern, environment, inner_path, inputs, is_stdin, lines, output_glob, source};
-use super::flags::{AfterJob, JobFlags, SINGLETON};
+use super::flags::{AfterJob, JobFlags};
+use super::layout::OPERATOR;
 use super::output::Output;
 use super::{ledger, results, script};
 
@@ -45,6 +46,13 @@ pub struct JobSource {
     pub program_file: Option<FileAddress>,
     /// The lines of the chunks, instead of those in a file.
     pub entries: Vec<Vec<u8>>,
+}
+
+/// The UUID of a new job or graph.
+pub fn job_id(connection: &Connection, key: Option<&str>) -> JobId {
+    let account =
+        || ledger::own_account(connection.cluster()).unwrap_or_else(|| OPERATOR.parse().expect("a valid name"));
+    key.map_or_else(JobId::now, |key| client::job_of_key(account(), key))
 }
 
 /// Builds jobs that are submitted together.
@@ -167,7 +175,7 @@ impl<'a> DraftBuilder<'a> {
     fn set_plain(&mut self, flags: &JobFlags) -> Result<(), Failure> {
         let here = std::env::current_dir()
             .map_err(|error| Failure::new("local_file", format!("cannot find the current directory: {error}")))?;
-        self.draft.job = flags.idempotency_key.unwrap_or_else(JobId::now);
+        self.draft.job = job_id(self.connection, flags.idempotency_key.as_deref());
         let spec = &mut self.draft.spec;
         spec.name = flags.name.clone().unwrap_or_default().into_vec();
         spec.environment = flags.env.iter().map(|pair| environment(pair)).collect::<Result<_, _>>()?;
@@ -204,13 +212,9 @@ impl<'a> DraftBuilder<'a> {
             spec.begin_at = WallTime(self.connection.clock().wall().0 + wait_ms * 1_000);
         }
         for AfterJob { kind, job } in &flags.after {
-            if job == SINGLETON {
-                let name = self.draft.spec.name.clone();
-                if name.is_empty() {
-                    return Err(Failure::usage("--after singleton needs a --name"));
-                }
-                let same = self.connection.jobs(false)?.into_iter().filter(|job| job.num_jobs == 0 && job.name == name);
-                self.draft.spec.after.extend(same.map(|job| Dependency { kind: *kind, job: job.job }));
+            if job == client::SINGLETON {
+                let same = self.connection.after_namesakes(self.draft.job, &self.draft.spec.name)?;
+                self.draft.spec.after.extend(same);
                 continue;
             }
             let job = match self.earlier(job) {

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use client::SINGLETON;
 use client::definition::{RetryOn, parse_signal};
 use client::quantity::{parse_cpus_milli, parse_duration_ms, parse_size, parse_wait_ms};
 use ledger::Name;
 use wire::job::EarlySignal;
-use wire::{ArraySpec, DependencyKind, JobId, Keep};
+use wire::{ArraySpec, DependencyKind, Keep};
 
 use super::flag_value::begin_ms;
 
@@ -168,9 +169,9 @@ pub struct JobFlags {
     /// What to keep of failed and canceled chunks: all, streams (standard output and error) or none [default: all]
     #[arg(long, value_name = "WHAT", value_parser = parse_keep)]
     pub keep: Option<Keep>,
-    /// UUID of the job; submitting it again does not create another job
-    #[arg(long, value_name = "UUID")]
-    pub idempotency_key: Option<JobId>,
+    /// Any text; submitting the job again with the same one does not create another job
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    pub idempotency_key: Option<String>,
 }
 
 /// A job that has to end first.
@@ -180,9 +181,6 @@ pub struct AfterJob {
     /// As the masters resolve it: a number, `last`, or the beginning of a UUID.
     pub job: String,
 }
-
-/// Stands for all live jobs of the same account with the same name.
-pub const SINGLETON: &str = "singleton";
 
 fn parse_after(text: &str) -> Result<AfterJob, String> {
     if text == SINGLETON {

@@ -39,7 +39,7 @@ pub fn prepare(
 ) -> Result<GraphDraft, Failure> {
     let mut shared = read(path)?;
     let wrong = |what: String| Failure::usage(format!("{}: {what}", path.display()));
-    let graph = flags.idempotency_key.take().unwrap_or_else(JobId::now);
+    let graph = super::draft::job_id(connection, flags.idempotency_key.take().as_deref());
     let mut tables = match shared.remove("job") {
         Some(Value::Array(jobs)) if !jobs.is_empty() => jobs,
         Some(_) => return Err(wrong("'job' is not a list of jobs".into()).hint("Begin each job with [[job]]")),
@@ -92,7 +92,7 @@ pub fn prepare(
         }
         let mut source = source(place, values)?;
         source.flags = flags.clone().over(source.flags.over(self::source(&path.display().to_string(), &shared)?.flags));
-        source.flags.idempotency_key = Some(*id);
+        source.flags.idempotency_key = Some(id.to_string());
         builder.add(source).map_err(|failure| failure.at(place))?;
     }
     Ok(GraphDraft { graph, name, jobs: builder.finish()? })

@@ -7,10 +7,10 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use crate::access;
 use crate::containers::{an_image, can_run_containers};
 use crate::dev::{Dev, cases, run, run_cases, until};
 use crate::processes::{Process, address, processes_of};
+use crate::{access, openapi};
 
 #[test]
 fn on_one_cluster() {
@@ -22,6 +22,8 @@ fn on_one_cluster() {
         other_machines_are_served_over_tls_and_an_interrupted_upload_resumes,
         requests_without_a_token_or_from_another_origin_are_refused,
         the_sample_succeeds_only_if_every_run_does,
+        openapi::every_option_of_a_job_is_a_field_of_its_request,
+        openapi::all_that_can_be_read_is_as_documented,
         access::a_token_allows_its_scope_until_it_is_revoked_or_expires,
         access::status_is_answered_while_storage_is_silent,
     ];
@@ -99,9 +101,16 @@ impl Http {
         Reply { status, head, body: answer.get(end + 4..).unwrap_or_default().to_vec() }
     }
 
-    /// Sends a request with the access token.
+    /// Sends a request with the access token, and checks the response against the OpenAPI document.
     pub fn ask(&self, method: &str, path: &str, body: &[u8]) -> Reply {
-        self.send(method, path, &[("authorization", &format!("Bearer {}", self.token))], body)
+        let send =
+            |method, path, body| self.send(method, path, &[("authorization", &format!("Bearer {}", self.token))], body);
+        let reply = send(method, path, body);
+        if reply.head.contains("content-type: application/json") && reply.status < 300 {
+            let document = openapi::DOCUMENT.get_or_init(|| send("GET", "/openapi.json", b"").json());
+            openapi::check_response(document, method, path, reply.status, &reply.json());
+        }
+        reply
     }
 
     pub fn get(&self, path: &str) -> Reply {
@@ -154,6 +163,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
     let rest = http.get(&format!("{path}/chunks?limit=2&after=2")).json();
     assert_eq!((&rest[0]["chunk"], &rest[0]["exit_code"], rest.as_array().unwrap().len()), (&json!(3), &json!(1), 1));
 
+    assert_eq!(http.get(&format!("{path}/chunks/3")).json(), rest[0]);
     let failed = http.get(&format!("{path}/chunks?state=failed")).json();
     assert_eq!((&failed, http.get(&format!("{path}/chunks?state=waiting")).json()), (&rest, json!([])));
 
@@ -169,6 +179,9 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
     let told = dev.job(&submitted.json()["number"].to_string());
     assert_eq!(told, http.get(&path).json());
     assert_eq!(http.get("/api/v1/jobs?last=1").json()[0]["id"], told["id"]);
+
+    let keyed = json!({ "noop": true, "idempotency_key": "any text" });
+    assert_eq!(http.post("/api/v1/jobs", &keyed).json()["id"], http.post("/api/v1/jobs", &keyed).json()["id"]);
 
     let again = http.post(&format!("{path}/resubmit?state=failed"), &json!({}));
     assert_eq!(again.status, 201, "{again:?}");

@@ -25,6 +25,7 @@ mod lifecycle;
 mod market;
 mod members;
 mod monitoring;
+mod openapi;
 mod processes;
 mod reservations;
 mod results;

@@ -20,6 +20,7 @@ fn on_a_cluster_with_a_market() {
         a_worker_that_lies_is_not_paid_and_loses_its_deposit,
         most_of_three_copies_decide_and_the_other_one_can_be_seen,
         a_worker_that_waits_for_a_client_meets_who_buys_its_time,
+        crate::openapi::all_that_can_be_read_is_as_documented,
     ];
     run_cases(dev, cases);
 }

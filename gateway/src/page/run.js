@@ -48,12 +48,6 @@ function fill(fields, { command, hold, ...spec }) {
   if (Object.keys(spec).length) fields.other.value = JSON.stringify(spec, null, 2);
 }
 
-/** A new UUID of version 7. Sending a request twice with the same UUID submits one job. */
-function newJobId() {
-  const time = Date.now().toString(16).padStart(12, '0');
-  return `${time.slice(0, 8)}-${time.slice(8)}-7${crypto.randomUUID().slice(15)}`;
-}
-
 function row([name, title, placeholder, help, parse]) {
   const attributes = { name, id: `field-${name}`, placeholder, spellcheck: 'false', autocomplete: 'off' };
   const isLong = [lines, pairs, JSON.parse].includes(parse);
@@ -131,7 +125,8 @@ export async function open(main, { query, signal }) {
       }
     });
 
-  const id = newJobId();
+  // Sending the request twice submits one job.
+  const id = crypto.randomUUID();
   whole.onsubmit = (event) => {
     event.preventDefault();
     attempt(async () => {

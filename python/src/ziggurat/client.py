@@ -9,6 +9,7 @@ import os
 import tarfile
 import threading
 import time
+import uuid
 from pathlib import Path
 from typing import Any, Iterator, Optional, Union
 from urllib.parse import quote, urlencode, urlsplit
@@ -93,7 +94,7 @@ class Client:
         Inputs are addresses of stored files: `input=[f"{client.put('data.csv')}:data.csv"]`.
         """
         # A repeated request must not submit a second job.
-        flags.setdefault("idempotency_key", _new_uuid())
+        flags.setdefault("idempotency_key", str(uuid.uuid4()))
         if command is not None:
             flags["command"] = command
         submitted = self.request("POST", "/jobs", flags)
@@ -169,15 +170,6 @@ class Job:
                 files.extractall(directory, filter="data")
             else:
                 files.extractall(directory)
-
-
-def _new_uuid() -> str:
-    """A UUID that begins with the time, as those of all jobs (RFC 9562, version 7)."""
-    value = time.time_ns() // 1_000_000 << 80 | int.from_bytes(os.urandom(10), "big")
-    value = value & ~(0xF << 76) | 7 << 76
-    value = value & ~(0x3 << 62) | 2 << 62
-    text = f"{value:032x}"
-    return "-".join([text[:8], text[8:12], text[12:16], text[16:20], text[20:]])
 
 
 def _error(status: int, content: bytes) -> ZigguratError:

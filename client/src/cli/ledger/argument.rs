@@ -2,6 +2,7 @@
 
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches};
+use client::argument::describe;
 use ledger::action::{Field, ROLES, Type};
 use serde_json::{Map, Value};
 
@@ -81,7 +82,7 @@ impl CommandSpec {
     fn arg(&self, (name, of): &Field) -> Arg {
         let default = self.default_of(name);
         let is_required = matches!(default, ArgumentDefault::None) && of.default().is_none();
-        let mut help = help(name, of).to_owned();
+        let mut help = describe(name, of).to_owned();
         match default {
             ArgumentDefault::Signer => help += " [default: the signing account]",
             ArgumentDefault::Fixed(value) => help += &format!(" [default: {value}]"),
@@ -131,104 +132,5 @@ impl CommandSpec {
         };
         let value = |field: &Field| Some((field.0.to_owned(), given(field).or_else(|| default(field.0))?));
         self.arguments().iter().filter_map(value).collect()
-    }
-}
-
-fn help(name: &str, of: &Type) -> &'static str {
-    match name {
-        "account" => "Name of the account",
-        "agreement" => "Address of the agreement, 0x…",
-        "app_type" => "Kind of work",
-        "category" => "Kind of workload",
-        "client" => "Account that bought the agreement",
-        "command" => "Command to run in the image [default: the image's own]",
-        "code" => "Account of the contract, e.g. clusterreg",
-        "content" => "Content of the stored file; - reads standard input",
-        "contract" | "tokencontract" => "Contract of the currency token",
-        "contributor" => "Account to pay",
-        "cpu" => "Number of cores",
-        "customer" => "Account that pays",
-        "customer_signature" => {
-            "Signature of the customer under the canonical JSON, if another account signs the command"
-        }
-        "customer_tid" => "Number of the customer's account, if another account signs the command",
-        "data_json" => "Further data, a JSON object",
-        "datadir" => "Location of the data",
-        "description" => "Description of the account",
-        "digest" => "Hash, 64 hex digits",
-        "dispatcher" => "Account of the dispatcher",
-        "dispatcher_pay" => "Pay for the load balancer that assigns the work, in addition, e.g. '0.1 ZIG/cpu-hour'",
-        "dtport" => "Port for data",
-        "email" => "Email address",
-        "endpoint" => "Endpoint of this worker, e.g. tcp://10.0.0.5:7021",
-        "epoch" => "List only entries created after this time, in seconds since 1970",
-        "error" => "Error message",
-        "expires" => "Expiry time in seconds since 1970; 0 = never",
-        "evidence" => "UUID of a stored file with evidence",
-        "farm_id" => "Number of the farm [default: your own]",
-        "file" => "UUID of the stored file",
-        "from" => "Account to transfer from",
-        "fund" => "Amount for payments, which is locked at once, e.g. '500.0000 ZIG'",
-        "fundaccount" => "Account that gives the fund, and gets back what is left",
-        "funder" => "Account that pays: the protocol's fund account",
-        "global_workload_id" | "workload" | "workload_id" => "The workload, as RESERVATION-NUMBER, e.g. 7-1",
-        "hdd" => "Size of the hard disks in GiB [default: 0]",
-        "ssd" => "Size of the SSDs in GiB [default: 0]",
-        "host" => "Host name of the account's machine",
-        "idempotency_key" => "Key that makes repeating the command safe: it takes effect only once",
-        "idle" => "List only workers without an agreement",
-        "import" => "Number of the import that this is about",
-        "issuer" => "Account that may issue the token",
-        "job" => "UUID of the job",
-        "json" => "File with the reservation in JSON; - reads standard input",
-        "length" => "Length of the agreement in blocks",
-        "deposit" => "Money to lose if outputs are wrong [default: price x max-length]",
-        "max_length" => "Maximum length of an agreement in blocks",
-        "max_price" => "Maximum price of a worker for a block, e.g. '0.001 ZIG'",
-        "maximum_supply" => "Maximum supply, e.g. '1000000.0000 ZIG'",
-        "memo" => "Reason for the transfer",
-        "memory" => "Size of the memory in MiB",
-        "message" => "Message for people",
-        "min_length" => "List only workers that accept agreements of this many blocks",
-        "name" => "Name",
-        "node_id" => "The node: the public key of its account in base58, as shown by zg reservation nodes",
-        "node_uuid" => "Name or ID of the node, as shown by zg node list [default: that of the account]",
-        "note" => "Purpose of the token",
-        "on_behalf_of" => "Account to act for; only for gateways and operators",
-        "owner" => "Owner of the protocol",
-        "parameters" => "Set an environment variable",
-        "pay" => "Pay for an hour of CPU time, e.g. '1 ZIG/cpu-hour'",
-        "port" => "Port of the endpoint",
-        "rate" => "Price of a reserved CPU, e.g. '0.1 ZIG/cpu-hour' [default: free]",
-        "price" => "Price for a block, about a second, e.g. '0.001 ZIG'",
-        "pubkey" => "Public key of the account, 64 hex digits",
-        "quantity" => "Amount, e.g. '12.3456 ZIG'",
-        "redundancy" => "Number of workers that do the same work [default: 1]",
-        "registry_contract" => "Account of the registry contract",
-        "reservation" | "reservation_id" => "Number of the reservation",
-        "repository" => "Image to register, e.g. johncosta/redis, or file:UUID for a stored file",
-        "researcher" => "Researcher that the work is for",
-        "roles" => "Roles of the account; `none` removes all",
-        "scope" => "What the token permits",
-        "sequence" => "Number of the report, above that of the previous one [default: the time]",
-        "shard" => "Number of the shard",
-        "signature" => "Signature made elsewhere [default: made with the signing account's key]",
-        "size" => "Size of the image in bytes",
-        "state" | "status" => "State",
-        "symbol" => "Symbol of the currency token, e.g. ZIG",
-        "task_id" => "Number of the task",
-        "tester" if *of == Type::Flag => "Test other workers too",
-        "tester" => "Account of a tester",
-        "tid" => "Number of the account that made the signature [default: that of the signing account]",
-        "time" => "Duration in microseconds",
-        "times" => "Number of times to run the task",
-        "title" => "Title of the research",
-        "to" => "Account that receives the money",
-        "type" => "Role to pay for: worker or dispatcher",
-        "value" => "Maximum total price, e.g. '0.2 ZIG'; the rest is returned",
-        "verdict" => "Result of the test",
-        "worker" => "Account of the worker",
-        "workers" => "Workers to buy, one for each copy of the work [default: the cheapest]",
-        _ => "",
     }
 }

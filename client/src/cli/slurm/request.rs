@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
+use client::SINGLETON;
 use client::definition::parse_signal;
 use client::quantity::parse_size;
 use wire::job::EarlySignal;
@@ -13,7 +14,7 @@ use wire::{ArraySpec, DependencyKind};
 
 use super::super::failure::Failure;
 use super::super::flag_value::begin_ms;
-use super::super::flags::{AfterJob, JobFlags, SINGLETON};
+use super::super::flags::{AfterJob, JobFlags};
 use super::id::{ELEMENT_ID, SlurmId};
 use super::options::{check_nodes, count, text};
 use super::{CLUSTER, PARTITION, user_name};

@@ -1,0 +1,238 @@
+//! The views of the ledger, as `ledger::view` builds them. Amounts are texts such as `12.3456 ZIG`.
+
+use ledger::action::ROLES;
+use ledger::{Category, NextAction, ResultState};
+
+use crate::field::FieldType::{self, AnyObject, Either, Flag, Integer, List, Map, Nullable, Pattern, Text, Word};
+use crate::field::objects;
+
+/// A number that is a string above 2^53, where many JSON readers are not exact.
+pub const LARGE: FieldType = Either(&[Integer, Text]);
+pub const WORKLOAD_ID: FieldType = Pattern("^[1-9][0-9]{0,8}-[1-9][0-9]{0,8}$");
+/// Has `seq`, `height`, `epoch` and `kind`, and further fields that depend on the kind.
+pub const EVENT: FieldType = AnyObject;
+
+objects! {
+    pub COMMAND_REPLY "CommandReply" {
+        "ok": Flag, "Always true";
+        "height": Integer, "Number of the current block";
+        "epoch": Integer, "Time of the ledger, in seconds since 1970";
+        "seq": Integer, "Number of the last event";
+        "replayed": Flag, "The same command was executed before, and this is its first reply";
+        "result": AnyObject, "The results of the action";
+    }
+    pub ENCODED "EncodedCommand" {
+        "kind": Integer, "Number of the action";
+        "message": Text, "The bytes to sign, in hex";
+    }
+    pub LEDGER "Ledger" {
+        "cluster": Text, "UUID of the cluster";
+        "record": Integer, "Number of the last record in the journal";
+        "hash": Text, "Hash of the journal, in hex";
+        "height": Integer, "Number of the current block";
+        "epoch": Integer, "Time of the ledger, in seconds since 1970";
+        "seq": Integer, "Number of the last event";
+        "block_hash": Text, "Hash of the current block, in hex";
+        "accounts": Integer, "Number of accounts";
+        "workers": Integer, "Number of workers for sale";
+    }
+    pub ACCOUNT_ROW "Account" {
+        "account": Text, "Name";
+        "tid": Integer, "Number";
+        "pubkey": Nullable(&Text), "Public key in hex. Null for a contract";
+        "node_id": Nullable(&Text), "The same key in base58";
+        "roles": List(&Word(&ROLES)), "Roles";
+        "email": Text, "Email address; may be empty";
+        "host": Text, "Host name; may be empty";
+        "description": Text, "Description; may be empty";
+        "node_uuid": Nullable(&Text), "The node that is bound to it";
+        "created": Integer, "Time of the registration, in seconds since 1970";
+        "last_nonce": LARGE, "Nonce of its last command";
+    }
+    pub BALANCE "Balance" {
+        "contract": Text, "Contract of the token";
+        "balance": Text, "Amount";
+    }
+    pub PAYMENT "Payment" {
+        "epoch": Integer, "Time, in seconds since 1970";
+        "work": Text, "The job, agreement or reservation";
+        "job": Nullable(&Integer), "Number of the job";
+        "role": Text, "worker or dispatcher";
+        "customer": Text, "The account that pays";
+        "quantity": Text, "CPU time or blocks";
+        "rate": Text, "Price for a unit";
+        "sum": Text, "Amount; negative for a lost deposit";
+    }
+    pub EARNINGS "Earnings" {
+        "customer": Text, "The account that pays";
+        "account": Text, "The account that earns";
+        "protocols": Text, "Amount earned from research protocols";
+        "agreements": Text, "Amount earned in the market";
+        "reservations": Text, "Amount earned with reservations";
+        "sum": Text, "The three together";
+        "due": Text, "The part that is not paid yet";
+    }
+    pub TOKEN "Currency" {
+        "contract": Text, "Contract of the token";
+        "symbol": Text, "Decimal places and code, such as 4,ZIG";
+        "issuer": Text, "The account that may issue it";
+        "supply": Text, "Amount issued";
+        "max_supply": Text, "Maximum amount";
+    }
+    pub REGISTRY "Registry" {
+        "registry_contract": Text, "Account of the registry contract";
+    }
+    pub CONTRIBUTION "Contribution" {
+        "worker"?: Text, "Account of the worker";
+        "dispatcher"?: Text, "Account of the dispatcher";
+        "researcher": Text, "Account of the researcher";
+        "total_time": LARGE, "CPU time in microseconds";
+        "unpaid_time": LARGE, "The part that is not paid yet";
+    }
+    pub WORK "RecordedWork" {
+        "worker": Text, "Account of the worker";
+        "researcher": Text, "Account of the researcher";
+        "time": LARGE, "CPU time in microseconds";
+    }
+    pub SHARDS "Shards" {
+        "jobs_root": Text, "Hash of all recorded work, in hex";
+        "shards": List(&SHARD), "The shards that are not empty";
+    }
+    SHARD "Shard" {
+        "shard": Integer, "Number";
+        "shard_root": Text, "Hash of its rows, in hex";
+        "rows": Integer, "Number of rows in memory";
+        "segments": List(&SEGMENT), "Files with further rows";
+    }
+    SEGMENT "ShardSegment" {
+        "shard_uri": Text, "UUID of the stored file";
+        "digest": Text, "SHA-256 hash of the file, in hex";
+    }
+    pub PROTOCOL "ResearchProtocol" {
+        "title": Text, "Title of the research";
+        "owner": Text, "Account of the owner";
+        "researcher": Text, "The account whose jobs it pays for";
+        "datadir": Text, "Location of the data; may be empty";
+        "fundaccount": Text, "The account that gave the fund";
+        "fund": Text, "Amount that is left";
+        "tokencontract": Text, "Contract of the token";
+        "pay": Text, "Pay of workers, such as 1 ZIG/cpu-hour";
+        "dispatcher_pay": Text, "Pay of dispatchers";
+    }
+    pub OFFER "Offer" {
+        "account": Text, "Account of the worker";
+        "index": Integer, "Number of the registration";
+        "pubkey": Nullable(&Text), "Public key of the account, in hex";
+        "name": Text, "Display name";
+        "price": Text, "Amount for a block";
+        "max_length": LARGE, "Maximum length of an agreement, in blocks";
+        "app_type": Text, "Kind of work; empty = any";
+        "tester": Flag, "It tests other workers too";
+        "deposit": Text, "Amount that it can lose";
+        "busy": Flag, "It is part of an agreement";
+        "agreement": Nullable(&Text), "Address of that agreement";
+        "uptime": Nullable(&Integer), "Share of the time that it was up, from 0 to 1000";
+        "reputation": Map(&Integer), "Counters of its past agreements, and a score from 0 to 1000";
+    }
+    pub AGREEMENT_ROW "Agreement" {
+        "address": Text, "0x and 40 hex digits";
+        "client": Text, "The account that bought it";
+        "workers": List(&AGREEMENT_WORKER), "The workers that were bought";
+        "testers": List(&TESTER), "The workers that test them";
+        "price": Text, "Amount for a block, of all workers together";
+        "redundancy": Integer, "Number of workers that do the same work";
+        "app_type": Text, "Kind of work";
+        "start": Integer, "First block";
+        "end": LARGE, "Last block";
+        "escrow": Text, "Amount that is locked";
+        "job": Nullable(&Text), "UUID of its job";
+        "state": Text, "CREATED, ACTIVE or SETTLED";
+    }
+    AGREEMENT_WORKER "AgreementWorker" {
+        "account": Text, "Account of the worker";
+        "pubkey": Text, "Its public key, in hex";
+        "price": Text, "Amount for a block";
+        "endpoint": Text, "Its endpoint; may be empty";
+        "dtport": Integer, "Port for data";
+        "port": Integer, "Port of the endpoint";
+        "acked_at": Nullable(&Integer), "Block in which it accepted the agreement";
+        "blocks_up": Integer, "Number of blocks in which it was up";
+        "chunks_agreed": Integer, "Chunks whose outputs were those of the majority";
+        "chunks_differed": Integer, "Chunks with other outputs";
+        "verdict": Nullable(&Text), "pass or fail";
+    }
+    TESTER "AgreementTester" {
+        "account": Text, "Account of the tester";
+        "pubkey": Nullable(&Text), "Its public key, in hex";
+        "since": Integer, "Block in which it was chosen";
+        "chunks_agreed": Integer, "Chunks whose outputs were those of the majority";
+        "chunks_differed": Integer, "Chunks with other outputs";
+    }
+    pub LETTER "Letter" {
+        "id": Text, "Hash of the letter, in hex";
+        "from": Text, "Account of the sender";
+        "topic": Text, "Address of the agreement";
+        "expires": Integer, "Block after which it is deleted";
+        "payload": Text, "The sealed content, in base64";
+        "signature": Text, "The sender's signature, in hex";
+    }
+    pub SENT_LETTER "SentLetter" {
+        "id": Text, "Hash of the letter, in hex";
+    }
+    pub RESERVATION "Reservation" {
+        "id": Integer, "Number";
+        "json": Text, "The text that the customer has signed";
+        "data_reservation": AnyObject, "The same as an object";
+        "customer_tid": Integer, "Number of the customer's account";
+        "customer_signature": Nullable(&Text), "The customer's signature, in hex";
+        "next_action": Word(&NextAction::WORDS), "State";
+        "signatures_provision": List(&SIGNED), "Signatures that allow its provision";
+        "signatures_farmer": List(&SIGNED), "Signatures of the farmers";
+        "signatures_delete": List(&SIGNED), "Signatures that allow its deletion";
+        "epoch": Integer, "Time of the registration, in seconds since 1970";
+        "escrow": Text, "Amount that is locked";
+        "results": List(&WORKLOAD_RESULT), "The state of each workload on each node";
+    }
+    SIGNED "ReservationSignature" {
+        "tid": Integer, "Number of the account that signed";
+        "signature": Text, "The signature, in hex";
+        "epoch": Integer, "Time, in seconds since 1970";
+    }
+    WORKLOAD_RESULT "WorkloadResult" {
+        "category": Word(&Category::WORDS), "Kind of workload";
+        "workload_id": Text, "RESERVATION-NUMBER";
+        "node_id": Text, "The node: the public key of its account, in base58";
+        "data_json": Text, "Further data as JSON text, such as the endpoint of a container";
+        "signature": Text, "The node's signature in hex. Empty if the masters reported the result";
+        "state": Word(&ResultState::WORDS), "State";
+        "message": Text, "A sentence for people";
+        "epoch": Integer, "Time, in seconds since 1970";
+    }
+    pub WORKLOAD "Workload" {
+        "workload_id": Text, "RESERVATION-NUMBER";
+        "user": Text, "Number of the customer's account";
+        "type": Word(&Category::WORDS), "Kind of workload";
+        "content": AnyObject, "Its description in the reservation";
+        "created": Integer, "Time of the reservation, in seconds since 1970";
+        "duration": LARGE, "Seconds until the end of the reservation";
+        "signature": Text, "Always empty";
+        "to_delete": Flag, "The node has to delete it";
+    }
+    pub FARM "Farm" {
+        "farm_id": Integer, "Number";
+        "name": Text, "Name";
+        "owner_tid": Integer, "Number of the farmer's account";
+    }
+    pub FARM_NODE "FarmNode" {
+        "node_id": Text, "The public key of its account, in base58";
+        "account": Text, "Its account";
+        "farm_id": Integer, "Number of the farm";
+        "node_uuid": Nullable(&Text), "UUID of the worker";
+        "cpu": Integer, "Number of cores";
+        "memory": Integer, "Memory in MiB";
+        "hdd": Integer, "Hard disks in GiB";
+        "ssd": Integer, "SSDs in GiB";
+        "rate": Text, "Price of a reserved CPU, such as 0.1 ZIG/cpu-hour";
+        "reserved": Map(&Integer), "The reserved part of cpu, memory, hdd and ssd";
+    }
+}
