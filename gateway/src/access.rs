@@ -2,7 +2,7 @@
 //!
 //! A browser sends a host's cookies with any request to it, whichever page caused the request. Therefore:
 //! - the `Host` header has to be a name of this gateway: another site could point its own name here (DNS rebinding);
-//! - the `Origin` header has to be the gateway's own, and a cookie only allows reading;
+//! - the `Origin` header has to be the gateway's own or that of its proxy, and a cookie only allows reading;
 //! - browsers send a cookie to every port of a host, so the token in it is encrypted: only this cluster's gateways can read
 //!   it.
 
@@ -63,6 +63,8 @@ pub struct AccessControl {
     /// Encrypts the tokens in cookies; the same for all gateways of the cluster.
     secret: crypto_box::SecretKey,
     has_tls: bool,
+    /// The origin of the page at a reverse proxy.
+    proxy_origin: Option<String>,
     /// The owners of tokens, with the time when the masters were asked.
     cache: Mutex<BTreeMap<Token, (Instant, Caller)>>,
 }
@@ -72,9 +74,11 @@ impl AccessControl {
         let mut names =
             vec!["localhost".to_owned(), config.listen.ip().to_string(), format!("[{}]", config.listen.ip())];
         names.extend(config.names.iter().cloned());
+        names.extend(config.proxy.iter().map(|proxy| proxy.host.clone()));
+        let proxy_origin = config.proxy.as_ref().map(|proxy| proxy.origin.clone());
         let has_tls = config.certificate.is_some();
         let secret = crypto_box::SecretKey::from(secret);
-        Self { clock: Clock::new(), names, secret, has_tls, cache: Mutex::default() }
+        Self { clock: Clock::new(), names, secret, has_tls, proxy_origin, cache: Mutex::default() }
     }
 
     /// Refuses requests that a page of another site has a browser send.
@@ -90,6 +94,7 @@ impl AccessControl {
             return refuse(format!("unknown host '{name}': add it to `names` in the gateway's settings"));
         }
         if let Some(origin) = text(ORIGIN.as_str())
+            && self.proxy_origin.as_deref() != Some(origin)
             && origin.split_once("://").is_none_or(|(_, origin)| !origin.eq_ignore_ascii_case(host))
         {
             return refuse(format!("requests from pages of {origin} are refused"));
@@ -131,8 +136,10 @@ impl AccessControl {
     pub fn new_cookie(&self, headers: &HeaderMap) -> String {
         let sealed = bearer(headers).and_then(key::parse).and_then(|token| self.seal(Token(token)));
         let (value, end) = sealed.map_or_else(|| (String::new(), "; Max-Age=0"), |sealed| (sealed, ""));
-        let secure = if self.has_tls { "; Secure" } else { "" };
-        format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict; Path=/{secure}{end}")
+        let is_tls_at_proxy = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
+        let secure = if self.has_tls || is_tls_at_proxy { "; Secure" } else { "" };
+        // Without a path, the cookie holds for the directory of the request, which includes the prefix of a proxy.
+        format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict{secure}{end}")
     }
 
     fn seal(&self, Token(token): Token) -> Option<String> {
@@ -208,14 +215,14 @@ mod tests {
         let token = "ab".repeat(32);
         let with_token = headers(&[("authorization", &format!("Bearer {token}"))]);
         let set = own.new_cookie(&with_token);
-        assert!(set.ends_with("; HttpOnly; SameSite=Strict; Path=/") && !set.contains(&token), "{set}");
+        assert!(set.ends_with("; HttpOnly; SameSite=Strict") && !set.contains(&token), "{set}");
         let sent = headers(&[("cookie", set.split(';').next().unwrap())]);
         let value = cookie(&sent).unwrap();
         assert_eq!(access([1; 32], "").open(value), Some(Token([0xab; 32])));
         assert_eq!(other.open(value), None);
         assert!([&token, "", &value[2..]].iter().all(|forged| own.open(forged).is_none()));
         let over_tls = access([1; 32], "certificate = 'a'\nkey = 'b'").new_cookie(&HeaderMap::new());
-        assert_eq!(over_tls, "zg_session=; HttpOnly; SameSite=Strict; Path=/; Secure; Max-Age=0");
+        assert_eq!(over_tls, "zg_session=; HttpOnly; SameSite=Strict; Secure; Max-Age=0");
     }
 
     #[test]

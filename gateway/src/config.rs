@@ -3,7 +3,8 @@
 //! ```toml
 //! cluster = "/etc/ziggurat/gateway"       # the directory `gateway` of a cluster directory; ZG_MASTERS overrides the
 //!                                         # masters' addresses
-//! # listen = "127.0.0.1:7700"             # any other address than a loopback one needs TLS
+//! # listen = "127.0.0.1:7700"             # any other address than a loopback one needs TLS or a proxy
+//! # proxy = "https://example.org/zg"      # address at which a reverse proxy serves this gateway; see doc/nginx.conf
 //! # names = ["zg.example.org"]            # host names of this gateway, besides its address and localhost
 //! # certificate = "gateway.pem"           # TLS: certificate chain in PEM
 //! # key = "gateway.key"                   # TLS: secret key in PEM
@@ -21,6 +22,8 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
+use crate::proxy::Proxy;
+
 /// Why a gateway cannot start, or had to stop.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -33,6 +36,7 @@ pub struct Config {
     pub listen: SocketAddr,
     #[serde(default)]
     pub names: Vec<String>,
+    pub proxy: Option<Proxy>,
     pub certificate: Option<PathBuf>,
     pub key: Option<PathBuf>,
     #[serde(default = "default_registries")]
@@ -83,15 +87,15 @@ impl Config {
         })
     }
 
-    /// Requires TLS unless only this machine can connect: each request contains an access token.
+    /// Requires TLS, here or at a proxy, unless only this machine can connect: each request contains an access token.
     fn check(&self) -> Result<(), Error> {
         let has_tls = self.certificate.is_some() && self.key.is_some();
         if self.certificate.is_some() != self.key.is_some() {
             return Err("settings: TLS needs both certificate and key".into());
         }
-        if !has_tls && !self.listen.ip().is_loopback() {
+        if !has_tls && self.proxy.is_none() && !self.listen.ip().is_loopback() {
             let listen = self.listen;
-            return Err(format!("settings: listen = \"{listen}\" accepts other machines, which needs TLS: set certificate and key, or listen on 127.0.0.1").into());
+            return Err(format!("settings: listen = \"{listen}\" accepts other machines, which needs TLS: set certificate and key, name a proxy, or listen on 127.0.0.1").into());
         }
         Ok(())
     }

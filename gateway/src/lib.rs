@@ -23,6 +23,7 @@ mod openapi;
 mod page;
 mod pool;
 mod problem;
+mod proxy;
 mod reply;
 mod route;
 mod schema;

@@ -30,6 +30,7 @@ use crate::field::{FieldType, JsonBody, ObjectType};
 use crate::images::Importer;
 use crate::pool::{Pool, TokenPools};
 use crate::problem::Problem;
+use crate::proxy::Proxy;
 use crate::reply::{self, ApiResult};
 use crate::uploads::{self, UploadDir};
 use crate::{body, events, openapi, page, route, signer};
@@ -40,12 +41,13 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
 /// How long open requests may continue after SIGTERM or SIGINT.
 const GRACE: Duration = Duration::from_secs(2);
-/// Only the page's own scripts run in it, and no other site can embed it.
-const HEADERS: [(&str, &str); 4] = [
+/// Only the page's own scripts run in it, and no other site can embed it. Proxies pass on logs and events at once.
+const HEADERS: [(&str, &str); 5] = [
     ("content-security-policy", "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'self'"),
     ("x-content-type-options", "nosniff"),
     ("referrer-policy", "no-referrer"),
     ("cache-control", "no-store"),
+    ("x-accel-buffering", "no"),
 ];
 
 struct Gateway {
@@ -54,6 +56,7 @@ struct Gateway {
     tokens: TokenPools,
     access: AccessControl,
     uploads: UploadDir,
+    proxy: Option<Proxy>,
 }
 
 /// Serves requests until SIGTERM or SIGINT.
@@ -72,7 +75,7 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
     let uploads = UploadDir::new(config.upload_dir(), config.upload_size_max);
     let secret = signer::secret(pool.cluster());
     let (tokens, access) = (TokenPools::new(pool.cluster().clone()), AccessControl::new(config, secret));
-    let app = app(Arc::new(Gateway { pool, tokens, access, uploads })).into_make_service();
+    let app = app(Arc::new(Gateway { pool, tokens, access, uploads, proxy: config.proxy.clone() })).into_make_service();
     let handle = Handle::new();
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let stopping = handle.clone();
@@ -153,15 +156,16 @@ fn app(gateway: Arc<Gateway>) -> Router {
         });
         router = router.route(path, handlers.fallback_service(other.with_state(())));
     }
-    router
+    let router = router
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/openapi.json", get(describe))
         .route("/session", axum::routing::post(begin_session).delete(end_session))
         .merge(page::routes())
         .fallback(not_found)
-        .layer(middleware::from_fn_with_state(gateway.clone(), guard))
-        .with_state(gateway)
+        .with_state(gateway.clone());
+    // A layer of the router itself could not change the path any more.
+    Router::new().fallback_service(router).layer(middleware::from_fn_with_state(gateway, guard))
 }
 
 /// The paths of tasks end in a slash, as in Stevedore. A request without it is redirected.
@@ -177,12 +181,23 @@ async fn not_found(uri: Uri) -> Problem {
     Problem::with_status(308, "moved", "the path ends in a slash").location(format!("{path}/{query}"))
 }
 
-/// Checks the origin of each request, and sets the headers of each response.
-async fn guard(State(gateway): State<Arc<Gateway>>, request: Request, next: Next) -> Response {
+/// Checks the origin of each request, handles the prefix of a proxy, and sets the headers of each response.
+async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: Next) -> Response {
+    let is_bare_prefix = gateway.proxy.as_ref().is_some_and(|proxy| proxy.prefix == request.uri().path());
+    if let Some(uri) = gateway.proxy.as_ref().and_then(|proxy| proxy.without_prefix(request.uri())) {
+        *request.uri_mut() = uri;
+    }
     let mut response = match gateway.access.check_origin(request.headers(), request.method()) {
+        // The links of the page are relative to its directory.
+        Ok(()) if is_bare_prefix => {
+            Problem::with_status(308, "moved", "the path ends in a slash").location("/").into_response()
+        }
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
+    if let Some(proxy) = &gateway.proxy {
+        proxy.add_prefix(response.headers_mut());
+    }
     for (name, value) in HEADERS {
         let name = HeaderName::from_static(name);
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
@@ -197,7 +212,8 @@ async fn ready(State(gateway): State<Arc<Gateway>>) -> Result<&'static str, Prob
 
 async fn describe(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
     gateway.access.check_token(&gateway.pool, &headers, Scope::Read, true).await?;
-    reply::json(openapi::document("/"))
+    let server = gateway.proxy.as_ref().map(|proxy| format!("{}{}", proxy.origin, proxy.prefix));
+    reply::json(openapi::document(server.as_deref().unwrap_or("/")))
 }
 
 /// Sets the cookie with which a browser can download files and receive events, to which no script can add the token.

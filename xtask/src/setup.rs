@@ -19,6 +19,8 @@ const PACKAGES: &[&str] = &[
     "busybox-static",
     // For sample_submit.sh.
     "curl",
+    // A reverse proxy for the gateway.
+    "nginx",
     // For schemathesis, which Debian does not have.
     "python3-venv",
     // promtool, which tests the alert rules.

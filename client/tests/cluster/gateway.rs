@@ -1,6 +1,6 @@
 //! The REST API of a live cluster: with a token everything that `zg` does, and without one nothing.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -20,6 +20,7 @@ fn on_one_cluster() {
         the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs,
         a_job_is_submitted_followed_and_read_through_the_api,
         other_machines_are_served_over_tls_and_an_interrupted_upload_resumes,
+        a_proxy_serves_the_gateway_below_a_path,
         requests_without_a_token_or_from_another_origin_are_refused,
         the_sample_succeeds_only_if_every_run_does,
         openapi::every_option_of_a_job_is_a_field_of_its_request,
@@ -46,6 +47,15 @@ pub struct Reply {
 impl Reply {
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_else(|_| panic!("{self:?}"))
+    }
+
+    pub fn header(&self, name: &str) -> String {
+        let value = |line: &str| {
+            line.split_once(": ")
+                .filter(|(known, _)| known.eq_ignore_ascii_case(name))
+                .map(|(_, value)| value.to_owned())
+        };
+        self.head.lines().find_map(value).unwrap_or_else(|| panic!("no {name}: {self:?}"))
     }
 
     pub fn code(&self) -> String {
@@ -278,6 +288,55 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
     let left = std::fs::read_dir(dev.cluster.join("uploads/operator")).expect("it is there").flatten();
     let left: u64 = left.map(|file| file.metadata().expect("it is there").len()).sum();
     assert_eq!(left, file.len() as u64, "only the uuid is left, for a client that missed the response");
+}
+
+/// With the settings for nginx that the documentation has.
+fn a_proxy_serves_the_gateway_below_a_path(dev: &Dev) {
+    let [inner, outer] = ["behind", "proxy"].map(|name| address(name).rsplit(':').next().expect("a port").to_owned());
+    let origin = format!("http://zg.example:{outer}");
+    let settings =
+        format!("cluster = '.'\nupload_dir = 'uploads'\nlisten = '0.0.0.0:{inner}'\nproxy = '{origin}/zg'\n");
+    std::fs::write(dev.cluster.join("behind.toml"), settings).expect("written");
+    let _gateway = Process::start("zg-gateway", &dev.cluster, "behind.toml", &[]);
+    let location = include_str!("../../../doc/nginx.conf").replace("7700", &inner);
+    let temporary =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path nginx;")).concat();
+    let server = format!("server {{ listen 127.0.0.1:{outer};\n{location}}}");
+    dev.write(
+        "nginx.conf",
+        format!(
+            "daemon off; master_process off; pid nginx.pid; events {{}} http {{ access_log off; {temporary} {server} }}"
+        ),
+    );
+    let mut nginx = Command::new("setpriv");
+    nginx.args(["--pdeathsig", "KILL", "/usr/sbin/nginx", "-e", "stderr", "-c", "nginx.conf", "-p"]).arg(dev.folder());
+    let mut nginx = nginx.spawn().expect("nginx is installed: cargo xtask setup");
+
+    let http = Http { address: format!("127.0.0.1:{outer}"), ..Http::of(dev) };
+    let bearer = format!("Bearer {}", http.token);
+    let from = |origin: &str, method: &str, path: &str, body: &[u8]| {
+        http.send(method, path, &[("authorization", &bearer), ("host", "zg.example"), ("origin", origin)], body)
+    };
+    let ask = |method: &str, path: &str, body: &[u8]| from(&origin, method, path, body);
+    dev.wait_until("the proxy answers", || ask("GET", "/zg/readyz", b"").status == 200);
+    assert!(String::from_utf8_lossy(&ask("GET", "/zg/", b"").body).contains("page/main.js"));
+    assert_eq!(ask("GET", "/zg/openapi.json", b"").json()["servers"][0]["url"], format!("{origin}/zg"));
+    assert_eq!(from("http://evil.org", "POST", "/zg/session", b"").code(), "origin_refused");
+    assert_eq!(ask("POST", "/zg/api/v1/files", &vec![7; 3 << 20]).json()["length"], 3 << 20);
+    assert_eq!(ask("GET", "/zg/task", b"").header("location"), "/zg/task/");
+    let job = ask("POST", "/zg/api/v1/jobs", br#"{"command":["sh","-c","echo early; sleep 60"],"array":"1-2"}"#);
+    let job = job.header("location");
+    let link = ask("GET", &format!("{job}/chunks?limit=1"), b"").header("link");
+    assert_eq!(ask("GET", link.split(['<', '>']).nth(1).expect("a link"), b"").json()[0]["chunk"], 2);
+    // The first line of a log arrives while the program runs.
+    let mut stream = TcpStream::connect(&http.address).expect("connected");
+    write!(stream, "GET {job}/chunks/1/logs?follow=1 HTTP/1.0\r\nhost: zg.example\r\nauthorization: {bearer}\r\n\r\n")
+        .expect("sent");
+    stream.set_read_timeout(Some(std::time::Duration::from_secs(30))).expect("set");
+    assert!(BufReader::new(stream).lines().map_while(Result::ok).any(|line| line == "early"));
+    assert_eq!(ask("POST", &format!("{job}/cancel?chunks=2"), b"").json()["canceled"], 1);
+    assert_eq!(ask("POST", &format!("{job}/cancel"), b"").json()["canceled"], 1);
+    nginx.kill().and_then(|()| nginx.wait()).expect("it ends");
 }
 
 fn requests_without_a_token_or_from_another_origin_are_refused(dev: &Dev) {
