@@ -2,29 +2,37 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
-import io
 import json
 import os
 import tarfile
+import tempfile
 import threading
 import time
 import uuid
 from pathlib import Path
-from typing import Any, Iterator, Optional, Union
+from typing import Any, BinaryIO, Iterator, Optional, Union
 from urllib.parse import quote, urlencode, urlsplit
 
 # Responses after which the same request can succeed a moment later.
-_BUSY = (429, 503)
+_BUSY = (429, 502, 503, 504)
 _TRIES = 8
+# Bytes of a file that are sent or received at a time.
+_BLOCK_SIZE = 1 << 20
 
 
 class ZigguratError(Exception):
-    """A request that the cluster refused. `status` is that of the HTTP response, and `code` is a stable word."""
+    """A request that failed. `status` is that of the HTTP response, or 0 without one, and `code` is a stable word."""
 
     def __init__(self, status: int, code: str, message: str, hint: str = "") -> None:
         super().__init__(f"{message}. {hint}" if hint else message)
         self.status, self.code = status, code
+
+    @property
+    def is_temporary(self) -> bool:
+        """True if the same request may succeed later."""
+        return self.status == 0 or self.status in _BUSY
 
 
 class Client:
@@ -41,7 +49,7 @@ class Client:
             raise ValueError(f"set {missing}")
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise ValueError(f"'{url}' is not an address such as http://127.0.0.1:8080")
+            raise ValueError(f"'{url}' is not an address such as http://127.0.0.1:7700")
         self._kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
         self._host, self._prefix = parts.netloc, parts.path.rstrip("/")
         self._token = token
@@ -51,10 +59,14 @@ class Client:
         self,
         method: str,
         path: str,
-        body: Union[bytes, dict, None] = None,
+        body: Union[bytes, BinaryIO, dict, None] = None,
         query: Optional[dict[str, Any]] = None,
+        to: Optional[BinaryIO] = None,
     ) -> Any:
-        """Sends a request to `/api/v1` + path. Returns the parsed JSON, or the bytes of any other response."""
+        """Sends a request to `/api/v1` + path. Returns the parsed JSON, or the bytes of any other response.
+
+        With `to`, the response replaces the content of this file instead. Files do not have to fit into memory.
+        """
         headers = {"Authorization": f"Bearer {self._token}"}
         if isinstance(body, dict):
             body, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
@@ -63,30 +75,55 @@ class Client:
         path = f"{self._prefix}/api/v1{path}" + (f"?{urlencode(query)}" if query else "")
         for attempt in range(_TRIES):
             try:
-                status, kind, content = self._send(method, path, body, headers)
-            except (OSError, http.client.HTTPException):
-                if attempt + 1 == _TRIES:
+                return self._send(method, path, body, headers, to)
+            except ZigguratError as error:
+                if not error.is_temporary or attempt + 1 == _TRIES:
                     raise
-            else:
-                if status < 300:
-                    return json.loads(content) if kind.startswith("application/json") else content
-                if status not in _BUSY or attempt + 1 == _TRIES:
-                    raise _error(status, content)
             time.sleep(min(0.05 * 2**attempt, 2))
         raise AssertionError("the loop returns or raises")
 
-    def _send(self, method: str, path: str, body: Any, headers: dict[str, str]) -> tuple[int, str, bytes]:
+    def _send(self, method: str, path: str, body: Any, headers: dict[str, str], to: Optional[BinaryIO]) -> Any:
         connection = getattr(self._connections, "open", None)
         if connection is None:
-            connection = self._connections.open = self._kind(self._host, timeout=300)
-        try:
-            connection.request(method, path, body, headers)
+            connection = self._kind(self._host, timeout=300, blocksize=_BLOCK_SIZE)
+        # A connection is used again only after a complete response.
+        self._connections.open = None
+        if hasattr(body, "seek"):
+            headers = {**headers, "Content-Length": str(body.seek(0, os.SEEK_END))}
+            body.seek(0)
+        with self._connected():
+            # The gateway may refuse a request, and close the connection, before it has read the body.
+            with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+                connection.request(method, path, body, headers)
             response = connection.getresponse()
-            return response.status, response.getheader("Content-Type", ""), response.read()
-        except (OSError, http.client.HTTPException):
-            connection.close()
-            self._connections.open = None
-            raise
+            content = response.read() if to is None or response.status >= 300 else b""
+        if to is not None and response.status < 300:
+            self._receive(response, to)
+        self._connections.open = connection
+        if response.status >= 300:
+            raise _error(response.status, content)
+        return json.loads(content) if response.getheader("Content-Type", "").startswith("application/json") else content
+
+    def _receive(self, response: http.client.HTTPResponse, to: BinaryIO) -> None:
+        to.seek(0)
+        to.truncate()
+        while True:
+            with self._connected():
+                block = response.read(_BLOCK_SIZE)
+                if not block and response.length:
+                    raise http.client.IncompleteRead(b"", response.length)
+            if not block:
+                return
+            to.write(block)
+
+    @contextlib.contextmanager
+    def _connected(self) -> Iterator[None]:
+        """Tells errors of the connection from those of local files."""
+        try:
+            yield
+        except (OSError, http.client.HTTPException) as error:
+            message = f"no response from the gateway at {self._host}: {error}"
+            raise ZigguratError(0, "gateway_unreachable", message, "Check ZG_URL") from None
 
     def submit(self, command: Optional[list[str]] = None, **flags: Any) -> Job:
         """Submits a job. `flags` have the names of the options of `zg submit`: `array="1-100"`, `time_limit="1h"`.
@@ -110,14 +147,25 @@ class Client:
         return self.request("GET", "/jobs", query={"last": "1", "limit": 1000} if all else {"limit": 1000})
 
     def put(self, content: Union[str, Path, bytes], name: Optional[str] = None) -> str:
-        """Stores a local file, or bytes, and returns its address."""
-        if not isinstance(content, bytes):
-            name, content = name or Path(content).name, Path(content).read_bytes()
-        return self.request("POST", "/files", content, {"name": name} if name else None)["id"]
+        """Stores a local file, or bytes, and returns its address.
+
+        A file with a name is kept for at least a week, one without for a day after its last use. The default is the name
+        of the local file.
+        """
+        if isinstance(content, bytes):
+            return self.request("POST", "/files", content, {"name": name} if name else None)["id"]
+        name = Path(content).name if name is None else name
+        with open(content, "rb") as file:
+            return self.request("POST", "/files", file, {"name": name} if name else None)["id"]
 
     def get(self, address: str) -> bytes:
         """Reads a stored file."""
         return self.request("GET", f"/files/{quote(address)}")
+
+    def download(self, address: str, path: Union[str, Path]) -> None:
+        """Copies a stored file to a local one."""
+        with open(path, "wb") as file:
+            self.request("GET", f"/files/{quote(address)}", to=file)
 
 
 class Job:
@@ -150,6 +198,14 @@ class Job:
         """Cancels everything that has not ended."""
         self.client.request("POST", f"/jobs/{self.id}/cancel")
 
+    def states(self) -> bytes:
+        """Returns a byte for each chunk: 0 waiting, 1 running, 2 finished, 3 failed, 4 canceled, 5 aborted."""
+        return self.client.request("GET", f"/jobs/{self.id}/states")
+
+    def chunk(self, number: int) -> dict[str, Any]:
+        """Returns the result of a chunk. `number` is its number in the array."""
+        return self.client.request("GET", f"/jobs/{self.id}/chunks/{number}")
+
     def chunks(self) -> Iterator[dict[str, Any]]:
         """Lists the chunks with their results."""
         query: dict[str, Any] = {"limit": 1000}
@@ -162,14 +218,18 @@ class Job:
         path = f"/jobs/{self.id}/chunks/{chunk}/logs"
         return self.client.request("GET", path, query={"stream": stream}).decode(errors="replace")
 
+    def download(self, to: BinaryIO, chunk: Optional[int] = None) -> None:
+        """Writes the files that the job, or one of its chunks, has made to an open file, as a tar archive."""
+        self.client.request("GET", f"/jobs/{self.id}/results", query=None if chunk is None else {"chunk": chunk}, to=to)
+
     def results(self, directory: Union[str, Path]) -> None:
         """Copies the files that the job has made to a directory."""
-        archive = self.client.request("GET", f"/jobs/{self.id}/results")
-        with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-            if hasattr(tarfile, "data_filter"):
-                files.extractall(directory, filter="data")
-            else:
-                files.extractall(directory)
+        Path(directory).mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryFile(dir=directory) as archive:
+            self.download(archive)
+            archive.seek(0)
+            with tarfile.open(fileobj=archive) as files:
+                files.extractall(directory, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
 
 
 def _error(status: int, content: bytes) -> ZigguratError:

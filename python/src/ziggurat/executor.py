@@ -255,7 +255,7 @@ class _Manager:
             running.job.cancel()
             running.states = bytearray(b"\4" * len(running.chunks))
             return True
-        states = self.client.request("GET", f"/jobs/{running.job.id}/states")
+        states = running.job.states()
         ended = [at for at, state in enumerate(states) if state >= _FINISHED > running.states[at]]
         for at, state in enumerate(states):
             if state == 1 and running.states[at] == 0:

@@ -1,0 +1,184 @@
+"""Runs the jobs of a Snakemake workflow on a Ziggurat cluster. Snakemake finds `Executor` and the settings by their names."""
+
+import json
+import math
+import os
+import shlex
+import sys
+from dataclasses import dataclass, field
+from typing import Any, AsyncGenerator, Optional
+
+from snakemake_interface_common.exceptions import WorkflowError
+from snakemake_interface_executor_plugins.executors.base import SubmittedJobInfo
+from snakemake_interface_executor_plugins.executors.remote import RemoteExecutor
+from snakemake_interface_executor_plugins.jobs import JobExecutorInterface
+from snakemake_interface_executor_plugins.settings import CommonSettings, ExecutorSettingsBase
+from ziggurat import Client, Job, ZigguratError
+
+from .transfer import Step, Transfer, is_sent
+
+# Memory of the Snakemake process that runs a job on a worker.
+_OWN_MEMORY_MIB = 256
+# Seconds between two looks at the arrays. Each takes one small request.
+_PAUSE = 0.5
+# Lines of standard error in the message about a failed job.
+_ERROR_LINES = 25
+# The number of the first state of a chunk that has ended.
+_FINISHED = 2
+_CAUSES = {"oom": "took more memory than mem_mb", "timeout": "took longer than its runtime", "worker_lost": "lost its workers"}
+
+
+@dataclass
+class ExecutorSettings(ExecutorSettingsBase):
+    python: Optional[str] = field(
+        default=None,
+        metadata={"help": "The Python with Snakemake on the workers. Default: the path of this one."},
+    )
+    options: Optional[str] = field(
+        default=None,
+        metadata={"help": "Further options of zg submit for all jobs, as JSON, such as '{\"priority\": -1}'."},
+    )
+
+
+common_settings = CommonSettings(
+    non_local_exec=True,
+    implies_no_shared_fs=True,
+    can_transfer_local_files=True,
+    job_deploy_sources=False,
+    auto_deploy_default_storage_provider=False,
+    # They may be secret. Others never see the environment of a job, but may be shown its files.
+    pass_envvar_declarations_to_cmd=False,
+)
+
+
+class Executor(RemoteExecutor):
+    """Submits the ready jobs of each rule as one array, and fetches the outputs of each job when it has ended."""
+
+    def __post_init__(self) -> None:
+        self.settings = self.workflow.executor_settings or ExecutorSettings()
+        self.options = _parse_options(self.settings.options)
+        try:
+            self.client = Client()
+        except ValueError as error:
+            raise WorkflowError(f"Cannot connect to Ziggurat: {error}") from None
+        self.transfer: Optional[Transfer] = None
+        self.next_seconds_between_status_checks = _PAUSE
+
+    def get_python_executable(self) -> str:
+        return shlex.quote(self.settings.python or sys.executable)
+
+    def additional_general_args(self) -> str:
+        # Overrides a directory of this machine.
+        return "--directory ."
+
+    def run_job(self, job: JobExecutorInterface) -> None:
+        self.submit([job])
+
+    def run_jobs(self, jobs: list[JobExecutorInterface]) -> None:
+        arrays: dict[tuple, list[JobExecutorInterface]] = {}
+        for job in jobs:
+            self.run_job_pre(job)
+            # Resources often depend on the size of an input. Similar jobs share an array with the largest of their needs.
+            sizes = [_resource(job, name).bit_length() for name in ("mem_mb", "runtime")]
+            arrays.setdefault((job.name, job.threads, *sizes), []).append(job)
+        for array in arrays.values():
+            self.submit(array)
+
+    def submit(self, jobs: list[JobExecutorInterface]) -> None:
+        flags = {"name": jobs[0].name[:60], "cpus": str(max(1, jobs[0].threads)), **self.options}
+        flags["env"] = {**self.envvars(), **self.options.get("env", {})}
+        if memory := max(_resource(job, "mem_mb") for job in jobs):
+            flags["mem"] = f"{memory + _OWN_MEMORY_MIB}MiB"
+        if minutes := max(_resource(job, "runtime") for job in jobs):
+            flags["time_limit"] = f"{minutes}m"
+        waiting = iter(jobs)
+        try:
+            self.transfer = self.transfer or Transfer(self.client, self.dag.get_sources())
+            steps = [Step(self.format_job_exec(job), _inputs(job), _products(job)) for job in jobs]
+            for array, count in self.transfer.submit(self.settings.python or sys.executable, steps, flags):
+                self.logger.info(f"Submitted {count} job(s) of {jobs[0].name} as Ziggurat job {array.number}.")
+                for chunk, job in zip(range(count), waiting):
+                    info = SubmittedJobInfo(job, f"{array.number}.{chunk}", {"array": array, "chunk": chunk})
+                    self.report_job_submission(info)
+        except (ZigguratError, OSError) as error:
+            for job in waiting:
+                self.report_job_error(SubmittedJobInfo(job), msg=f"Cannot submit the job to Ziggurat: {error}. ")
+
+    async def check_active_jobs(self, active_jobs: list[SubmittedJobInfo]) -> AsyncGenerator[SubmittedJobInfo, None]:
+        states: dict[Job, bytes] = {}
+        is_reachable = True
+        for info in active_jobs:
+            array, chunk = info.aux["array"], info.aux["chunk"]
+            try:
+                if is_reachable and array not in states:
+                    states[array] = array.states()
+                if is_reachable and states[array][chunk] >= _FINISHED:
+                    self.complete(info, array, chunk)
+                    continue
+            except (ZigguratError, OSError) as error:
+                if isinstance(error, ZigguratError) and error.is_temporary:
+                    # The jobs go on, and their results are kept.
+                    self.logger.warning(f"Ziggurat is not responding: {error}. Trying again.")
+                    is_reachable = False
+                else:
+                    self.report_job_error(info, msg=f"Cannot fetch the results of Ziggurat job {info.external_jobid}: {error}. ")
+                    continue
+            yield info
+
+    def complete(self, info: SubmittedJobInfo, array: Job, chunk: int) -> None:
+        row = array.chunk(chunk)
+        if row["state"] != "finished":
+            if row["state"] == "failed":
+                self.transfer.fetch(array, row, _local(info.job.log))
+            why = _CAUSES.get(row["cause"], "failed") if row["state"] == "failed" else f"was {row['state']}"
+            lines = array.log(chunk, "stderr").splitlines()[-_ERROR_LINES:]
+            end = "".join(f"        {line}\n" for line in lines)
+            message = f"Ziggurat job {info.external_jobid} {why}. See: zg job logs --stderr {info.external_jobid}\n{end}"
+            return self.report_job_error(info, msg=message)
+        self.transfer.fetch(array, row, _products(info.job))
+        unneeded = set(self.dag.get_unneeded_temp_files(info.job))
+        missing = [path for path in _local(info.job.output) if path not in unneeded and not os.path.lexists(path)]
+        if missing:
+            message = f"{missing[0]} was written on a worker, outside of the working directory: use a relative path. "
+            return self.report_job_error(info, msg=message)
+        self.report_job_success(info)
+
+    def cancel_jobs(self, active_jobs: list[SubmittedJobInfo]) -> None:
+        # `active_jobs` lacks those whose state is being checked.
+        for array in self.transfer.arrays if self.transfer else []:
+            array.cancel()
+
+
+def _parse_options(text: Optional[str]) -> dict[str, Any]:
+    try:
+        options = json.loads(text or "{}")
+    except ValueError:
+        options = None
+    if not isinstance(options, dict):
+        raise WorkflowError(f"--ziggurat-options: {text} is not a JSON object such as {{\"priority\": -1}}")
+    return options
+
+
+def _resource(job: JobExecutorInterface, name: str) -> int:
+    """0 = the job does not say."""
+    value = job.resources.get(name)
+    return math.ceil(value) if isinstance(value, (int, float)) else 0
+
+
+def _members(job: JobExecutorInterface) -> list[JobExecutorInterface]:
+    """The jobs of a group, each after those that it depends on."""
+    return list(job) if job.is_group() else [job]
+
+
+def _local(files: Any) -> list[str]:
+    """Leaves out the files that a storage plugin transfers."""
+    return [str(file) for file in files if not file.is_storage]
+
+
+def _inputs(job: JobExecutorInterface) -> list[str]:
+    updated = [file for member in _members(job) for file in member.output if "update" in file.flags]
+    return [path for path in _local([*job.input, *updated]) if is_sent(path) and os.path.exists(path)]
+
+
+def _products(job: JobExecutorInterface) -> list[str]:
+    return [path for member in _members(job) for path in _local(member.products()) if is_sent(path)]
