@@ -16,7 +16,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
 
   demo        start a cluster on this machine and let it draw a picture
   test        run the tests, as CI does
-  tools       run the Python package, and tools for Slurm, against a cluster (as root), as CI does
+  tools       run the Python packages, tools for Slurm and generated API clients against a cluster (as root), as CI does
   tidy        check what the compiler does not: dependencies between crates, pure cores, names, documents, format
   mutants     check that the simulator finds known bugs; with the number of one: trace how it is found
   nemesis     kill, stop, and disconnect the processes of a real cluster under load, and check its promises (as root):

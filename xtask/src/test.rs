@@ -24,13 +24,17 @@ fn build() -> Result {
     run("cargo", &["build", "--locked", "--workspace", "--bins", "--examples", "--profile", "test"])
 }
 
-/// Pins the tools that drive Slurm, scikit-learn, and all their dependencies.
+/// Pins the tools that drive Slurm, scikit-learn, the generators of API clients, and all their dependencies.
 const TOOLS: &str = "client/tests/tools/requirements.txt";
 
-/// Runs tools for Slurm against a cluster. They come unmodified from PyPI.
+/// Runs tools for Slurm, Snakemake and generated API clients against a cluster. They come unmodified from PyPI.
 pub(crate) fn tools() -> Result {
     if !is_root()? {
         return Err("only root can run them as an ordinary user".into());
+    }
+    // openapi-generator needs it.
+    if output("java", &["-version"]).is_err() {
+        setup::install(&["default-jre-headless"])?;
     }
     let python = setup::python_packages("tools", TOOLS)?;
     build()?;

@@ -1,15 +1,19 @@
-"""The same small computation with each tool: the sum of the squares of 0 to 9.
+"""A small computation with each tool, in most cases the sum of the squares of 0 to 9.
 
-Most of the tools believe that they talk to Slurm. `run.py` calls this file as an ordinary user.
+`run.py` calls this file as an ordinary user. Several of the tools use Slurm's commands.
 """
 
 import os
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 
+from generated import openapi_generator, openapi_python_client
+
 SUM = 285
+HERE = Path(__file__).parent
 
 
 def square(number):
@@ -57,6 +61,37 @@ def submitit():
     return sum(job.result() for job in jobs)
 
 
+def submitit_checkpoint():
+    """The job gets a signal before its time limit, saves its state, and requeues itself."""
+    import submitit as tool
+
+    class Squares:
+        total, next = 0, 0
+
+        def __call__(self):
+            while self.next < 10:
+                if self.next == 5 and os.environ["SLURM_RESTART_COUNT"] == "0":
+                    time.sleep(60)
+                self.total, self.next = self.total + square(self.next), self.next + 1
+            return self.total
+
+        def checkpoint(self):
+            assert self.next == 5
+            return tool.helpers.DelayedSubmission(self)
+
+    executor = tool.AutoExecutor(folder="checkpoint", slurm_max_num_timeout=3)
+    executor.update_parameters(timeout_min=1, slurm_signal_delay_s=56)
+    return executor.submit(Squares()).result()
+
+
+def job_in_a_job():
+    """A job finds itself in the queue, and submits the next one."""
+    inner = f"echo {SUM} > inner.txt"
+    outer = f"squeue --me -h -o %j | grep -x outer && sbatch --wait --wrap '{inner}'"
+    subprocess.run(["sbatch", "--wait", "-J", "outer", "--wrap", outer], check=True)
+    return int(Path("inner.txt").read_text())
+
+
 def dask_jobqueue():
     from dask_jobqueue import SLURMCluster
     from distributed import Client
@@ -80,16 +115,52 @@ def parsl():
         return sum(future.result() for future in [tool.python_app(square)(number) for number in range(10)])
 
 
-def snakemake():
-    shutil.copy(Path(__file__).with_name("Snakefile"), "Snakefile")
-    program = Path(sys.executable).with_name("snakemake")
+def snakemake_slurm():
+    shutil.copy(HERE / "Snakefile", "Snakefile")
     options = ["--executor", "slurm", "--jobs", "4", "--slurm-init-seconds-before-status-checks", "5"]
-    subprocess.run([program, *options], check=True)
+    subprocess.run(["snakemake", *options], check=True)
     assert Path("sum.txt").read_text() == "0\n1\n2\n3\n"
     return SUM
 
 
-CASES = [executor, scikit_learn, submitit, dask_jobqueue, parsl, snakemake]
+def snakemake_tests():
+    """The test class that Snakemake has for executor plugins."""
+    subprocess.run(["pytest", "-q", "-p", "no:cacheprovider", "--basetemp", "pytest", HERE / "snakemake_tests.py"], check=True)
+    return SUM
+
+
+def snakemake_plugin():
+    from ziggurat import Client
+
+    shutil.copytree(HERE / "workflow", "workflow")
+    os.chdir("workflow")
+    Path("../offset.txt").write_text("0")
+    command = ["snakemake", "--executor", "ziggurat", "--ziggurat-options", '{"host_tmp": true}', "--jobs", "unlimited"]
+    said = subprocess.run([*command, "--keep-going"], capture_output=True, text=True)
+    print(said.stderr)
+    assert said.returncode == 1 and "failed. See: zg job logs" in said.stderr
+    assert Path("logs/broken.log").read_text() == "why it broke\n" and not Path("broken.txt").exists()
+    assert [job["chunks"]["total"] for job in Client().jobs(all=True) if job["name"] == "square"] == [4]
+    assert os.access("made/tool.sh", os.X_OK) and Path("made/empty").is_dir() and not Path("large.bin").exists()
+    again = subprocess.run([*command, "sum.txt"], capture_output=True, text=True, check=True)
+    assert "Nothing to be done" in again.stderr, again.stderr
+    return int(Path("sum.txt").read_text())
+
+
+CASES = [
+    executor,
+    scikit_learn,
+    submitit,
+    submitit_checkpoint,
+    job_in_a_job,
+    dask_jobqueue,
+    parsl,
+    snakemake_slurm,
+    snakemake_tests,
+    snakemake_plugin,
+    openapi_python_client,
+    openapi_generator,
+]
 
 if __name__ == "__main__":
     found = {case.__name__: case for case in CASES}[sys.argv[1]]()

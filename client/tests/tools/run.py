@@ -1,6 +1,7 @@
-"""Runs our Python package, and tools that drive Slurm, unmodified, on a cluster of three workers.
+"""Runs our Python packages, and unmodified tools from PyPI, on a cluster of three workers.
 
-usage: run.py DIRECTORY, which has the programs of the cluster. Needs root: the tools run as the user `nobody`.
+usage: run.py DIRECTORY, which has the programs of the cluster. Needs root: the tools run as the user `nobody`. The variable
+CASE selects the cases whose names contain its value.
 """
 
 import os
@@ -45,9 +46,11 @@ def main(programs):
         subprocess.run([zg, "slurm", links], check=True, **options)
         token = subprocess.run([zg, "token", "new"], check=True, capture_output=True, text=True, **options).stdout
         page = (folder / "dev.log").read_text().split("web page: ")[1]
-        source = Path(__file__).parents[3] / "python" / "src"
-        person |= {"ZG_URL": page.split("/#")[0], "ZG_TOKEN": token.strip(), "PYTHONPATH": str(source)}
-        failed = [case.__name__ for case in CASES if not has_passed(case.__name__, folder, options)]
+        python = Path(__file__).parents[3] / "python"
+        source = f"{python / 'src'}:{python / 'snakemake' / 'src'}"
+        person |= {"ZG_URL": page.split("/#")[0], "ZG_TOKEN": token.strip(), "PYTHONPATH": source}
+        names = [case.__name__ for case in CASES if os.environ.get("CASE", "") in case.__name__]
+        failed = [name for name in names if not has_passed(name, folder, options)]
         if failed:
             sys.exit(f"failed: {', '.join(failed)}")
     finally:
