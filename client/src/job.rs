@@ -118,20 +118,44 @@ impl JobDraft {
 /// In `--after`, stands for all live jobs of the same account with the same name.
 pub const SINGLETON: &str = "singleton";
 
-/// The job that an account submits with an idempotency key. A key that is a UUID is the job's own.
-pub fn job_of_key(account: ledger::Name, key: &str) -> JobId {
-    let derived = || JobId(wire::FileId::of(content::hash_bytes(format!("job {account} {key}").as_bytes())).0);
-    key.parse().unwrap_or_else(|_| derived())
-}
-
 impl Connection {
-    /// Makes `job` wait for the other live jobs of this account with the same name.
-    pub fn after_namesakes(&mut self, job: JobId, name: &[u8]) -> Result<Vec<Dependency>, ClientError> {
+    /// The job that this account submits with an idempotency key. A key that is a UUID is the job's own.
+    pub fn job_of_key(&mut self, key: &str) -> Result<JobId, ClientError> {
+        if let Ok(job) = key.parse() {
+            return Ok(job);
+        }
+        let account = self.own_account()?.map_or(0, |own| own.account);
+        Ok(JobId::keyed(content::hash_bytes(key.as_bytes()), account))
+    }
+
+    /// If a job with this draft's id exists, takes from it the settings that depend on the time of the request: its begin,
+    /// and with `is_singleton` the jobs that it waits for. A repeated request is then equal to the first one.
+    pub fn keep_first_times(&mut self, draft: &mut JobDraft, is_singleton: bool) -> Result<(), ClientError> {
+        let has_begin = draft.spec.begin_at != wire::WallTime(0);
+        if !has_begin && !is_singleton {
+            return Ok(());
+        }
+        let first = match self.job_or_graph(&draft.job.to_string()) {
+            Err(ClientError::NotFound(_) | ClientError::Refused { code: wire::ErrorCode::UnknownJob, .. }) => {
+                return Ok(());
+            }
+            record => self.as_submitted(&record?)?.spec,
+        };
+        if has_begin {
+            draft.spec.begin_at = first.begin_at;
+        }
+        if is_singleton {
+            draft.spec.after = first.after;
+        }
+        Ok(())
+    }
+
+    /// Dependencies on the live jobs of this account with this name.
+    pub fn after_namesakes(&mut self, name: &[u8]) -> Result<Vec<Dependency>, ClientError> {
         if name.is_empty() {
             return Err(ClientError::Request("a job needs a name to start after singleton".into()));
         }
-        let same =
-            self.jobs(false)?.into_iter().filter(|other| other.num_jobs == 0 && other.name == name && other.job != job);
+        let same = self.jobs(false)?.into_iter().filter(|other| other.num_jobs == 0 && other.name == name);
         Ok(same.map(|other| Dependency { kind: wire::DependencyKind::Any, job: other.job }).collect())
     }
 
@@ -179,7 +203,16 @@ impl Connection {
 
     /// The job as it was submitted, and changed since, as a new one. Only its owner and operators may ask.
     pub fn definition(&mut self, record: &JobRecord) -> Result<JobDraft, ClientError> {
-        let (job, control) = (record.job, record.control);
+        let (mut draft, control) = (self.as_submitted(record)?, record.control);
+        let spec = &mut draft.spec;
+        (spec.priority, spec.array.running_max, spec.is_held) =
+            (control.priority, control.running_max, control.is_held);
+        (spec.time_limit_ms, spec.memory, spec.begin_at) = (control.time_limit_ms, control.memory, control.begin_at);
+        Ok(draft)
+    }
+
+    fn as_submitted(&mut self, record: &JobRecord) -> Result<JobDraft, ClientError> {
+        let job = record.job;
         // Either the message, or the file that contains it.
         let decode: Decode<(Vec<u8>, Option<FileId>)> = |from| {
             let frame = from.string()?.to_vec();
@@ -197,10 +230,7 @@ impl Connection {
             return Err(ClientError::Protocol("the definition of a job is another message".into()));
         };
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
-        let mut spec = JobSpec::decode(body.spec)?;
-        (spec.priority, spec.array.running_max, spec.is_held) =
-            (control.priority, control.running_max, control.is_held);
-        (spec.time_limit_ms, spec.memory, spec.begin_at) = (control.time_limit_ms, control.memory, control.begin_at);
+        let spec = JobSpec::decode(body.spec)?;
         Ok(JobDraft { job: JobId::now(), spec, program: body.program.to_vec(), inputs: body.inputs.to_vec() })
     }
 }

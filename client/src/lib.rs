@@ -42,7 +42,7 @@ pub use error::{ClientError, ParseError};
 pub use file::{InputSource, ReadError, Staged, stage_reader};
 pub use future::{FutureResults, ParentJob};
 pub use graph::GraphDraft;
-pub use job::{JobDraft, RETRY_WAIT_MS, SINGLETON, Submitted, job_of_key};
+pub use job::{JobDraft, RETRY_WAIT_MS, SINGLETON, Submitted};
 pub use keep::{Check, Checked};
 pub use ledger::escaped;
 pub use output::{OUTPUT_INTERVAL, OutputCursor, ReadOutcome};

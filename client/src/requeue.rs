@@ -4,42 +4,32 @@
 //! end of the program, the chunk starts again all the same.
 
 use wire::record::ChunkRecord;
-use wire::{Duration, FixedPart, JobId, OutputStream, READ_REQUEUE, ReadOutput, ToClient};
+use wire::{ChunkState, Duration, FixedPart, JobId, OutputStream, READ_REQUEUE, ReadOutput, ToClient};
 
 use crate::{ClientError, Connection};
 
 /// Time after which a request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The leader learns from heartbeats which chunks run, so a chunk that has just started looks like a waiting one.
-const START_TIMEOUT: Duration = Duration::from_secs(3);
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 const START_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
 impl Connection {
-    /// Requeues those of these chunks that run, and returns their number.
+    /// Requeues those of these chunks that run, and returns their number. `chunks` are in order.
     pub fn requeue(&mut self, job: JobId, chunks: &[ChunkRecord]) -> Result<usize, ClientError> {
-        let open: Vec<&ChunkRecord> = chunks.iter().filter(|chunk| !chunk.state.is_terminal()).collect();
-        if let [only] = open[..] {
-            return Ok(self.requeue_soon(job, only)?.into());
-        }
-        let running = open.into_iter().filter(|chunk| chunk.state == wire::ChunkState::Running);
-        running.map(|chunk| self.requeue_attempt(job, chunk).map(usize::from)).sum()
-    }
-
-    /// Requeues a chunk that may have started a moment ago.
-    fn requeue_soon(&mut self, job: JobId, chunk: &ChunkRecord) -> Result<bool, ClientError> {
+        let mut open: Vec<ChunkRecord> = chunks.iter().filter(|chunk| !chunk.state.is_terminal()).cloned().collect();
         let deadline = self.clock.now() + START_TIMEOUT;
-        while !self.requeue_attempt(job, chunk)? {
-            let current = self.chunks_from(job, chunk.chunk, 1)?.pop();
-            // The answer to an earlier copy of the request may have been lost.
-            if current.as_ref().is_some_and(|current| current.attempt > chunk.attempt) {
-                return Ok(true);
-            }
-            if current.is_none_or(|current| current.state.is_terminal()) || deadline < self.clock.now() {
-                return Ok(false);
-            }
+        // Nothing is stopped before it is known what runs: a free slot would start the next chunk.
+        while open.iter().any(|chunk| chunk.state == ChunkState::Waiting) && self.clock.now() < deadline {
             std::thread::sleep(START_INTERVAL);
+            let (first, last) = (open[0].chunk, open[open.len() - 1].chunk);
+            let mut current = if first == last { self.chunks_from(job, first, 1)? } else { self.chunks(job)? };
+            current.retain(|it| !it.state.is_terminal() && open.binary_search_by_key(&it.chunk, |it| it.chunk).is_ok());
+            open = current;
         }
-        Ok(true)
+        // Masters list a limited number of running ranges, so a single chunk is always tried.
+        let running = open.iter().filter(|chunk| chunk.state == ChunkState::Running || open.len() == 1);
+        running.map(|chunk| self.requeue_attempt(job, chunk).map(usize::from)).sum()
     }
 
     /// Returns false if the attempt does not run.

@@ -184,6 +184,12 @@ impl Call {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
+    /// The header `Idempotency-Key`, unless it is empty. Bytes that are not UTF-8 are read as Latin-1.
+    pub fn idempotency_key(&self) -> Option<String> {
+        let bytes = self.headers.get("idempotency-key").filter(|value| !value.is_empty())?.as_bytes();
+        Some(str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned))
+    }
+
     /// How many rows the client wants.
     pub fn limit(&self) -> Result<u32, Problem> {
         let Some(text) = self.query.get("limit") else { return Ok(LIMIT_DEFAULT) };

@@ -87,11 +87,11 @@ fn absolute_path(fields: &JsonBody, name: &str) -> Result<Vec<u8>, Problem> {
     }
 }
 
-pub fn read(connection: &mut Connection, account: ledger::Name, fields: &JsonBody) -> Result<JobDraft, Problem> {
+pub fn read(connection: &mut Connection, fields: &JsonBody) -> Result<JobDraft, Problem> {
     let wrong = |name: &'static str| move |error: ParseError| Problem::field(name, error);
     let mut draft = JobDraft::new(bytes(fields.texts("command")?));
     if let Some(key) = fields.text("idempotency_key")?.filter(|key| !key.is_empty()) {
-        draft.job = client::job_of_key(account, &key);
+        draft.job = connection.job_of_key(&key)?;
     }
     let spec = &mut draft.spec;
     spec.is_noop = fields.flag("noop")?;
@@ -165,7 +165,7 @@ pub fn read(connection: &mut Connection, account: ledger::Name, fields: &JsonBod
     }
     for text in fields.texts("after")?.unwrap_or_default() {
         if text == client::SINGLETON {
-            spec.after.extend(connection.after_namesakes(draft.job, &spec.name)?);
+            spec.after.extend(connection.after_namesakes(&spec.name)?);
             continue;
         }
         let (kind, job) = text.split_once(':').unwrap_or(("ok", &text));
@@ -204,6 +204,11 @@ pub fn read(connection: &mut Connection, account: ledger::Name, fields: &JsonBod
         }
         let (address, path) = input.split_once(':').unwrap_or((&input, input.split('@').next().unwrap_or(&input)));
         add_input(connection, &mut draft, "input", address, path)?;
+    }
+    if fields.get("idempotency_key").is_some() {
+        let is_singleton =
+            fields.texts("after")?.is_some_and(|after| after.iter().any(|text| text == client::SINGLETON));
+        connection.keep_first_times(&mut draft, is_singleton)?;
     }
     draft.check()?;
     Ok(draft)

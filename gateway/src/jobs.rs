@@ -47,7 +47,7 @@ pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
 
 pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
     let mut fields = call.fields.clone();
-    if let Some(key) = call.header("idempotency-key") {
+    if let Some(key) = call.idempotency_key() {
         fields.0.entry("idempotency_key").or_insert(key.into());
     }
     if let Some(protocol) = fields.get("protocol").cloned() {
@@ -55,14 +55,14 @@ pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
         fields.0.entry("researcher").or_insert(own);
     }
     call.researcher()?;
-    let draft = draft::read(connection, call.caller.account, &fields)?;
+    let draft = draft::read(connection, &fields)?;
     connection.check_fit(std::slice::from_ref(&draft))?;
     submitted(&connection.submit(&draft).map_err(Problem::of_change)?)
 }
 
 pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = connection.job_or_graph(call.part("id"))?;
-    let parts: Vec<(JobId, ChunkRange)> = match call.query.get("chunks").filter(|chunks| !chunks.is_empty()) {
+    let parts: Vec<(JobId, ChunkRange)> = match call.query.get("chunks") {
         Some(chunks) => {
             let numbers = ArraySpec::parse(chunks).map_err(|error| Problem::field("chunks", error))?;
             let job = self::job(connection, call)?;
@@ -110,7 +110,10 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
     if let (Some([]), Some(state)) = (chunks.as_deref(), call.query.get("state")) {
         return Err(ClientError::NotFound(format!("job {} has no chunk that is {state}", job.number)).into());
     }
-    let again = connection.again(&job, chunks.as_deref(), false)?;
+    let mut again = connection.again(&job, chunks.as_deref(), false)?;
+    if let Some(key) = call.idempotency_key() {
+        again.jobs[0].job = connection.job_of_key(&key)?;
+    }
     submitted(&connection.submit(&again.jobs[0]).map_err(Problem::of_change)?)
 }
 

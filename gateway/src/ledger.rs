@@ -213,8 +213,8 @@ objects! {
     ENCODE "EncodeRequest" {
         "account": ACCOUNT, "The account that will sign";
         "nonce": NUMBER, "A number above the nonce of the account's last command";
-        "action": Text, "The name of the action, such as toktransfer";
-        "args"?: AnyObject, "The arguments of the action";
+        "action": Text, "The name of the action, such as toktransfer. The description of each signed call has it";
+        "args"?: AnyObject, "The arguments of the action, including those in the path of its call";
     }
 }
 
@@ -244,10 +244,15 @@ static OTHERS: &[Route] = &[
     post("send_letter", "/api/v1/market/mailbox", "Send a letter to the owner of a key", send_letter)
         .body(BodyKind::Json(LETTER))
         .creates(schema::SENT_LETTER),
-    post("submit_command", "/api/v1/commands", "Submit a signed command", raw_command)
-        .body(BodyKind::Bytes)
-        .returns(COMMAND_REPLY)
-        .or(&[Success::Json(201, COMMAND_REPLY)]),
+    post(
+        "submit_command",
+        "/api/v1/commands",
+        "Submit a signed command: the bytes of encode_command, followed by the 64 bytes of their signature",
+        raw_command,
+    )
+    .body(BodyKind::Bytes)
+    .returns(COMMAND_REPLY)
+    .or(&[Success::Json(201, COMMAND_REPLY)]),
     post("encode_command", "/api/v1/commands/encode", "Get the bytes to sign for a command; changes nothing", encode)
         .scope(Scope::Read)
         .body(BodyKind::Json(ENCODE))

@@ -70,6 +70,10 @@ impl Schemas {
             "responses": responses,
             "x-scope": route.scope.word(),
         });
+        if let BodyKind::Command(kind) = route.body {
+            let name = Kind::ALL.iter().find(|(known, _)| *known == kind).map_or("", |(_, name)| name);
+            operation["description"] = format!("A signed command with the action {name}: see encode_command.").into();
+        }
         let (content_type, schema) = match route.body {
             BodyKind::Empty => return operation,
             BodyKind::Json(kind) => ("application/json", self.request(kind)),

@@ -33,7 +33,7 @@ impl TryFrom<String> for Proxy {
         let port =
             uri.port_u16().filter(|port| *port != default_port).map(|port| format!(":{port}")).unwrap_or_default();
         let prefix = uri.path().trim_end_matches('/').to_owned();
-        // Otherwise nobody could tell whether the proxy has removed the prefix.
+        // Such a path would be ambiguous, because the proxy may have removed the prefix.
         let own =
             route::all().map(|route| route.path).chain(["/page/", "/session", "/healthz", "/readyz", "/openapi.json"]);
         if let Some(path) = own.into_iter().find(|path| !prefix.is_empty() && below(&prefix, path).is_some()) {

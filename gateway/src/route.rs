@@ -16,6 +16,8 @@ use crate::{cluster, draft, files, jobs, ledger, mesos, metrics, tasks};
 
 const NODE_ID: ApiField = required("id", Text, "Name or UUID of the node");
 const JOB_ID: ApiField = required("id", Text, "Number of the job, its UUID, the beginning of its UUID, or last");
+const JOB_KEY: ApiField =
+    optional("Idempotency-Key", Text, "Any text: requests with the same one submit the job only once");
 const CHUNK_NUMBER: ApiField = required("n", NUMBER, "Number of the chunk in the array");
 const STATE: ApiField = optional("state", CHUNK_STATE, "Only the chunks in this state");
 const ADDRESS: ApiField = required(
@@ -74,7 +76,7 @@ static JOBS: &[Route] = &[
         ])
         .returns(List(&JOB)),
     post("submit_job", "/api/v1/jobs", "Submit a job", jobs::submit)
-        .parameters(&[optional("Idempotency-Key", Text, "Any text: requests with the same one submit the job only once")])
+        .parameters(&[JOB_KEY])
         .body(BodyKind::Json(draft::JOB_REQUEST))
         .creates(SUBMITTED),
     get("get_job", "/api/v1/jobs/{id}", "Get a job", jobs::info).parameters(&[JOB_ID]).returns(JOB),
@@ -89,7 +91,7 @@ static JOBS: &[Route] = &[
         .parameters(&[JOB_ID])
         .returns(JOB),
     post("resubmit_job", "/api/v1/jobs/{id}/resubmit", "Submit a job again as a new job", jobs::resubmit)
-        .parameters(&[JOB_ID, STATE])
+        .parameters(&[JOB_ID, STATE, JOB_KEY])
         .creates(SUBMITTED),
     post("cancel_job", "/api/v1/jobs/{id}/cancel", "Cancel the chunks of a job that have not ended", jobs::cancel)
         .parameters(&[JOB_ID, optional("chunks", Text, "Only these chunks, such as 3 or 1,5-9")])

@@ -264,6 +264,12 @@ async fn answer(gateway: &Arc<Gateway>, route: &'static Route, parts: RawPathPar
         body: route.body,
         caller,
     };
+    // A change with a mistyped parameter could affect more than was meant.
+    if let Some(name) =
+        call.query.keys().find(|name| !is_read && route.parameters.iter().all(|known| known.name != *name))
+    {
+        return Err(Problem::new("field_unknown", format!("unknown parameter {name}")));
+    }
     receive_body(gateway, &mut call, body).await?;
     let pool = gateway.tokens.of(&caller);
     match route.handler {
@@ -316,8 +322,8 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
                 return Err(problem
                     .hint("Send the file itself: curl -X POST -T FILE, or Content-Type: application/octet-stream"));
             }
-            let key = call.parts.get("address").map(String::as_str).or_else(|| call.header("idempotency-key"));
-            let name = key.map(|key| uploads::name(call.caller.account, key));
+            let key = call.parts.get("address").cloned().or_else(|| call.idempotency_key());
+            let name = key.map(|key| uploads::name(call.caller.account, &key));
             let uploads = gateway.uploads.of(call.caller.account)?;
             call.file = Some(uploads.receive(name.as_deref(), &call.headers, body).await?);
         }

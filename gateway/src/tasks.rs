@@ -161,7 +161,7 @@ fn task(connection: &mut Connection, call: &Call) -> ApiResult {
 /// The ledger stores the keys of runs by the account that signs, which is the gateway's for all callers. So the key is derived from
 /// the caller's account, too. Without a key, a new one is made, since a command whose answer was lost is signed again.
 fn idempotency_key(call: &Call) -> Result<String, Problem> {
-    derive_key(call.caller.account, call.header("idempotency-key"))
+    derive_key(call.caller.account, call.idempotency_key().as_deref())
 }
 
 fn derive_key(account: Name, key: Option<&str>) -> Result<String, Problem> {

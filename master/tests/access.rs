@@ -9,8 +9,8 @@ use wire::record::{NodeRecord, Seal, StoredFile};
 use wire::result::{Bundle, ChunkResult};
 use wire::{
     ACCESS_INVITE, ACCESS_JOIN, ACCESS_REMOVE, ACCESS_REVOKE, ACCESS_TOKEN, ChangeAccess, ChangeNode, ChunkRange,
-    ChunkState, ClientKey, Duration, FileId, FixedPart, ForgetJob, NODE_DRAIN, NodeId, PIN_DELETE, PinFile, QUERY_ALL,
-    QUERY_ALL_USERS, Query, ReadOutput, Role, Scope, ShareJob, Subject, Watch, WatchSubject,
+    ChunkState, ClientKey, Duration, FileId, FixedPart, ForgetJob, JobId, NODE_DRAIN, NodeId, PIN_DELETE, PinFile,
+    QUERY_ALL, QUERY_ALL_USERS, Query, ReadOutput, Role, Scope, ShareJob, Subject, Watch, WatchSubject,
 };
 
 const OPERATOR: ClientKey = ClientKey([0; 32]);
@@ -119,6 +119,17 @@ fn the_job_of_another_account_does_not_exist() {
     assert_eq!(master.core.state().jobs[&J1].open.len(), 2);
     assert_eq!(master.receives_from(ANN, cancel(2, J1, 0, 1)), ["1: committed #2 changed 1"]);
     assert_eq!(master.receives_from(OPERATOR, cancel(3, J1, 1, 1)), ["1: committed #3 changed 1"]);
+}
+
+#[test]
+fn nobody_can_take_the_idempotency_key_of_another_account() {
+    let mut master = ann_and_bob();
+    let keyed = |account| JobId::keyed(wire::Hash([3; 32]), account);
+    for id in [keyed(0), keyed(name("ann")), keyed(name("ann")).part(wire::Hash([4; 32]))] {
+        assert!(master.receives_from(BOB, submit(2, id, &a_spec(1)))[0].contains("belongs to another job"));
+    }
+    assert!(master.receives_from(BOB, submit(2, keyed(name("bob")), &a_spec(1)))[0].contains("job_accepted"));
+    assert!(master.receives_from(ANN, submit(2, keyed(name("ann")), &a_spec(1)))[0].contains("job_accepted"));
 }
 
 #[test]

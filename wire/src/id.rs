@@ -72,7 +72,7 @@ uuid_id!(
     NodeId, "node id"
 );
 uuid_id!(
-    /// Id of a job: a uuid v7, created by the client. A retried submit has the same id, so it is the same job.
+    /// Id of a job: a uuid v7, or a v8 for an idempotency key, created by the client. A retried submit has the same id, so it is the same job.
     JobId, "job id"
 );
 uuid_id!(
@@ -87,10 +87,35 @@ impl NodeId {
     }
 }
 
+/// Marks the ids that `JobId::keyed` makes.
+const KEYED_MARK: &[u8; 3] = b"key";
+
 impl JobId {
     /// Creates a time-ordered id. For clients only.
     pub fn now() -> Self {
         Self(Uuid::now_v7().into_bytes())
+    }
+
+    /// The id for the hash of an idempotency key. Others can guess it, so its end names the account (0 = the operators),
+    /// and masters accept it from no other one.
+    pub fn keyed(hash: Hash, account: u64) -> Self {
+        let mut end = Self::NIL;
+        end.0[9..12].copy_from_slice(KEYED_MARK);
+        end.0[12..].copy_from_slice(&account.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[..4]);
+        end.part(hash)
+    }
+
+    /// The id of a job in the graph with this id. It names the same account.
+    pub fn part(self, hash: Hash) -> Self {
+        let mut bytes = FileId::of(hash).0;
+        bytes[9..].copy_from_slice(&self.0[9..]);
+        Self(bytes)
+    }
+
+    /// False if this is the id of another account's idempotency key.
+    pub fn is_free_for(self, account: u64) -> bool {
+        let is_keyed = self.0[6] >> 4 == 8 && self.0[9..12] == *KEYED_MARK;
+        !is_keyed || self.0[9..] == Self::keyed(Hash::NIL, account).0[9..]
     }
 
     /// The id in hexadecimal, without hyphens.

@@ -151,7 +151,10 @@ fn a_program_gets_its_signal_before_the_time_limit_but_not_at_its_start() {
     worker.exits(job(J1), 1, RunEnd::Code(0));
     assert_eq!(worker.wait_quietly(199 * MS), [""; 0]);
     assert_eq!(worker.wait_quietly(MS), ["signal 10 to 0"]);
-    assert_eq!(worker.wait_quietly(200 * MS), ["terminate 0"]);
+    let shorter =
+        WorkerRequest { sequence: 2, time_limit_ms: 400, num_input_files: 0, ..worker.request(job(J1), 0, 0) };
+    worker.receives(LB1, shorter.frame(NodeId([9; 16]), b""));
+    assert_eq!(worker.wait_quietly(100 * MS), ["terminate 0"], "and no second signal");
 
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 500, is_for_children: false });

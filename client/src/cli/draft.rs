@@ -22,7 +22,6 @@ use super::command::{self, Program};
 use super::failure::Failure;
 use super::flag_value::{absolute_pattern, environment, inner_path, inputs, is_stdin, lines, output_glob, source};
 use super::flags::{AfterJob, JobFlags};
-use super::layout::OPERATOR;
 use super::output::Output;
 use super::{ledger, results, script};
 
@@ -49,10 +48,8 @@ pub struct JobSource {
 }
 
 /// The UUID of a new job or graph.
-pub fn job_id(connection: &Connection, key: Option<&str>) -> JobId {
-    let account =
-        || ledger::own_account(connection.cluster()).unwrap_or_else(|| OPERATOR.parse().expect("a valid name"));
-    key.map_or_else(JobId::now, |key| client::job_of_key(account(), key))
+pub fn job_id(connection: &mut Connection, key: Option<&str>) -> Result<JobId, Failure> {
+    Ok(key.map(|key| connection.job_of_key(key)).transpose()?.unwrap_or_else(JobId::now))
 }
 
 /// Builds jobs that are submitted together.
@@ -152,6 +149,10 @@ impl<'a> DraftBuilder<'a> {
         }
         self.draft.program = content.unwrap_or(std::mem::take(&mut self.draft.program));
         self.set_inputs(&flags)?;
+        if flags.idempotency_key.is_some() {
+            let is_singleton = flags.after.iter().any(|after| after.job == client::SINGLETON);
+            self.connection.keep_first_times(&mut self.draft, is_singleton)?;
+        }
         self.draft.check()?;
         if let Some(note) = command::unsent_files(&self.draft.spec) {
             self.output.note(&note);
@@ -175,7 +176,7 @@ impl<'a> DraftBuilder<'a> {
     fn set_plain(&mut self, flags: &JobFlags) -> Result<(), Failure> {
         let here = std::env::current_dir()
             .map_err(|error| Failure::new("local_file", format!("cannot find the current directory: {error}")))?;
-        self.draft.job = job_id(self.connection, flags.idempotency_key.as_deref());
+        self.draft.job = job_id(self.connection, flags.idempotency_key.as_deref())?;
         let spec = &mut self.draft.spec;
         spec.name = flags.name.clone().unwrap_or_default().into_vec();
         spec.environment = flags.env.iter().map(|pair| environment(pair)).collect::<Result<_, _>>()?;
@@ -213,7 +214,7 @@ impl<'a> DraftBuilder<'a> {
         }
         for AfterJob { kind, job } in &flags.after {
             if job == client::SINGLETON {
-                let same = self.connection.after_namesakes(self.draft.job, &self.draft.spec.name)?;
+                let same = self.connection.after_namesakes(&self.draft.spec.name)?;
                 self.draft.spec.after.extend(same);
                 continue;
             }

@@ -283,7 +283,7 @@ fn stat(connection: &mut Connection, output: &Output, file: FileId) -> CommandRe
         (
             "used by",
             match &users[..] {
-                [] if record.needed_by > 0 => "a directory".into(),
+                [] if record.needed_by > 0 => "a directory or a task".into(),
                 [] => "none".into(),
                 jobs => jobs_text(jobs),
             },
@@ -354,7 +354,7 @@ fn remove(connection: &mut Connection, output: &Output, files: &[FileId]) -> Com
     output.value("files", value, || {
         let line = |(file, is_deleted, jobs): &(FileId, bool, Vec<u64>)| match (is_deleted, &jobs[..]) {
             (true, _) => format!("{file} deleted\n"),
-            (false, []) => format!("{file} not deleted: a directory contains it\n"),
+            (false, []) => format!("{file} not deleted: a directory contains it, or it is the image of a task\n"),
             (false, jobs) => format!("{file} not deleted: used by {}\n", jobs_text(jobs)),
         };
         removed.iter().map(line).collect()

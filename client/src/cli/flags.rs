@@ -89,7 +89,7 @@ pub struct JobFlags {
     /// Send a signal to the program some time before its time limit, e.g. USR1@60s
     ///
     /// The program can then save its state. With children:USR1@60s, the processes that it has started get the signal
-    /// instead. Nothing is sent unless the time limit is longer than this time.
+    /// instead. Nothing is sent unless the time limit is longer than this time. Not possible with --image.
     #[arg(long, value_name = "SIGNAL@TIME", value_parser = parse_signal)]
     pub signal: Option<EarlySignal>,
     /// Priority of the job; higher numbers run first [default: 0]

@@ -12,7 +12,7 @@ use client::definition::program_bytes;
 use client::{Connection, GraphDraft};
 use content::hash_bytes;
 use serde_json::{Map, Value};
-use wire::{FileId, JobId};
+use wire::JobId;
 
 use super::draft::{DraftBuilder, JobSource};
 use super::failure::Failure;
@@ -39,7 +39,7 @@ pub fn prepare(
 ) -> Result<GraphDraft, Failure> {
     let mut shared = read(path)?;
     let wrong = |what: String| Failure::usage(format!("{}: {what}", path.display()));
-    let graph = super::draft::job_id(connection, flags.idempotency_key.take().as_deref());
+    let graph = super::draft::job_id(connection, flags.idempotency_key.take().as_deref())?;
     let mut tables = match shared.remove("job") {
         Some(Value::Array(jobs)) if !jobs.is_empty() => jobs,
         Some(_) => return Err(wrong("'job' is not a list of jobs".into()).hint("Begin each job with [[job]]")),
@@ -69,8 +69,8 @@ pub fn prepare(
             }
         }
         // A repeated request has the same jobs.
-        let id = FileId::of(hash_bytes(&[&graph.0[..], &position.to_le_bytes()].concat()));
-        jobs.push(FileJob { place, id: JobId(id.0), values, needs: Vec::new() });
+        let id = graph.part(hash_bytes(&[&graph.0[..], &position.to_le_bytes()].concat()));
+        jobs.push(FileJob { place, id, values, needs: Vec::new() });
     }
     let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
     for job in &mut jobs {

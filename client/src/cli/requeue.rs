@@ -25,8 +25,14 @@ pub fn requeue(connection: &mut Connection, selector: &ChunkSelector) -> Result<
     // SAFETY: no handler is installed.
     unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
     match connection.requeue(job.job, &chunks)? {
-        0 => Err(Failure::new("not_running", format!("none of these chunks of job {} is running", job.number))
-            .hint(format!("To run ended chunks again as a new job: zg job resubmit {}", job.number))),
+        0 => {
+            let hint = match chunks.iter().all(|chunk| chunk.state.is_terminal()) {
+                true => format!("To run ended chunks again as a new job: zg job resubmit {}", job.number),
+                false => format!("See: zg job explain {}", job.number),
+            };
+            Err(Failure::new("not_running", format!("none of these chunks of job {} is running", job.number))
+                .hint(hint))
+        }
         count => Ok((job, count)),
     }
 }

@@ -190,8 +190,27 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
     assert_eq!(told, http.get(&path).json());
     assert_eq!(http.get("/api/v1/jobs?last=1").json()[0]["id"], told["id"]);
 
-    let keyed = json!({ "noop": true, "idempotency_key": "any text" });
-    assert_eq!(http.post("/api/v1/jobs", &keyed).json()["id"], http.post("/api/v1/jobs", &keyed).json()["id"]);
+    let bearer = format!("Bearer {}", http.token);
+    let keyed = |path: &str, key: &str, body: Value| {
+        let reply = http.send(
+            "POST",
+            path,
+            &[("authorization", &bearer), ("idempotency-key", key)],
+            body.to_string().as_bytes(),
+        );
+        assert_eq!(reply.status, 201, "{reply:?}");
+        reply.json()["number"].clone()
+    };
+    let later =
+        |key| keyed("/api/v1/jobs", key, json!({ "noop": true, "name": "n", "begin": "1h", "after": ["singleton"] }));
+    let (first, second) = (later("Schlüssel"), later("another one"));
+    assert!(first != second && later("Schlüssel") == first);
+    assert_eq!(dev.zg(&["-q", "submit", "--noop", "--idempotency-key", "another one"]).code, Some(1), "the same job");
+    for (query, status) in [("?chunks=", 400), ("?chunk=0", 400), ("", 200)] {
+        assert_eq!(http.post(&format!("/api/v1/jobs/{first}/cancel{query}"), &json!({})).status, status);
+    }
+    let resubmit = || keyed(&format!("{path}/resubmit"), "once", json!({}));
+    assert_eq!(resubmit(), resubmit());
 
     let again = http.post(&format!("{path}/resubmit?state=failed"), &json!({}));
     assert_eq!(again.status, 201, "{again:?}");
@@ -503,9 +522,10 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs(dev: &De
     assert_eq!(output(), b"second\n");
     dev.wait_until("only the new image is referenced", || needed_by(&first) == 0 && needed_by(&second) == 1);
 
+    dev.zg(&["--cluster", "bob", "task", "run", &id.to_string(), "--times", "2"]).expect_success();
     let long = start(json!({ "command": ["sleep", "60"] }));
     bob.wait(&long, |result| result["status"] == "RUNNING");
-    assert_eq!(bob.get(&format!("/result/?task_id={id}")).json().as_array().map(Vec::len), Some(3));
+    assert_eq!(bob.get(&format!("/result/?task_id={id}")).json().as_array().map(Vec::len), Some(4));
     assert_eq!(bob.post(&long, &json!({ "operation": "KILL" })).status, 404);
     assert_eq!(ann.ask("DELETE", &path, b"").status, 200);
     assert_eq!(ann.get(&path).code(), "task_unknown");

@@ -94,7 +94,7 @@ fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
     let job = slurm(dev, "sbatch --parsable --array 4-5 again.sh").expect_success().text().trim().to_owned();
     let output = |element: u32| dev.folder().join(format!("slurm-{job}_{element}.out"));
     dev.wait_until("both have started", || [4, 5].iter().all(|it| output(*it).metadata().is_ok_and(|it| it.len() > 0)));
-    slurm(dev, &format!("scontrol requeue {job}_5")).expect_success();
+    slurm(dev, &format!("scontrol requeue 999999 {job}_5")).expect_error(1, &["999999"]);
     dev.wait_until("one has finished", || dev.job(&job)["chunks"]["finished"] == 1);
     assert_eq!(lines(&output(5)), [format!("{job}0000000005 0"), format!("{job}0000000005 1")]);
     assert_eq!(lines(&output(4)).len(), 1);

@@ -32,7 +32,7 @@ function resultTable(results) {
     ['Command', ({ command }) => code(command.map(quoted).join(' ')), 'wide'],
     ['State', ({ status }) => stateLabel(STATES[status])],
     ['Completed', completed, 'number'],
-    ['Duration', (result) => result.duration !== null && duration(result.duration), 'number'],
+    ['Duration', (result) => result.duration !== null && (result.duration ? duration(result.duration) : '< 1 s'), 'number'],
     ['Submitted', (result) => secondsAgo(result.submitted_at), 'number'],
   ];
   return results.length

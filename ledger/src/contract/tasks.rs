@@ -245,7 +245,9 @@ impl Ledger {
             ensure!(may_pay, "not_authorized", "researcher must be the caller");
         }
         let status = self.task(task)?.status;
-        ensure!(status == TaskStatus::Ready, "task_not_ready", "task {task} is {}", status.word());
+        // A repeated request gets its first answer, also during a refresh.
+        let is_repeated = self.tasks.runs_by_key.contains_key(&(sender, key.clone()));
+        ensure!(status == TaskStatus::Ready || is_repeated, "task_not_ready", "task {task} is {}", status.word());
         let (job, submitted_us, first_detail) = (job_of(command_digest), self.epoch_us, self.tasks.last_detail + 1);
         let (key, end) = ((sender, key), None);
         Ok(TaskRun { task, command, parameters, times, researcher, job, submitted_us, first_detail, end, key })

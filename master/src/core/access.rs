@@ -35,6 +35,7 @@ pub fn check(state: &State, key: ClientKey, request: &LogRequest<'_>) -> Result<
     match request {
         LogRequest::Submit(submit) => check_submit(state, account, submit),
         LogRequest::SubmitGraph(graph) => {
+            check_id(state, account, graph.graph)?;
             graph.submits().iter().try_for_each(|submit| check_submit(state, account, submit))
         }
         LogRequest::RunTask(_, submit) => check_submit(state, account, submit),
@@ -178,11 +179,15 @@ pub fn name_of(account: u64) -> String {
     if account == 0 { "an operator".into() } else { Name(account).to_string() }
 }
 
-fn check_submit(state: &State, account: u64, submit: &Submit<'_>) -> Result<(), RequestOutcome> {
-    if state.jobs.get(&submit.job).is_some_and(|job| job.owner != account) {
-        let detail = format!("the uuid {} belongs to another job: choose another one", submit.job);
-        return Err(RequestOutcome::ExistsDifferent { detail });
+fn check_id(state: &State, account: u64, id: JobId) -> Result<(), RequestOutcome> {
+    if id.is_free_for(account) && state.jobs.get(&id).is_none_or(|job| job.owner == account) {
+        return Ok(());
     }
+    Err(RequestOutcome::ExistsDifferent { detail: format!("the uuid {id} belongs to another job: choose another one") })
+}
+
+fn check_submit(state: &State, account: u64, submit: &Submit<'_>) -> Result<(), RequestOutcome> {
+    check_id(state, account, submit.job)?;
     let spec = &submit.spec;
     let has_unix_user = !state.directory.owner(account).user_name.is_empty();
     let for_operators = [

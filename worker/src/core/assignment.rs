@@ -78,7 +78,7 @@ impl Worker {
             Sequence::Next => {
                 let range = ChunkRange::new(request.first, request.count);
                 if range.count == 0 {
-                    self.set_limits(request);
+                    self.set_limits(request, now);
                 } else {
                     if let Err((code, detail)) = self.ensure_job(job, range, request, body, now, actions) {
                         // A malformed job cannot be sent again, so the number counts as executed.
@@ -87,7 +87,7 @@ impl Worker {
                         }
                         return self.refuse(from, code, Some(kind), sequence, job, &detail, actions);
                     }
-                    self.set_limits(request);
+                    self.set_limits(request, now);
                     let seal = Seal { first: range.first.into(), count: range.count.into(), mac: request.seal };
                     let origin = Origin { epoch, seal };
                     self.accept(Queued { job, range, attempt: request.attempt, origin }, now, actions);
@@ -141,7 +141,7 @@ impl Worker {
     }
 
     /// Applies the memory and the time limit of a request to its job. The time limit holds for running chunks too.
-    fn set_limits(&mut self, request: &WorkerRequest) {
+    fn set_limits(&mut self, request: &WorkerRequest, now: Instant) {
         let Some(job) = self.jobs.at_mut(request.job_uuid) else { return };
         if request.memory > 0 {
             job.need.memory = request.memory;
@@ -157,8 +157,8 @@ impl Worker {
         job.time_limit = time_limit;
         let runs = self.slots.runs().filter(|(_, run)| run.job == request.job_uuid);
         let runs = runs.filter(|(_, run)| run.stop == Stop::No && run.result.is_none());
-        for (slot, started_at) in runs.map(|(slot, run)| (slot, run.started_at)).collect::<Vec<_>>() {
-            self.set_time_limit(slot, request.job_uuid, started_at);
+        for slot in runs.map(|(slot, _)| slot).collect::<Vec<_>>() {
+            self.set_time_limit(slot, now);
         }
     }
 

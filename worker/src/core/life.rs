@@ -161,11 +161,12 @@ impl Worker {
                 need,
                 started_at: now,
                 stop: Stop::No,
+                is_warned: false,
                 missed_input: false,
                 result: None,
             };
             self.slots.occupy(slot, run);
-            self.set_time_limit(slot, job, now);
+            self.set_time_limit(slot, now);
             let memory = need.memory;
             actions.push(Action::Start { slot, run: run.run, job, chunk: run.chunk, attempt, memory });
             self.expect_save(slot, job, now);
@@ -176,13 +177,16 @@ impl Worker {
     }
 
     /// Sets the timers of a run's time limit, and of the signal before it.
-    pub(super) fn set_time_limit(&mut self, slot: SlotIndex, job: JobId, started_at: Instant) {
+    pub(super) fn set_time_limit(&mut self, slot: SlotIndex, now: Instant) {
+        let SlotRun { job, started_at, is_warned, .. } = *self.slots.at(slot).expect("the slot has a run");
         let job = self.jobs.at(job).expect("a job with chunks is known");
         let Some(limit) = job.time_limit else { return self.stop_time_limit(slot) };
         self.timers.set(Timer::TimeLimit(slot), started_at + limit);
         // A signal at the start would end a program before it can handle it.
-        match job.signal.map(|signal| Duration::from_millis(signal.before_ms)).filter(|before| *before < limit) {
-            Some(before) => self.timers.set(Timer::Signal(slot), started_at + (limit - before)),
+        let before = job.signal.map(|signal| Duration::from_millis(signal.before_ms)).filter(|before| *before < limit);
+        // A changed limit repeats the signal only if it postpones it.
+        match before.map(|before| started_at + (limit - before)).filter(|at| !is_warned || now < *at) {
+            Some(at) => self.timers.set(Timer::Signal(slot), at),
             None => self.timers.stop(Timer::Signal(slot)),
         }
     }
@@ -194,6 +198,7 @@ impl Worker {
 
     pub(super) fn send_signal(&mut self, slot: SlotIndex, actions: &mut Vec<Action>) {
         let Some(run) = self.slots.at(slot) else { return };
+        run.is_warned = true;
         let signal = self.jobs.at(run.job).and_then(|job| job.signal);
         actions.extend(signal.map(|signal| Action::Signal { slot, run: run.run, signal }));
     }

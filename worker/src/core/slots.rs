@@ -43,6 +43,8 @@ pub(super) struct SlotRun {
     pub(super) need: Need,
     pub(super) started_at: Instant,
     pub(super) stop: Stop,
+    /// It has got the signal that precedes its time limit.
+    pub(super) is_warned: bool,
     /// It could not read an input, or may have read wrong bytes.
     pub(super) missed_input: bool,
     /// Set when the program has ended, while the outputs are collected and the slot is cleaned.

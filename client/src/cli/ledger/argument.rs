@@ -49,6 +49,8 @@ impl CommandSpec {
     fn default_of(&self, name: &str) -> ArgumentDefault {
         match self.operation {
             Operation::List(..) if !self.is_in_path(name) => ArgumentDefault::None,
+            // Without a researcher, a run is free.
+            Operation::Act(ledger::Kind::RunTask) => ArgumentDefault::None,
             _ if self.position(name).is_some() => ArgumentDefault::None,
             _ => common_default(name),
         }

@@ -180,10 +180,15 @@ pub fn scontrol(context: &Context, words: Vec<OsString>) -> CommandResult {
             }
         }
         ["requeue", rest @ ..] if !rest.is_empty() => {
-            let mut connection = context.connect()?;
+            let (mut connection, mut exit) = (context.connect()?, 0);
             for id in rest.iter().map(|id| ids(id)).collect::<Result<Vec<_>, _>>()?.concat() {
-                requeue(&mut connection, &ChunkSelector { job: id.job.to_string(), chunks: id.elements, state: None })?;
+                let selector = ChunkSelector { job: id.job.to_string(), chunks: id.elements, state: None };
+                if let Err(failure) = requeue(&mut connection, &selector) {
+                    failure.at("scontrol").print(false);
+                    exit = 1;
+                }
             }
+            return Ok(exit);
         }
         ["ping"] => {
             let status = context.connect()?.status()?;
