@@ -129,10 +129,9 @@ impl Schemas {
             FieldType::Word(words) => json!({ "type": "string", "enum": words }),
             FieldType::Time => json!({ "type": "string", "format": "date-time" }),
             FieldType::Integer => json!({ "type": "integer", "format": "int64" }),
-            // Generators cannot handle a bound above the range of their integers.
-            FieldType::Number(min, u64::MAX) => json!({ "type": "integer", "format": "int64", "minimum": min }),
             FieldType::Number(min, max) => {
-                json!({ "type": "integer", "format": "int64", "minimum": min, "maximum": max })
+                let format = if i64::try_from(max).is_ok() { "int64" } else { "uint64" };
+                json!({ "type": "integer", "format": format, "minimum": min, "maximum": max })
             }
             FieldType::Float => json!({ "type": "number", "format": "double" }),
             FieldType::Flag => json!({ "type": "boolean" }),

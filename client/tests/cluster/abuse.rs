@@ -125,9 +125,6 @@ fn the_api_matches_its_openapi_document(dev: &Dev) {
     command.arg("--config-file").arg(settings).args(["run", &format!("http://{}/openapi.json", http.address)]);
     let said = run(command.env("ZG_TOKEN", &http.token).current_dir(dev.folder()));
     assert_eq!(said.code, Some(0), "{}\n{}", said.text(), said.stderr);
-    // The cluster still runs jobs, although any node may have been drained.
-    for node in ["worker1", "worker2", "loadbalancer1", "storage1"] {
-        dev.zg(&["node", "undrain", node]).expect_success();
-    }
+    // The cluster still runs jobs.
     assert_eq!(dev.zg(&["run", "--", "echo", "still here"]).text(), "still here\n");
 }
