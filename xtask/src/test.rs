@@ -32,7 +32,8 @@ pub(crate) fn tools() -> Result {
     if !is_root()? {
         return Err("only root can run them as an ordinary user".into());
     }
-    // openapi-generator needs it.
+    // Snakemake needs git, and openapi-generator needs Java.
+    setup::install(&["git"])?;
     if output("java", &["-version"]).is_err() {
         setup::install(&["default-jre-headless"])?;
     }

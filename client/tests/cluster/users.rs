@@ -183,6 +183,8 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     let id = |who: &str| zg(dev, who, &["run", "--", "id", "-u"]).expect_success().text();
     let (ann, bob, operator) = (id("ann"), id("bob"), dev.zg(&["run", "--", "id", "-u"]).text());
     assert!(ann != bob && ann != operator && bob != operator && operator != "0\n", "{ann}{bob}{operator}");
+    let name = zg(dev, "ann", &["run", "--", "/usr/bin/python3", "-c", "import getpass; print(getpass.getuser())"]);
+    assert_eq!(name.expect_success().text(), "ziggurat\n", "the id has no entry in the user database");
     // A program can change its inputs, even if they are read-only.
     dev.write("mine", "a\n");
     let edit = ["run", "--input", "mine", "--", "sh", "-c", "echo b >> mine; cat mine"];

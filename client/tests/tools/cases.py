@@ -38,6 +38,20 @@ def executor():
         return sum(tool.map(square, range(10), chunksize=5))
 
 
+def client():
+    from ziggurat import Client, ZigguratError
+
+    tool, copy = Client(), Path("copy.txt")
+    job = tool.submit(["sh", "-c", "cp number copy"], input=[f"{tool.put(str(SUM).encode())}:number"])
+    assert job.wait()["exit"] == 0
+    tool.download(job.chunk(0)["outputs"][0]["file"], copy)
+    try:
+        tool.download("nonsense", copy)
+    except ZigguratError as error:
+        assert error.status == 400, error
+        return int(copy.read_text())
+
+
 def scikit_learn():
     import joblib
     import ziggurat.joblib
@@ -149,6 +163,7 @@ def snakemake_plugin():
 
 CASES = [
     executor,
+    client,
     scikit_learn,
     submitit,
     submitit_checkpoint,

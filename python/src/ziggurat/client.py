@@ -163,9 +163,11 @@ class Client:
         return self.request("GET", f"/files/{quote(address)}")
 
     def download(self, address: str, path: Union[str, Path]) -> None:
-        """Copies a stored file to a local one."""
-        with open(path, "wb") as file:
-            self.request("GET", f"/files/{quote(address)}", to=file)
+        """Copies a stored file to a local one, which is replaced only when the copy is complete."""
+        with tempfile.TemporaryDirectory(dir=Path(path).parent) as folder:
+            with open(Path(folder, "file"), "wb") as file:
+                self.request("GET", f"/files/{quote(address)}", to=file)
+            os.replace(file.name, path)
 
 
 class Job:

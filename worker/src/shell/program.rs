@@ -15,7 +15,7 @@ use super::container::UnpackedImage;
 use super::directory::{Directory, place_of};
 use super::sessions::SessionStreams;
 use super::stage::program_name;
-use super::user::{HOME, UnixUser};
+use super::user::{HOME, NAME, UnixUser};
 use crate::core::JobDetails;
 use crate::slot::{SLOT, StartProgram, c_string};
 
@@ -247,6 +247,9 @@ impl BaseEnvironment {
         // The user's directory on this machine does not exist in a container.
         let home = run.user.as_ref().map(|user| if image.is_some() { HOME } else { &user.home });
         home.into_iter().for_each(|home| variables.set(b"HOME", home));
+        if run.user.is_some() {
+            variables.set(b"USER", if run.job.user_name.is_empty() { NAME } else { &run.job.user_name });
+        }
         spec.environment.iter().for_each(|(name, value)| variables.set(name, value));
         let path = |path: &Path| path.as_os_str().as_bytes().to_vec();
         let in_sandbox = zg == Path::new(SLOT);

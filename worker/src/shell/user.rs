@@ -16,6 +16,8 @@ use crate::core::JobDetails;
 
 /// Home directory of users that exist only in the cluster: the private one of the run.
 pub(super) const HOME: &[u8] = b"/tmp";
+/// Their name in the variable `USER`. Without it, programs look for a name in the user database, and fail.
+pub(super) const NAME: &[u8] = b"ziggurat";
 /// Size of the buffer for an entry of the user database.
 const ENTRY_SIZE: usize = 16 * 1024;
 

@@ -4,6 +4,7 @@ import json
 import math
 import os
 import shlex
+import subprocess
 import sys
 from dataclasses import dataclass, field
 from typing import Any, AsyncGenerator, Optional
@@ -93,7 +94,7 @@ class Executor(RemoteExecutor):
             flags["time_limit"] = f"{minutes}m"
         waiting = iter(jobs)
         try:
-            self.transfer = self.transfer or Transfer(self.client, self.dag.get_sources())
+            self.transfer = self.transfer or Transfer(self.client, [*self.dag.get_sources(), *_tracked(self.snakefile)])
             steps = [Step(self.format_job_exec(job), _inputs(job), _products(job)) for job in jobs]
             for array, count in self.transfer.submit(self.settings.python or sys.executable, steps, flags):
                 self.logger.info(f"Submitted {count} job(s) of {jobs[0].name} as Ziggurat job {array.number}.")
@@ -143,6 +144,12 @@ class Executor(RemoteExecutor):
             return self.report_job_error(info, msg=message)
         self.report_job_success(info)
 
+    def print_job_error(self, job_info: SubmittedJobInfo, msg: Optional[str] = None, **kwargs: Any) -> None:
+        # Snakemake drops the message of a group.
+        if msg and job_info.job.is_group():
+            self.logger.error(msg)
+        super().print_job_error(job_info, msg, **kwargs)
+
     def cancel_jobs(self, active_jobs: list[SubmittedJobInfo]) -> None:
         # `active_jobs` lacks those whose state is being checked.
         for array in self.transfer.arrays if self.transfer else []:
@@ -157,6 +164,13 @@ def _parse_options(text: Optional[str]) -> dict[str, Any]:
     if not isinstance(options, dict):
         raise WorkflowError(f"--ziggurat-options: {text} is not a JSON object such as {{\"priority\": -1}}")
     return options
+
+
+def _tracked(snakefile: str) -> list[str]:
+    """The files that git tracks beside the Snakefile. Snakemake lists only those in the working directory."""
+    folder = os.path.dirname(snakefile) or "."
+    listed = subprocess.run(["git", "ls-files", "-z"], cwd=folder, capture_output=True).stdout
+    return [os.path.join(folder, os.fsdecode(name)) for name in listed.split(b"\0") if name]
 
 
 def _resource(job: JobExecutorInterface, name: str) -> int:

@@ -20,11 +20,13 @@ def extract(archive, names):
             os.chmod(name, member.external_attr >> 16 & 0o777)
 
 
-def relink(path):
-    """Lets a link into the directory of the chunk point to the same file on the user's machine."""
-    if os.path.islink(path) and (target := os.readlink(path)).startswith(os.getcwd() + "/"):
-        os.remove(path)
-        os.symlink(target.removeprefix(os.getcwd()), path)
+def relink(product):
+    """Lets links into the directory of the chunk point to the same files on the user's machine."""
+    below = [] if os.path.islink(product) else os.walk(product)
+    for path in [product, *(os.path.join(folder, name) for folder, folders, files in below for name in folders + files)]:
+        if os.path.islink(path) and (target := os.readlink(path)).startswith(os.getcwd() + "/"):
+            os.remove(path)
+            os.symlink(target.removeprefix(os.getcwd()), path)
 
 
 def main():
@@ -35,6 +37,8 @@ def main():
     # Programs that are installed beside Snakemake are found, and the home directory need not be writable.
     variables = {"XDG_CACHE_HOME": os.environ["TMPDIR"], **os.environ}
     variables["PATH"] = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"
+    # Snakemake makes relative links from its shadow directories, which go wrong below a link.
+    variables["TMPDIR"] = os.path.realpath(os.environ["TMPDIR"])
     os.makedirs(plan["directory"], exist_ok=True)
     code = subprocess.run(["bash", "-c", plan["command"]], cwd=plan["directory"], env=variables).returncode
     products = tuple(product + "/" for product in plan["products"])

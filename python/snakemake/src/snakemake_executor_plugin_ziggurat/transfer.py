@@ -39,7 +39,7 @@ class Step:
 
 
 def is_sent(path: str) -> bool:
-    """Other files are expected on the workers."""
+    """True for relative paths, and for absolute ones that a Snakefile may have built from the working directory."""
     return not os.path.isabs(path) or Path(path).is_relative_to(os.getcwd())
 
 
@@ -49,12 +49,13 @@ class Transfer:
     def __init__(self, client: Client, sources: Iterable[str]) -> None:
         self.client = client
         self.arrays: list[Job] = []
-        self.sources = _walk(path for path in sources if os.path.exists(path))
+        self.sources = _walk(sources)
         # Address and time of the upload, by path, length and time of the last change.
         self.stored: dict[tuple[str, int, int], tuple[str, float]] = {}
 
     def submit(self, python: str, steps: list[Step], flags: dict[str, Any]) -> Iterator[tuple[Job, int]]:
         """Submits the steps in order, in as few arrays as the limits allow. Yields each array with its length."""
+        self.sources = set(filter(os.path.exists, self.sources))
         batch, files = [], set(self.sources)
         large = {path for path in files if _is_large(path)}
         for step in steps:
