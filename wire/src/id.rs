@@ -72,7 +72,8 @@ uuid_id!(
     NodeId, "node id"
 );
 uuid_id!(
-    /// Id of a job: a uuid v7, or a v8 for an idempotency key, created by the client. A retried submit has the same id, so it is the same job.
+    /// Id of a job: a uuid v7, or a v8 for an idempotency key, created by the client. A retried submit has the same id, so
+    /// it is the same job.
     JobId, "job id"
 );
 uuid_id!(
