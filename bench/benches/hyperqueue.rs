@@ -4,12 +4,9 @@
 //! masters with synced logs, runs each program in a sandbox and keeps its output. HyperQueue has one server without a
 //! journal and discards the output.
 
-#![allow(clippy::disallowed_methods)]
-
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
-use bench::{Cluster, Rounds};
+use bench::{Cluster, Rounds, wait_for};
 
 const PROGRAMS: u32 = 4_000;
 const ROUNDS: usize = 7;
@@ -24,9 +21,9 @@ impl HyperQueue {
     fn start() -> Self {
         let mut hq = Self { dir: tempfile::tempdir().expect("a temporary directory"), processes: Vec::new() };
         hq.spawn(&["server", "start", "--host", "localhost"]);
-        while !hq.command().args(["server", "info"]).status().is_ok_and(|status| status.success()) {
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        wait_for("the server of HyperQueue to start", || {
+            hq.command().args(["server", "info"]).status().is_ok_and(|status| status.success())
+        });
         hq.spawn(&["worker", "start"]);
         run(hq.command(), &["worker", "wait", "1"]);
         hq

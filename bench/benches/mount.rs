@@ -22,7 +22,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bench::{Cluster, Rounds, in_turns, time};
+use bench::{Cluster, Rounds, in_turns, time, wait_for};
 use content::Store;
 use memmap2::Mmap;
 use wire::FileId;
@@ -37,8 +37,6 @@ const PLAIN_FILES: usize = 200;
 const RANDOM_READS_WARM: u64 = 100_000;
 const RANDOM_READS_COLD: u64 = 500;
 const COLD_ROUNDS: usize = 5;
-/// Time limit for starts and fetches.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// Magic number of FUSE file systems.
 const FUSE: u64 = 0x6573_5546;
 
@@ -238,14 +236,6 @@ impl Drop for Holding {
     fn drop(&mut self) {
         let _ = fs::remove_file(self.talk.path().join("held"));
         let _ = self.submit.wait();
-    }
-}
-
-fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !is_so() {
-        assert!(start.elapsed() < PATIENCE, "timed out waiting for {what}");
-        thread::sleep(Duration::from_millis(1));
     }
 }
 

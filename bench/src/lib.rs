@@ -68,6 +68,15 @@ pub fn in_turns(sides: usize, mut work: impl FnMut(usize)) -> Vec<Rounds> {
     rounds.into_iter().map(Rounds::of).collect()
 }
 
+/// Waits until `is_so` returns true. Panics after a minute, with `what` in the message.
+pub fn wait_for(what: &str, mut is_so: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !is_so() {
+        assert!(start.elapsed() < Duration::from_secs(60), "timed out waiting for {what}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
 /// Measures how long `work` takes.
 pub fn time(work: impl FnOnce()) -> Duration {
     let start = Instant::now();
