@@ -14,8 +14,8 @@ objects! {
         "id"?: Text, "The UUID that belongs to the uploaded content";
     }
     PROBLEM_DETAIL "ProblemDetail" {
-        "code": Text, "A word for programs, such as field_invalid. It does not change between versions";
-        "message": Text, "A sentence for people";
+        "code": Text, "Error code, such as field_invalid. It does not change between versions";
+        "message": Text, "Human-readable description of the error";
         "hint"?: Text, "What to try next";
     }
     pub JOB "Job" {
