@@ -10,6 +10,7 @@ GATEWAY is a process that may die. The variable ZG contains the path of zg, whic
 """
 
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -31,6 +32,29 @@ FLAGS = [
     "disable-sync",
     "window-size=1440,900",
 ]
+
+# Withholds the responses whose URL matches an argument until `deliver()`, and collects the jobs that the gateway reports.
+SLOW_NETWORK = """
+    const [pattern, isOpen] = arguments;
+    const [original, source] = [fetch, new EventSource('api/v1/events')];
+    const { promise, resolve } = Promise.withResolvers();
+    Object.assign(window, { withheld: 0, reported: [] });
+    window.deliver = () => {
+      window.fetch = original;
+      source.close();
+      resolve();
+    };
+    window.fetch = async (url, options) => {
+      const response = await original(url, options);
+      if (url.includes(pattern)) {
+        withheld += 1;
+        await promise;
+      }
+      return response;
+    };
+    source.addEventListener('job', ({ data }) => reported.push(JSON.parse(data)));
+    source.onopen = () => isOpen();
+"""
 
 
 class Person:
@@ -81,6 +105,10 @@ class Person:
 
     def complaints(self):
         return [f"{entry['level']}: {entry['message']}" for entry in self.browser.get_log("browser")]
+
+
+def zg(*words):
+    return subprocess.run([os.environ["ZG"], *words], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
 def signs_in(person, url, token):
@@ -172,7 +200,7 @@ def submits_a_job_again_with_a_change(person):
 
 
 def looks_at_a_graph(person):
-    subprocess.run([os.environ["ZG"], "submit", "--file", "map.toml"], check=True)
+    zg("submit", "--file", "map.toml")
     person.press("link", "Jobs")
     person.until("finished graph", lambda: any("graph of 3 jobs finished" in row for row in person.rows("Jobs, newest first")))
     row = next(row for row in person.rows("Jobs, newest first") if "graph of 3 jobs" in row)
@@ -190,6 +218,30 @@ def looks_at_a_graph(person):
     assert len(lines) == 2
     person.press("link", f"Job {number + 2} part, finished")
     person.sees("Part of graph", "Starts after", f"success of {number + 1}")
+
+
+def sees_a_job_end_while_a_response_is_under_way(person):
+    browser = person.browser
+    in_a_list = lambda name: re.search(f"{name}.* finished", person.text())
+    on_its_page = lambda name: "\nfinished\n" in person.text()
+    cases = [
+        ("jobs/{}", "result/", on_its_page),
+        ("jobs/{}/0", "/chunks", on_its_page),
+        ("jobs", "/jobs", in_a_list),
+        ("", "/jobs", in_a_list),
+    ]
+    for case, (view, withheld, is_shown) in enumerate(cases):
+        name = f"slow{case}"
+        number = int(zg("submit", "--hold", "--name", name, "--", "true").split()[1])
+        browser.execute_async_script(SLOW_NETWORK, withheld)
+        browser.execute_script(f"location.hash = '#/{view.format(number)}'")
+        person.until("response", lambda: browser.execute_script("return withheld"))
+        zg("job", "release", f"{number}")
+        has_ended = f"return reported.some((job) => job.number === {number} && job.state === 'finished')"
+        person.until("event", lambda: browser.execute_script(has_ended))
+        browser.execute_script("deliver()")
+        person.until("view", lambda: not browser.find_elements("css selector", "main[aria-busy]"))
+        person.until(f"end of {name}", lambda: is_shown(name))
 
 
 def sees_the_last_minutes_after_a_reload(person):
@@ -234,6 +286,7 @@ def main(url, token, image, folder, gateway):
         reads_the_log_of_each_attempt(person)
         submits_a_job_again_with_a_change(person)
         looks_at_a_graph(person)
+        sees_a_job_end_while_a_response_is_under_way(person)
         sees_the_last_minutes_after_a_reload(person)
         cancels_a_job(person)
         assert not (complaints := person.complaints()), complaints

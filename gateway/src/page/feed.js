@@ -7,6 +7,8 @@
 // - `ledger`: an event of the ledger
 // - `refresh`: events may have been missed, so views have to read their data again
 //
+// Each change is sent once. So these events, except `status`, wait for the reads that began before them: see `beforeEvents`.
+//
 // A browser opens at most six connections to a host, for all tabs together, so a hidden tab closes its own.
 
 import { getJson, getPage, signIn, urlOf } from './api.js';
@@ -17,6 +19,8 @@ export const feed = new EventTarget();
 const SILENCE_MAX_MS = 8000;
 /** Switching quickly through tabs does not close the connection. */
 const HIDDEN_MAX_MS = 1000;
+/** Events wait at most this long for a read, which could hang on a dead connection. */
+const DELAY_MAX_MS = 10_000;
 const KINDS = ['status', 'job', 'jobs', 'ledger'];
 
 let source = null;
@@ -26,7 +30,23 @@ let hasMissedEvents = true;
 let silenceTimer = 0;
 let hiddenTimer = 0;
 
+/** Settles when the reads and events that are under way are done. */
+let queue = Promise.resolve();
+
 const emit = (kind, detail) => feed.dispatchEvent(new CustomEvent(kind, { detail }));
+
+/**
+ * Returns `reading`, a promise, and delays later events until it settles. Otherwise a view could miss an event before it
+ * listens, or replace the data of an event with an older response.
+ */
+export function beforeEvents(reading) {
+  const timeout = new Promise((resolve) => setTimeout(resolve, DELAY_MAX_MS));
+  queue = Promise.allSettled([queue, Promise.race([reading, timeout])]).then(() => {});
+  return reading;
+}
+
+/** Emits an event after the earlier reads and events. `detail` may be a promise. */
+const enqueue = (kind, detail) => beforeEvents(Promise.all([detail, queue]).then(([value]) => emit(kind, value)));
 
 /** The latest `{ status, nodes }`. */
 export async function currentStatus(signal) {
@@ -61,21 +81,21 @@ function restartSilenceTimer() {
 function onMessage(kind, value) {
   restartSilenceTimer();
   if (kind === 'jobs') return readJobs();
-  if (kind === 'status') {
-    latest = value;
-    showTrouble('');
-    if (hasMissedEvents) {
-      emit('refresh');
-      readJobs();
-    }
-    hasMissedEvents = false;
+  if (kind !== 'status') return enqueue(kind, value);
+  latest = value;
+  showTrouble('');
+  if (hasMissedEvents) {
+    enqueue('refresh');
+    readJobs();
   }
+  hasMissedEvents = false;
   emit(kind, value);
 }
 
-const readJobs = throttled(async () => {
-  const { rows } = await getPage('/api/v1/jobs?last=1&limit=100');
-  emit('jobs', rows);
+const readJobs = throttled(() => {
+  const rows = getPage('/api/v1/jobs?last=1&limit=100').then((page) => page.rows);
+  enqueue('jobs', rows).catch(() => {});
+  return rows;
 });
 
 function disconnect() {

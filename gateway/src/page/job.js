@@ -3,7 +3,7 @@
 import { downloadUrl, getJson, getPage, postJson, request, urlOf } from './api.js';
 import { exitText, isCompleted, jobPath, numbersOf, pieceLength, showResult } from './chunk.js';
 import { attempt, confirmed, copyButton, definitions, html, pageLinks, render, table } from './element.js';
-import { feed, nodeNames, throttled } from './feed.js';
+import { beforeEvents, feed, nodeNames, throttled } from './feed.js';
 import { showGraph } from './graph.js';
 import { completedChunks, progressBar, stateLabel, timeAgo } from './jobs.js';
 import { gallery } from './preview.js';
@@ -230,7 +230,7 @@ export async function open(main, { parts, query, signal }) {
     counts = JSON.stringify(job.chunks);
     updateChunks();
   };
-  const load = throttled(async () => onJob(await getJson(jobPath(job.id), signal)));
+  const load = throttled(() => beforeEvents(getJson(jobPath(job.id), signal).then(onJob)));
   feed.addEventListener('job', ({ detail }) => detail.id === job.id && onJob(detail), { signal });
   if (isGraph) feed.addEventListener('job', ({ detail }) => detail.graph === job.number && load(), { signal });
   feed.addEventListener('jobs', () => job.exit === null && load(), { signal });

@@ -2,7 +2,7 @@
 
 import { getPage } from './api.js';
 import { html, oncePerFrame, placeholder, render, stretched, svg, table } from './element.js';
-import { feed, throttled } from './feed.js';
+import { beforeEvents, feed, throttled } from './feed.js';
 import { ago, count, duration, elapsed, localTime, plural } from './text.js';
 
 const { a, code, div, h1, input, option, p, search, select, span, time } = html;
@@ -143,7 +143,7 @@ export async function open(main, { query, signal }) {
       if (jobs.length || !hasMore) draw();
       if (isSearch) render(pages, p({ role: 'status' }, `Searched ${count(searched)} jobs…`));
     };
-    const finding = find(matcher(field.value, choice.value), before, ROWS, either, onPage);
+    const finding = beforeEvents(find(matcher(field.value, choice.value), before, ROWS, either, onPage));
     const { hasMore } = await finding.catch((error) => {
       // A later one shows its results.
       if (own === loading) throw error;

@@ -5,7 +5,7 @@
 
 import { signIn, signOut } from './api.js';
 import { errorBox, html, notify } from './element.js';
-import { connect, feed } from './feed.js';
+import { beforeEvents, connect, feed } from './feed.js';
 import './history.js';
 import { ago, elapsed } from './text.js';
 
@@ -32,7 +32,9 @@ function moduleOf([name, id, chunk]) {
   return Object.hasOwn(VIEWS, name) && VIEWS[name];
 }
 
-async function showView() {
+const showView = () => beforeEvents(openView());
+
+async function openView() {
   const [path, query] = location.hash.replace(/^#\/?/, '').split('?');
   const parts = path.split('/');
   scrollPositions.set(shown, scrollY);

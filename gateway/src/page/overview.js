@@ -1,7 +1,7 @@
 // The cluster as a ziggurat: a terrace per role, a brick per node, and in each worker's brick a light per CPU.
 
 import { html, oncePerFrame, render } from './element.js';
-import { currentStatus, feed, throttled } from './feed.js';
+import { beforeEvents, currentStatus, feed, throttled } from './feed.js';
 import { plot, rate } from './history.js';
 import { insertJob, jobTable, newestJobs } from './jobs.js';
 import { count, plural } from './text.js';
@@ -127,7 +127,7 @@ export async function open(main, { signal }) {
   const drawJobs = () => render(jobs, jobTable(newest));
   const drawJobsSoon = oncePerFrame(drawJobs);
   const reload = throttled(async () => {
-    newest = await newestJobs(JOBS_SHOWN, signal);
+    newest = await beforeEvents(newestJobs(JOBS_SHOWN, signal));
     drawJobsSoon();
   });
   const onJobs = (changed) => {
