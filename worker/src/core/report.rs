@@ -3,7 +3,7 @@
 use wire::{Error, ErrorCode, FixedPart, Instant, Kind, PeerId, WorkerStatus, Writer};
 
 use super::event::Action;
-use super::result::{Batch, ResultState};
+use super::result::Batch;
 use super::{Timer, Worker};
 
 /// This many ready results are sent without waiting for more.
@@ -60,10 +60,7 @@ impl Worker {
                 ..self.inputs.add_to(self.status())
             };
             let frame = status.frame(self.settings.node, &body.bytes);
-            for chunk in chunks.iter() {
-                let ended = self.results.ended.get_mut(&(job, chunk)).expect("a ready chunk has ended");
-                ended.state = ResultState::Sent { batch };
-            }
+            self.results.mark_sent(job, &chunks, batch);
             let interval = self.settings.resend_interval_min;
             let receipts_at = self.results.receipts_at(job, &chunks);
             let is_refused = self.is_stale(receipts_at, now);

@@ -4,6 +4,7 @@
 //! failed or all been canceled. A batch never changes once it was sent, so that the leader can recognize a repetition by its number.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use wire::record::{ChunkItem, Seal, StoredFile, holding};
 use wire::result::ChunkResult;
@@ -62,10 +63,24 @@ impl EndedChunk {
     fn key(&self, job: JobId) -> BatchKey {
         (job, self.state(), self.attempt, self.origin.epoch)
     }
+
+    fn drop_bundle(&self, files: &mut BTreeMap<FileId, OutputFile>) {
+        let Some(bundle) = self.result.bundle else { return };
+        let file = files.get_mut(&bundle.file).expect("a file is kept as long as its bundles");
+        file.references -= 1;
+        if file.references == 0 {
+            files.remove(&bundle.file);
+        }
+    }
 }
 
 /// What the chunks of a batch have in common: job, state, attempt, epoch.
 pub(super) type BatchKey = (JobId, StatusState, u32, u64);
+
+/// The keys of a job's chunks in `Results::ended`. The range must not be empty.
+fn keys(job: JobId, range: ChunkRange) -> RangeInclusive<(JobId, u32)> {
+    (job, range.first)..=(job, (range.end() - 1).min(u64::from(u32::MAX)) as u32)
+}
 
 /// A batch that was sent and is not yet confirmed.
 #[derive(Debug)]
@@ -176,8 +191,7 @@ impl Results {
         if range.count == 0 {
             return;
         }
-        let last = (range.end() - 1).min(u64::from(u32::MAX)) as u32;
-        let within = self.ended.range((job, range.first)..=(job, last));
+        let within = self.ended.range(keys(job, range));
         let chunks: Vec<u32> = within.filter(|(_, ended)| is_selected(ended)).map(|((_, chunk), _)| *chunk).collect();
         for chunk in chunks {
             self.drop_chunk(job, chunk, actions);
@@ -207,32 +221,20 @@ impl Results {
                 }
             }
         }
-        self.drop_bundle(&ended);
-        if let Some(run) = ended.kept {
-            actions.push(Action::Release { run });
-        }
-    }
-
-    fn drop_bundle(&mut self, ended: &EndedChunk) {
-        let Some(bundle) = ended.result.bundle else { return };
-        let file = self.files.get_mut(&bundle.file).expect("a file is kept as long as its bundles");
-        file.references -= 1;
-        if file.references == 0 {
-            self.files.remove(&bundle.file);
-        }
+        ended.drop_bundle(&mut self.files);
+        actions.extend(ended.kept.map(|run| Action::Release { run }));
     }
 
     /// Drops a confirmed batch and its results. Returns false if the batch is unknown.
     pub(super) fn drop_batch(&mut self, batch: u64, jobs: &mut Jobs, now: Instant, actions: &mut Vec<Action>) -> bool {
-        let Some(sent) = self.batches.get(&batch) else { return false };
-        let (job, chunks) = (sent.job, sent.chunks.clone());
-        for chunk in chunks.iter() {
-            self.drop_chunk(job, chunk, actions);
-        }
+        let Some(Batch { job, chunks, .. }) = self.batches.remove(&batch) else { return false };
         for range in chunks.ranges() {
+            for (_, ended) in self.ended.extract_if(keys(job, range), |_, _| true) {
+                ended.drop_bundle(&mut self.files);
+                actions.extend(ended.kept.map(|run| Action::Release { run }));
+            }
             jobs.release(job, range, now);
         }
-        assert!(!self.batches.contains_key(&batch), "batch {batch} is left without chunks");
         true
     }
 
@@ -245,7 +247,7 @@ impl Results {
                 self.make_ready(job, chunk);
                 continue;
             };
-            self.drop_bundle(&ended);
+            ended.drop_bundle(&mut self.files);
             let result = ChunkResult { bundle: None, ..ended.result };
             self.ended.insert((job, chunk), EndedChunk { result, state: ResultState::Uploading, ..ended });
             self.uploading.insert(run, (job, chunk));
@@ -270,15 +272,28 @@ impl Results {
         Some((key, taken))
     }
 
+    /// Records that chunks from `take_ready` are in a batch.
+    pub(super) fn mark_sent(&mut self, job: JobId, chunks: &ChunkSet, batch: u64) {
+        for range in chunks.ranges() {
+            self.ended.range_mut(keys(job, range)).for_each(|(_, ended)| ended.state = ResultState::Sent { batch });
+        }
+    }
+
+    /// The results of a range of ended chunks, with one search for all of them.
+    fn of(&self, job: JobId, range: ChunkRange) -> impl Iterator<Item = &EndedChunk> {
+        self.ended.range(keys(job, range)).map(|(_, ended)| ended)
+    }
+
     /// Time of the oldest receipt for outputs of these chunks.
     pub(super) fn receipts_at(&self, job: JobId, chunks: &ChunkSet) -> Option<Instant> {
-        let bundles = chunks.iter().filter_map(|chunk| self.ended[&(job, chunk)].result.bundle);
+        let bundles = chunks.ranges().flat_map(|range| self.of(job, range)).filter_map(|ended| ended.result.bundle);
         bundles.map(|bundle| self.files[&bundle.file].at).min()
     }
 
     /// The seals of the assignments that contain these chunks.
     pub(super) fn seals(&self, job: JobId, chunks: &ChunkSet) -> Vec<Seal> {
-        let mut seals: Vec<Seal> = chunks.iter().map(|chunk| self.ended[&(job, chunk)].origin.seal).collect();
+        let mut seals: Vec<Seal> =
+            chunks.ranges().flat_map(|range| self.of(job, range)).map(|ended| ended.origin.seal).collect();
         seals.dedup();
         seals
     }
@@ -290,8 +305,7 @@ impl Results {
         let mut runs = Vec::new();
         for range in chunks.ranges() {
             let mut results = Vec::with_capacity(range.count as usize);
-            for chunk in range.chunks() {
-                let mut result = self.ended[&(job, chunk)].result;
+            for mut result in self.of(job, range).map(|ended| ended.result) {
                 if let Some(bundle) = &mut result.bundle {
                     bundle.file_index = *positions.entry(bundle.file).or_insert_with(|| {
                         files.push(self.files[&bundle.file].stored.clone());
