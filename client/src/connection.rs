@@ -71,8 +71,6 @@ pub struct Connection {
     pub(crate) endpoint: Endpoint,
     /// The masters of `cluster`, in the same order. Masters that others name are added to both.
     masters: Masters,
-    /// The master that receives requests: the leader, as far as is known.
-    leader: PeerId,
     /// Connections to storage nodes, each with the node's endpoint.
     pub(crate) storages: BTreeMap<NodeId, (String, PeerId)>,
     /// The storage node that receives uploads, chosen when one is needed first.
@@ -117,8 +115,9 @@ impl Connection {
         let config = EndpointConfig::new(cluster.node, boot, cluster.certificate.clone());
         let mut endpoint = Endpoint::open(config).map_err(failed)?;
         let masters = Masters::new(endpoint.connect_masters(&cluster.masters, &cluster.dir).map_err(failed)?);
-        let no_masters = || ClientError::Cluster { path: cluster.dir.clone(), why: "no masters".into() };
-        let leader = masters.peers().next().ok_or_else(no_masters)?;
+        if masters.target().is_none() {
+            return Err(ClientError::Cluster { path: cluster.dir, why: "no masters".into() });
+        }
         Ok(Self {
             cluster,
             clock: Clock::new(),
@@ -129,7 +128,6 @@ impl Connection {
             transfer: None,
             endpoint,
             masters,
-            leader,
             storages: BTreeMap::new(),
             storage_node: None,
             holders: Vec::new(),
@@ -230,10 +228,10 @@ impl Connection {
             }
             if now >= resend.at {
                 if !resend.is_answered {
-                    self.leader = self.next_master();
+                    self.masters.try_next();
                 }
                 // If the queue is full, the frame is lost and sent again later.
-                let _ = self.endpoint.send(self.leader, frame.clone());
+                let _ = self.endpoint.send(self.target(), frame.clone());
                 self.schedule(&mut resend, now);
                 (resend.sent_at, resend.is_answered) = (now, false);
             }
@@ -318,7 +316,7 @@ impl Connection {
                 let request = self.next_request();
                 waiting.insert(request, at);
                 // If the queue is full, the request stays unanswered.
-                let _ = self.endpoint.send(self.leader, build(at, request));
+                let _ = self.endpoint.send(self.target(), build(at, request));
             }
             let mut deadline = self.clock.now() + RESEND_INTERVAL;
             while !waiting.is_empty() && self.clock.now() < deadline {
@@ -342,11 +340,11 @@ impl Connection {
 
     /// Asks another master who leads if the current one is silent or not connected. Returns when to call this again.
     fn probe_leader(&mut self, resend: &mut Resend, now: Instant) -> Option<Instant> {
-        let others: Vec<PeerId> = self.other_masters().collect();
+        let others: Vec<PeerId> = self.masters.others().collect();
         if resend.is_answered || others.is_empty() || resend.probe_count == PROBES_MAX {
             return None;
         }
-        let silence_max = if self.endpoint.is_connected(self.leader) { resend.silence_max } else { CONNECT_TIMEOUT };
+        let silence_max = if self.endpoint.is_connected(self.target()) { resend.silence_max } else { CONNECT_TIMEOUT };
         let due = resend.probe_at.max(resend.sent_at + silence_max);
         if now < due {
             return Some(due);
@@ -372,8 +370,8 @@ impl Connection {
             ToClient::Answer(..) => Some(from).filter(|from| self.masters.contains(*from)),
             _ => None,
         };
-        if let Some(leader) = leader.filter(|leader| *leader != self.leader && !resend.is_answered) {
-            self.leader = leader;
+        if let Some(leader) = leader.filter(|leader| *leader != self.target() && !resend.is_answered) {
+            self.masters.turn_to(leader);
             (resend.at, resend.is_answered) = (self.clock.now(), true);
         }
     }
@@ -393,14 +391,9 @@ impl Connection {
         Some(peer)
     }
 
-    /// All masters but the current one, beginning with the next.
-    fn other_masters(&self) -> impl Iterator<Item = PeerId> {
-        let next = move |master: &PeerId| self.masters.next(*master).filter(|next| *next != self.leader);
-        std::iter::successors(next(&self.leader), next)
-    }
-
-    fn next_master(&self) -> PeerId {
-        self.other_masters().next().unwrap_or(self.leader)
+    /// The master that receives requests: the leader, as far as is known.
+    fn target(&self) -> PeerId {
+        self.masters.target().expect("`open` refuses a cluster without masters")
     }
 
     /// Sets the time of the next repetition: after the interval plus up to a quarter. The interval then grows by half.
@@ -440,7 +433,10 @@ impl Connection {
                 let named = MasterAddress::parse(detail.as_bytes());
                 let leader = named.as_ref().map(|named| format!("the leader is {}", named.endpoint));
                 let detail = leader.unwrap_or_else(|| "the masters have not elected a leader yet".into());
-                self.leader = named.and_then(|named| self.connect_named(named)).unwrap_or_else(|| self.next_master());
+                match named.and_then(|named| self.connect_named(named)) {
+                    Some(leader) => self.masters.turn_to(leader),
+                    None => self.masters.try_next(),
+                }
                 Ok(ClientError::Refused { code, detail })
             }
             ErrorCode::Busy | ErrorCode::NotReady => Ok(ClientError::Refused { code, detail }),

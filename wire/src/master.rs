@@ -1,6 +1,6 @@
-//! The masters that a node is connected to.
+//! The masters that a node or client is connected to, and the one that receives its requests.
 //!
-//! A node starts with the masters in its settings and always keeps them. It learns of further masters from the leader's
+//! It starts with the masters in its settings and always keeps them. It learns of further masters from the leader's
 //! list of nodes and from `not_leader` errors, and drops them when they leave the list.
 
 use std::fmt;
@@ -54,6 +54,7 @@ pub struct Contacts {
 #[derive(Clone, Debug)]
 pub struct Masters {
     connections: Vec<MasterConnection>,
+    target: Option<PeerId>,
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +69,30 @@ impl Masters {
     /// Creates the list from the masters in the settings.
     pub fn new(fixed: impl IntoIterator<Item = (PeerId, MasterAddress)>) -> Self {
         let connection = |(peer, address)| MasterConnection { peer, address, is_fixed: true };
-        Self { connections: fixed.into_iter().map(connection).collect() }
+        let connections: Vec<_> = fixed.into_iter().map(connection).collect();
+        Self { target: connections.first().map(|first| first.peer), connections }
+    }
+
+    /// The leader, or the master to try while no leader is known. `None` = there are no masters.
+    pub fn target(&self) -> Option<PeerId> {
+        self.target
+    }
+
+    /// Makes `peer` the target, because it leads or was named as the leader.
+    pub fn turn_to(&mut self, peer: PeerId) {
+        self.target = Some(peer);
+    }
+
+    /// Makes the next master the target, because the current one does not answer or knows no leader.
+    pub fn try_next(&mut self) {
+        let next = self.others().next();
+        self.target = next.or(self.target);
+    }
+
+    /// All masters but the target, beginning with the next.
+    pub fn others(&self) -> impl Iterator<Item = PeerId> {
+        let is_other = |peer: &PeerId| Some(*peer) != self.target;
+        self.peers().skip_while(is_other).skip(1).chain(self.peers().take_while(is_other))
     }
 
     pub fn peers(&self) -> impl Iterator<Item = PeerId> {
@@ -90,13 +114,6 @@ impl Masters {
     /// The connection to this address.
     pub fn at(&self, address: &MasterAddress) -> Option<PeerId> {
         self.connections.iter().find(|connection| connection.address == *address).map(|connection| connection.peer)
-    }
-
-    /// The master to try after `peer`, or the first one if `peer` is unknown. `None` = there are no masters.
-    pub fn next(&self, peer: PeerId) -> Option<PeerId> {
-        let position = self.connections.iter().position(|connection| connection.peer == peer);
-        let next = position.map_or(0, |position| (position + 1) % self.connections.len());
-        self.connections.get(next).map(|connection| connection.peer)
     }
 
     /// Adds the connection to a master. Returns false if it is already connected or there are too many masters.
@@ -124,6 +141,7 @@ impl Masters {
         };
         let left = self.connections.extract_if(.., has_left);
         let mut actions: Vec<_> = left.map(|left| MasterAction::Disconnect { peer: left.peer }).collect();
+        self.target = self.target.map(|target| if self.contains(target) { target } else { leader });
         let new = listed.into_iter().filter(|address| self.is_new(address)).take(MASTERS_LEARNT_MAX);
         actions.extend(new.map(|address| MasterAction::Connect { address }));
         actions
@@ -202,11 +220,18 @@ mod tests {
     fn masters_are_tried_in_turn() {
         let mut masters = Masters::new([(PeerId(1), at(1)), (PeerId(2), at(2))]);
         masters.insert(PeerId(3), at(3));
-        let next = |masters: &Masters, peer| masters.next(PeerId(peer)).expect("there are some").0;
-        assert_eq!([1, 2, 3].map(|peer| next(&masters, peer)), [2, 3, 1]);
+        for (target, others) in [(1, [2, 3]), (2, [3, 1]), (3, [1, 2]), (1, [2, 3])] {
+            assert_eq!(masters.target(), Some(PeerId(target)));
+            assert_eq!(masters.others().collect::<Vec<_>>(), others.map(PeerId));
+            masters.try_next();
+        }
+        masters.turn_to(PeerId(3));
         masters.follow(&[], LEADER);
-        assert_eq!(next(&masters, 3), 1);
-        assert_eq!(Masters::new([]).next(PeerId(1)), None);
+        assert_eq!(masters.target(), Some(LEADER), "the target has left the list");
+
+        let mut only = Masters::new([(LEADER, at(1))]);
+        only.try_next();
+        assert_eq!((only.target(), Masters::new([]).target()), (Some(LEADER), None));
     }
 
     #[test]

@@ -57,8 +57,7 @@ pub struct MasterLink {
     /// The registration of this boot; its `request` numbers the current hello.
     hello: NodeHello,
     names: Vec<u8>,
-    /// The leader, or the master to try while no leader is known. `None` = there are no masters.
-    target: Option<PeerId>,
+    /// True if the target of `masters` is known to lead.
     is_leading: bool,
     /// Highest term of a leader so far.
     term: u64,
@@ -80,7 +79,6 @@ impl MasterLink {
     /// Starts with the masters in the settings. `hello.subject` is this node.
     pub fn new(masters: &[(PeerId, MasterAddress)], hello: NodeHello, names: &NodeNames, now: Instant) -> Self {
         let masters = Masters::new(masters.iter().cloned());
-        let target = masters.peers().next();
         let mut texts = Writer::new();
         for text in [&names.name, &names.endpoint, &names.bulk_endpoint, &names.failure_domain] {
             texts.string(text.as_bytes());
@@ -88,8 +86,7 @@ impl MasterLink {
         // Far from the numbers of earlier boots, whose answers may still arrive.
         let request = hello.boot.0.rotate_left(32) + 1;
         Self {
-            target,
-            hello_at: target.map(|_| now),
+            hello_at: masters.target().map(|_| now),
             masters,
             hello: NodeHello { request, ..hello },
             names: texts.bytes,
@@ -124,12 +121,12 @@ impl MasterLink {
 
     /// The leader, if one is known.
     pub fn leader(&self) -> Option<PeerId> {
-        self.target.filter(|_| self.is_leading)
+        self.target().filter(|_| self.is_leading)
     }
 
     /// The leader, or the master to try while none is known to lead. `None` = there are no masters.
     pub fn target(&self) -> Option<PeerId> {
-        self.target
+        self.masters.target()
     }
 
     /// The leader, or every master while none is known to lead.
@@ -140,7 +137,7 @@ impl MasterLink {
     /// Tries the next master, because the target does not answer.
     pub fn try_next(&mut self) {
         self.is_leading = false;
-        self.target = self.target.and_then(|target| self.masters.next(target));
+        self.masters.try_next();
     }
 
     /// Time at which `tick` must be called.
@@ -169,7 +166,7 @@ impl MasterLink {
             actions.push(MasterAction::Disconnect { peer }.into());
         } else if !self.is_leading {
             // A master named it as the leader a moment ago.
-            self.target = Some(peer);
+            self.masters.turn_to(peer);
         }
     }
 
@@ -196,9 +193,6 @@ impl MasterLink {
         self.hello.request += 1;
         self.on_leader(from, welcome.term, now);
         actions.extend(self.masters.follow(&listed, from).into_iter().map(A::from));
-        if self.target.is_some_and(|target| !self.contains(target)) {
-            self.target = Some(from);
-        }
         Some(listed)
     }
 
@@ -207,7 +201,7 @@ impl MasterLink {
             return;
         }
         if heartbeat.flags & HEARTBEAT_LEADER == 0 {
-            if self.target == Some(from) {
+            if self.target() == Some(from) {
                 self.is_leading = false;
             }
             return;
@@ -238,15 +232,16 @@ impl MasterLink {
         if code == Some(ErrorCode::UnknownNode) {
             // Only leaders send this error.
             let is_new_leader = self.leader() != Some(from);
-            (self.target, self.is_leading, self.heartbeat_at) = (Some(from), true, now);
+            self.masters.turn_to(from);
+            (self.is_leading, self.heartbeat_at) = (true, now);
             if is_new_leader || self.hello_at.is_none() {
                 self.send_hello_at(now);
             }
         } else if code == Some(ErrorCode::NotLeader) {
             let named = MasterAddress::parse(detail);
-            if self.target == Some(from) {
+            if self.target() == Some(from) {
                 self.is_leading = false;
-                self.target = named.as_ref().and_then(|address| self.masters.at(address)).or(self.target);
+                self.masters.turn_to(named.as_ref().and_then(|address| self.masters.at(address)).unwrap_or(from));
             }
             let new = named.filter(|address| self.masters.is_new(address));
             actions.extend(new.map(|address| MasterAction::Connect { address }.into()));
@@ -261,8 +256,8 @@ impl MasterLink {
         }
         (self.term, self.heartbeat_at) = (term, now);
         // Two connections to one master are one leader.
-        if !self.is_leading || !self.target.is_some_and(|target| self.masters.is_same(from, target)) {
-            self.target = Some(from);
+        if !self.is_leading || !self.target().is_some_and(|target| self.masters.is_same(from, target)) {
+            self.masters.turn_to(from);
         }
         self.is_leading = true;
         true
