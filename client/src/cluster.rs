@@ -158,8 +158,7 @@ fn write_like(like: &Path, fresh: &Path, text: &str) -> std::io::Result<()> {
 /// The directory in which each running `zg dev` of this user notes its cluster directory. Each note is a file named by
 /// process ID.
 pub fn notes_dir() -> PathBuf {
-    // SAFETY: getuid only reads the process's credentials.
-    let user = unsafe { libc::getuid() };
+    let user = rustix::process::getuid().as_raw();
     match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
         Some(dir) => PathBuf::from(dir).join("ziggurat"),
         None => PathBuf::from(format!("/tmp/ziggurat-{user}")),
@@ -219,13 +218,12 @@ fn noted(notes: &Path) -> Vec<(u32, PathBuf)> {
 }
 
 fn runs(pid: u32) -> bool {
-    // SAFETY: kill takes no pointers, and signal 0 only checks the process.
-    unsafe { libc::kill(pid as libc::pid_t, 0) == 0 }
+    let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
+    pid.is_some_and(|pid| rustix::process::test_kill_process(pid).is_ok())
 }
 
 fn is_ours(dir: &Path) -> bool {
-    // SAFETY: getuid only reads the process's credentials.
-    let user = unsafe { libc::getuid() };
+    let user = rustix::process::getuid().as_raw();
     fs::symlink_metadata(dir).is_ok_and(|dir| dir.is_dir() && dir.uid() == user)
 }
 

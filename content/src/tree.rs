@@ -10,6 +10,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use wire::tree::{Entry, EntryKind, EntryTime, PACK_SIZE_MAX, Tree, TreeFile};
 
 use crate::hash_bytes;
@@ -131,12 +132,8 @@ pub fn time(at: EntryTime) -> SystemTime {
 
 /// Sets the modification time of a symlink.
 pub fn set_link_time(path: &Path, at: EntryTime) -> io::Result<()> {
-    let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
-    let time = libc::timespec { tv_sec: at.s as libc::time_t, tv_nsec: at.ns.into() };
-    // SAFETY: the path ends with NUL and the array has the two times that the call reads.
-    let done =
-        unsafe { libc::utimensat(libc::AT_FDCWD, path.as_ptr(), [time, time].as_ptr(), libc::AT_SYMLINK_NOFOLLOW) };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    let time = Timespec { tv_sec: at.s, tv_nsec: at.ns.into() };
+    Ok(utimensat(CWD, path, &Timestamps { last_access: time, last_modification: time }, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
 #[cfg(test)]

@@ -131,10 +131,7 @@ impl<S> Accept<TcpStream, S> for Limit {
 
 /// The maximum number of open file descriptors.
 fn file_limit() -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid rlimit for the call to fill.
-    unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) };
-    limit.rlim_cur
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 fn app(gateway: Arc<Gateway>) -> Router {

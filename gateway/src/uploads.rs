@@ -209,8 +209,7 @@ impl UploadDir {
     fn make_dir(&self) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         let found = fs::symlink_metadata(&self.dir)?;
-        // SAFETY: geteuid has no preconditions.
-        let is_own = found.is_dir() && found.uid() == unsafe { libc::geteuid() } && found.mode() & 0o077 == 0;
+        let is_own = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() && found.mode() & 0o077 == 0;
         let why = "must be a directory of the gateway's user with mode 700";
         if is_own { Ok(()) } else { Err(io::Error::new(io::ErrorKind::PermissionDenied, why)) }
     }

@@ -5,9 +5,11 @@
 //! or sleeps. Only a ring during sleep needs a system call.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+
+use rustix::event::EventfdFlags;
 
 const AWAKE: u8 = 0;
 const RUNG: u8 = 1;
@@ -43,9 +45,8 @@ impl Bell {
     pub(crate) fn end_sleep(&self, is_readable: bool) {
         self.0.state.store(AWAKE, Ordering::SeqCst);
         if is_readable {
-            let mut count = [0u8; 8];
-            // SAFETY: `count` has the 8 bytes that an eventfd read needs. Without a count it returns at once (EAGAIN).
-            unsafe { libc::read(self.fd(), count.as_mut_ptr().cast(), count.len()) };
+            // Without a count, this returns at once (EAGAIN).
+            let _ = rustix::io::read(&self.0.eventfd, &mut [0; 8]);
         }
     }
 
@@ -59,31 +60,23 @@ impl BellState {
     /// Uses only atomics and write(2), so signal handlers may call it.
     pub(crate) fn ring(&self) {
         if self.state.swap(RUNG, Ordering::SeqCst) == ASLEEP {
-            let one = 1u64.to_ne_bytes();
-            // SAFETY: `one` is the 8 bytes that an eventfd takes. A write fails only if the count is full: then it rings.
-            unsafe { libc::write(self.eventfd.as_raw_fd(), one.as_ptr().cast(), one.len()) };
+            // This fails only if the count is full, and then the bell is ringing already.
+            let _ = rustix::io::write(&self.eventfd, &1u64.to_ne_bytes());
         }
     }
 }
 
 pub(crate) fn eventfd() -> io::Result<OwnedFd> {
-    // SAFETY: eventfd takes no pointers.
-    let fd = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
-    if fd < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the descriptor is new, and nothing else owns it.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    Ok(rustix::event::eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
     fn readable(bell: &Bell) -> bool {
-        let mut item = libc::pollfd { fd: bell.fd(), events: libc::POLLIN, revents: 0 };
-        // SAFETY: one valid pollfd.
-        unsafe { libc::poll(&mut item, 1, 0) == 1 }
+        poll(&mut [PollFd::new(&bell.0.eventfd, PollFlags::IN)], Some(&Timespec::default())) == Ok(1)
     }
 
     #[test]

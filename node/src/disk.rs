@@ -4,10 +4,8 @@
 //! input files, then workers end the chunks that fill the disk, and last masters refuse new jobs. So there is still
 //! space for operations that free some, such as results and cancellations.
 
-use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -22,22 +20,12 @@ pub const STORAGE_FREE_BYTES_MIN: u64 = WORKER_FREE_BYTES_MIN + (8 << 20);
 /// Bytes that users other than root can still write in the file system of `path`. Unlimited if it cannot be read; a
 /// write then fails instead.
 pub fn free_bytes(path: &Path) -> u64 {
-    statvfs(path).map_or(u64::MAX, |statvfs| statvfs.f_bavail.saturating_mul(statvfs.f_frsize))
+    rustix::fs::statvfs(path).map_or(u64::MAX, |statvfs| statvfs.f_bavail.saturating_mul(statvfs.f_frsize))
 }
 
 /// Size of the file system of `path` in bytes; 0 if it cannot be read.
 pub fn total_bytes(path: &Path) -> u64 {
-    statvfs(path).map_or(0, |statvfs| statvfs.f_blocks.saturating_mul(statvfs.f_frsize))
-}
-
-fn statvfs(path: &Path) -> Option<libc::statvfs64> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: a zeroed statvfs is a valid one for the call to fill; `path` is a C string that outlives it.
-    let (status, statvfs) = unsafe {
-        let mut statvfs: libc::statvfs64 = std::mem::zeroed();
-        (libc::statvfs64(path.as_ptr(), &mut statvfs), statvfs)
-    };
-    (status == 0).then_some(statvfs)
+    rustix::fs::statvfs(path).map_or(0, |statvfs| statvfs.f_blocks.saturating_mul(statvfs.f_frsize))
 }
 
 /// Creates or replaces a file with this mode, atomically and durably.

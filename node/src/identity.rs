@@ -7,7 +7,6 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -107,13 +106,10 @@ fn create(dir: &Path) -> io::Result<()> {
 fn lock(dir: &Path) -> Result<File, IdentityError> {
     let failed = |source| IdentityError::Io { dir: dir.to_owned(), what: "cannot lock LOCK", source };
     let file = File::options().create(true).truncate(false).write(true).open(dir.join("LOCK")).map_err(failed)?;
-    // SAFETY: flock on a descriptor that we own. The lock ends with the process.
-    if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } == 0 {
-        return Ok(file);
-    }
-    match io::Error::last_os_error() {
-        error if error.kind() == io::ErrorKind::WouldBlock => Err(IdentityError::InUse { dir: dir.to_owned() }),
-        error => Err(failed(error)),
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(fs::TryLockError::WouldBlock) => Err(IdentityError::InUse { dir: dir.to_owned() }),
+        Err(fs::TryLockError::Error(error)) => Err(failed(error)),
     }
 }
 
@@ -127,9 +123,8 @@ fn read_line(path: &Path) -> io::Result<Option<String>> {
 
 fn random_bits() -> io::Result<u32> {
     let mut bits = [0u8; 4];
-    // SAFETY: `bits` has room for the 4 requested bytes.
-    let count = unsafe { libc::getrandom(bits.as_mut_ptr().cast(), bits.len(), 0) };
-    if count == 4 { Ok(u32::from_ne_bytes(bits)) } else { Err(io::Error::last_os_error()) }
+    rustix::rand::getrandom(&mut bits, rustix::rand::GetRandomFlags::empty())?;
+    Ok(u32::from_ne_bytes(bits))
 }
 
 #[cfg(test)]

@@ -147,8 +147,7 @@ impl Invitation {
 /// Where a role keeps its files if it is not told otherwise. The name of the machine is in it for ordinary users, because
 /// several machines may share a home directory.
 pub fn default_dir(role: Role) -> PathBuf {
-    // SAFETY: the call has no arguments and cannot fail.
-    if unsafe { libc::geteuid() } == 0 {
+    if rustix::process::geteuid().is_root() {
         return Path::new("/var/lib/ziggurat").join(role.word());
     }
     let home = env::var_os("HOME").map_or_else(|| PathBuf::from("/tmp"), PathBuf::from);

@@ -179,9 +179,8 @@ fn weight(dir: &Path) -> u32 {
     u32::try_from(node::disk::total_bytes(dir) >> 30).unwrap_or(u32::MAX).max(1)
 }
 
-/// Memory of this machine in bytes; 0 = unknown.
+/// Memory of this machine in bytes.
 fn memory() -> u64 {
-    // SAFETY: sysconf has no memory arguments.
-    let (pages, page_size) = unsafe { (libc::sysconf(libc::_SC_PHYS_PAGES), libc::sysconf(libc::_SC_PAGESIZE)) };
-    u64::try_from(pages).unwrap_or(0) * u64::try_from(page_size).unwrap_or(0)
+    let system = rustix::system::sysinfo();
+    system.totalram * u64::from(system.mem_unit)
 }

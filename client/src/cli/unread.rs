@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Seek};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileTypeExt;
 
 /// True if standard input is a pipe or file with unread data.
@@ -17,13 +17,7 @@ fn has_data_in(input: BorrowedFd<'_>) -> bool {
     if metadata.is_file() {
         return file.stream_position().is_ok_and(|position| position < metadata.len());
     }
-    if !metadata.file_type().is_fifo() {
-        return false;
-    }
-    let mut length: libc::c_int = 0;
-    // SAFETY: the descriptor is open, and FIONREAD writes one integer.
-    let result = unsafe { libc::ioctl(file.as_raw_fd(), libc::FIONREAD, &raw mut length) };
-    result == 0 && length > 0
+    metadata.file_type().is_fifo() && rustix::io::ioctl_fionread(&file).is_ok_and(|length| length > 0)
 }
 
 #[cfg(test)]

@@ -1,16 +1,15 @@
 //! The system calls with which a store changes its directory. Tests can inject a failure before each of them.
 
-use std::ffi::CString;
 use std::fs::{self, File, FileTimes, Metadata, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use rustix::fs::{FallocateFlags, SeekFrom, XattrFlags, seek};
+use rustix::io::Errno;
 use wire::Hash;
 
 /// The modification time of all sealed files: 1980-01-02, because some archive formats have no earlier year and the
@@ -94,14 +93,12 @@ impl Disk {
         if free_bytes(file)? < length.saturating_add(reserve) {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        let length = libc::off_t::try_from(length).map_err(|_| io::Error::from_raw_os_error(libc::EFBIG))?;
-        // SAFETY: the descriptor is open for as long as `file` is borrowed; no memory is passed.
-        let failed = unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } != 0;
-        let error = io::Error::last_os_error();
         // Not posix_fallocate, which writes zeroes if the filesystem cannot reserve space. There a full disk is
         // detected by the write.
-        let unsupported = matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS));
-        if failed && !unsupported { Err(error) } else { Ok(()) }
+        match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length) {
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
+            result => Ok(result?),
+        }
     }
 
     pub(super) fn write(&self, file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -117,19 +114,14 @@ impl Disk {
     /// Stores the full hash as a user attribute, if the filesystem supports that.
     pub(super) fn set_hash(&self, file: &File, hash: Hash) -> io::Result<()> {
         self.step(Step::SetHash)?;
-        // SAFETY: the name is a C string and the value is `hash`'s 32 bytes, both alive during the call.
-        unsafe { libc::fsetxattr(file.as_raw_fd(), HASH_ATTRIBUTE.as_ptr(), hash.0.as_ptr().cast(), hash.0.len(), 0) };
+        let _ = rustix::fs::fsetxattr(file, HASH_ATTRIBUTE, &hash.0, XattrFlags::empty());
         Ok(())
     }
 
     /// The hash stored by `set_hash`, if any.
     pub(super) fn hash_of(path: &Path) -> Option<Hash> {
-        let path = CString::new(path.as_os_str().as_bytes()).ok()?;
         let mut hash = Hash::NIL;
-        // SAFETY: both names are C strings and the buffer is `hash`'s 32 bytes, all alive during the call.
-        let length =
-            unsafe { libc::getxattr(path.as_ptr(), HASH_ATTRIBUTE.as_ptr(), hash.0.as_mut_ptr().cast(), hash.0.len()) };
-        (length == 32).then_some(hash)
+        (rustix::fs::getxattr(path, HASH_ATTRIBUTE, &mut hash.0) == Ok(32)).then_some(hash)
     }
 
     /// Makes the file read-only and sets its modification time to `SEALED_AT`.
@@ -174,9 +166,7 @@ impl Disk {
     /// Makes all changes on the filesystem of `file` durable. Since Linux 5.8 this fails if a write was lost since
     /// `file` was opened.
     pub(super) fn sync_filesystem(&self, file: &File) -> io::Result<()> {
-        // SAFETY: the descriptor is open for as long as `file` is borrowed; no memory is passed.
-        let sync =
-            || if unsafe { libc::syncfs(file.as_raw_fd()) } != 0 { Err(io::Error::last_os_error()) } else { Ok(()) };
+        let sync = || Ok(rustix::fs::syncfs(file)?);
         self.step(Step::SyncFilesystem).and_then(|()| sync()).inspect_err(|error| self.mark_bad("syncfs", error))
     }
 
@@ -198,31 +188,19 @@ pub(super) fn is_sealed(metadata: &Metadata) -> bool {
 
 /// Free space for users other than root on the filesystem of `file`, in bytes.
 fn free_bytes(file: &File) -> io::Result<u64> {
-    // SAFETY: a zeroed statvfs is a valid one, and the call fills it.
-    let mut filesystem: libc::statvfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the descriptor is open and the struct is ours, both during the call.
-    if unsafe { libc::fstatvfs(file.as_raw_fd(), &raw mut filesystem) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    let filesystem = rustix::fs::fstatvfs(file)?;
     Ok(filesystem.f_bavail.saturating_mul(filesystem.f_frsize))
 }
 
 /// The written parts of a sparse file; the whole file if the filesystem does not know them.
 pub(super) fn extents(file: &File, mut take: impl FnMut(Range<u64>)) -> io::Result<()> {
-    let seek = |from: u64, whence: libc::c_int| {
-        // SAFETY: the descriptor is open; no memory is passed.
-        match unsafe { libc::lseek(file.as_raw_fd(), from as libc::off_t, whence) } {
-            -1 => Err(io::Error::last_os_error()),
-            found => Ok(found as u64),
-        }
-    };
     let mut at = 0;
     loop {
-        let start = match seek(at, libc::SEEK_DATA) {
-            Err(error) if error.raw_os_error() == Some(libc::ENXIO) => return Ok(()),
+        let start = match seek(file, SeekFrom::Data(at)) {
+            Err(Errno::NXIO) => return Ok(()),
             start => start?,
         };
-        at = seek(start, libc::SEEK_HOLE)?;
+        at = seek(file, SeekFrom::Hole(start))?;
         take(start..at);
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use wire::{FileId, NodeId};
@@ -81,9 +80,8 @@ impl Layout {
     fn lock(&self) -> io::Result<File> {
         // Not a file LOCK: the identity of a node has one, and may be in the same directory.
         let lock = File::open(self.dir.join("VERSION"))?;
-        // SAFETY: the descriptor is open; no memory is passed.
-        let failed = unsafe { libc::flock(lock.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0;
-        if failed { Err(io::Error::other("another process has this store open")) } else { Ok(lock) }
+        lock.try_lock().map_err(|_| io::Error::other("another process has this store open"))?;
+        Ok(lock)
     }
 
     /// Checks that the file `name` has the content `expected`, or creates it if it is missing.
@@ -123,9 +121,7 @@ impl Layout {
     /// Makes all files durable. An earlier process may have ended between a rename and its fsync, and this one will
     /// report the files that it finds as stored.
     pub(super) fn sync_all(&self) -> io::Result<()> {
-        let dir = File::open(&self.dir)?;
-        // SAFETY: the descriptor is open; no memory is passed.
-        if unsafe { libc::syncfs(dir.as_raw_fd()) } != 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+        Ok(rustix::fs::syncfs(File::open(&self.dir)?)?)
     }
 
     /// Lists the stored files with their lengths, and deletes outlines without a file.

@@ -205,9 +205,7 @@ fn flip(path: &std::path::Path, at: u64) {
 }
 
 fn forget_hash(path: &std::path::Path) {
-    let path = std::ffi::CString::new(path.to_str().expect("plain")).expect("no zero");
-    // SAFETY: both are C strings.
-    unsafe { libc::removexattr(path.as_ptr(), c"user.zg.blake3".as_ptr()) };
+    let _ = rustix::fs::removexattr(path, "user.zg.blake3");
 }
 
 #[test]

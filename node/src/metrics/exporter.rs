@@ -186,15 +186,13 @@ impl ProcessUsage {
         // The name of the program may contain anything; the numbers follow its last parenthesis. See proc(5).
         let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3).and_then(|field| field.parse::<u64>().ok()).unwrap_or(0);
-        // SAFETY: sysconf takes and gives plain numbers.
-        let (ticks, page_size) = unsafe { (libc::sysconf(libc::_SC_CLK_TCK), libc::sysconf(libc::_SC_PAGESIZE)) };
-        let seconds = |count: u64| count as f64 / ticks.max(1) as f64;
+        let seconds = |count: u64| count as f64 / rustix::param::clock_ticks_per_second() as f64;
         let system = std::fs::read_to_string("/proc/stat").unwrap_or_default();
         let booted_at = system.lines().find_map(|line| line.strip_prefix("btime ")?.parse::<f64>().ok());
         Self {
             cpu_seconds: seconds(field(14) + field(15)),
             started_at: booted_at.unwrap_or(0.0) + seconds(field(22)),
-            resident_bytes: field(24) * u64::try_from(page_size).unwrap_or(0),
+            resident_bytes: field(24) * rustix::param::page_size() as u64,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use node::Clock;
+use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
 use wire::{Instant, Role};
 
 use super::signals::Signals;
@@ -162,7 +163,7 @@ impl NodeProcess {
         command.stdin(Stdio::null()).stdout(log).stderr(errors).process_group(0);
         // The variable may name the masters of another cluster.
         command.env_remove(node::settings::MASTERS_VARIABLE);
-        let parent = std::process::id();
+        let parent = getpid();
         // SAFETY: between fork and exec only system calls that a signal handler may make too; nothing is allocated.
         unsafe { command.pre_exec(move || follow_parent(parent)) };
         let child = command.spawn().map_err(|error| failed(&program.display().to_string(), error))?;
@@ -201,16 +202,14 @@ impl NodeProcess {
 }
 
 /// Runs in the new process: it will be killed when the parent dies, and handles signals like any program.
-fn follow_parent(parent: u32) -> io::Result<()> {
+fn follow_parent(parent: Pid) -> io::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    // The parent may have died before the call.
+    if getppid() != Some(parent) {
+        return Err(io::Error::from_raw_os_error(libc::ESRCH));
+    }
     // SAFETY: plain system calls on this process; the set is initialised before it is used.
     unsafe {
-        if libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        // The parent may have died before the call.
-        if libc::getppid() as u32 != parent {
-            return Err(io::Error::from_raw_os_error(libc::ESRCH));
-        }
         let mut none: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&mut none);
         if libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut()) != 0 {
@@ -224,8 +223,8 @@ fn follow_parent(parent: u32) -> io::Result<()> {
 /// Sends SIGTERM, and SIGKILL after a timeout or a second Ctrl-C. Returns when all processes have ended.
 fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals) {
     for child in &children {
-        // SAFETY: the child has not been waited for, so its number is still its own.
-        unsafe { libc::kill(child.id() as libc::pid_t, libc::SIGTERM) };
+        // The child has not been waited for, so its number is still its own.
+        let _ = kill_process(Pid::from_child(child), Signal::TERM);
     }
     let kill_at = clock.now() + STOP_TIMEOUT;
     let mut is_urgent = false;

@@ -1,8 +1,10 @@
 //! Signals as events for the main loop of `zg dev`.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{FromRawFd, OwnedFd};
 use std::time::Duration;
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::cli::failure::Failure;
 
@@ -38,21 +40,15 @@ impl Signals {
 
     /// Waits for a signal, up to `timeout`. Returns true if one asks to stop.
     pub fn wait(&self, timeout: Option<Duration>) -> bool {
-        let timeout_ms = timeout.map_or(-1, |timeout| i32::try_from(timeout.as_millis() + 1).unwrap_or(i32::MAX));
-        let mut item = libc::pollfd { fd: self.fd.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-        // SAFETY: one valid pollfd.
-        unsafe { libc::poll(&mut item, 1, timeout_ms) };
+        // Rounded up, so that the caller's deadline has passed afterwards.
+        let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout + Duration::from_millis(1)).ok());
+        let _ = poll(&mut [PollFd::new(&self.fd, PollFlags::IN)], timeout.as_ref());
         let mut must_stop = false;
-        loop {
-            // SAFETY: zeros are valid for this struct of numbers.
-            let mut info: libc::signalfd_siginfo = unsafe { std::mem::zeroed() };
-            let size = size_of::<libc::signalfd_siginfo>();
-            // SAFETY: `info` has the `size` bytes that the read may fill.
-            let count = unsafe { libc::read(self.fd.as_raw_fd(), (&raw mut info).cast(), size) };
-            if count != size as isize {
-                return must_stop;
-            }
-            must_stop |= info.ssi_signo != libc::SIGCHLD as u32;
+        let mut info = [0; size_of::<libc::signalfd_siginfo>()];
+        while rustix::io::read(&self.fd, &mut info) == Ok(info.len()) {
+            // The first field is the number of the signal.
+            must_stop |= !info.starts_with(&libc::SIGCHLD.to_ne_bytes());
         }
+        must_stop
     }
 }

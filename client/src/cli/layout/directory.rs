@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
@@ -92,8 +91,7 @@ pub fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join("lock");
     let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
     let file = file.map_err(|error| Failure::io(&path, &error))?;
-    // SAFETY: flock on a descriptor that we own.
-    if unsafe { libc::flock(file.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
+    if file.try_lock().is_err() {
         let message = format!("another zg dev runs in {}", dir.display());
         return Err(Failure::new("in_use", message).hint(format!("To use it, set ZG_CLUSTER={}", dir.display())));
     }

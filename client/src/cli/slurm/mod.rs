@@ -92,6 +92,5 @@ impl SlurmCommand {
 fn user_name() -> String {
     let name =
         ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok().filter(|name| !name.is_empty()));
-    // SAFETY: getuid has no preconditions.
-    name.unwrap_or_else(|| if unsafe { libc::getuid() } == 0 { "root".into() } else { "user".into() })
+    name.unwrap_or_else(|| if rustix::process::getuid().is_root() { "root".into() } else { "user".into() })
 }
