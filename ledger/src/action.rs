@@ -42,7 +42,7 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
 
 fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
     let invalid = |code, expected: &str| Rejection::new(code, format!("{value} is not {expected}"));
-    let text = || value.as_str().ok_or_else(|| invalid("field_invalid", "a text"));
+    let text = || value.as_str().ok_or_else(|| invalid("field_invalid", "a string"));
     Ok(match of {
         Type::U16 => pack(&number::<u16>(value)?),
         Type::U32 => pack(&number::<u32>(value)?),
@@ -53,7 +53,7 @@ fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
         Type::Rate => pack(&text()?.parse::<crate::Rate>()?),
         Type::Money if value.is_number() => pack(&number::<u64>(value)?),
         Type::Money => pack(&crate::Asset::money_units(text()?)?),
-        Type::Text if text()?.contains('\0') => return Err(invalid("text_invalid", "a text without NUL")),
+        Type::Text if text()?.contains('\0') => return Err(invalid("text_invalid", "a string without NUL")),
         Type::Text => pack(&text()?),
         Type::Bytes => pack(&text::from_base64(text()?).ok_or_else(|| invalid("field_invalid", "base64"))?),
         Type::Uuid => pack(&halves_of(text::from_uuid(text()?).ok_or_else(|| invalid("field_invalid", "a uuid"))?)),
@@ -80,7 +80,7 @@ fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
         }
         Type::Or(of, _) => pack_json(value, of)?,
         Type::Pairs => {
-            let pairs = value.as_object().ok_or_else(|| invalid("field_invalid", "an object of texts"))?;
+            let pairs = value.as_object().ok_or_else(|| invalid("field_invalid", "an object of strings"))?;
             let pair = |(name, text)| Ok([pack(name), pack_json(text, &Type::Text)?].concat());
             let packed = pairs.iter().map(pair).collect::<Result<Vec<_>>>()?;
             [pack(&(pairs.len() as u32)), packed.concat()].concat()
@@ -88,7 +88,7 @@ fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
     })
 }
 
-/// Reads a number, or a text of its digits: many JSON readers are not exact above 2^53.
+/// Reads a number, or a string of digits: many JSON parsers lose precision above 2^53.
 fn number<T: TryFrom<u64>>(value: &Value) -> Result<T> {
     let digits = value.as_str().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     let number = digits.map_or_else(|| value.as_u64(), |digits| digits.parse().ok());
@@ -110,7 +110,7 @@ pub(crate) fn role_names(roles: u16) -> Value {
     ROLES.into_iter().enumerate().filter(has).map(|(_, word)| word).collect()
 }
 
-/// The text of a reservation that its customer signs: names sorted, no spaces (contracts.md §5.1).
+/// The canonical JSON of a reservation, which its customer signs: keys sorted, no spaces (contracts.md §5.1).
 pub fn canonical_json(text: &str) -> Result<String> {
     crate::json::parse(text).map(|value| value.to_string())
 }
@@ -158,7 +158,7 @@ fn unpack_json(of: &Type, from: &mut Reader<'_>) -> Value {
     }
 }
 
-/// A JSON number, or a text of its digits above 2^53, where many JSON readers are not exact.
+/// A JSON number, or a string of digits above 2^53, where many JSON parsers lose precision.
 pub fn number_json(number: u64) -> Value {
     const EXACT_MAX: u64 = (1 << 53) - 1;
     if number > EXACT_MAX { number.to_string().into() } else { number.into() }

@@ -10,10 +10,10 @@ use crate::table::jobs::ContributorRole;
 use crate::table::reservations::Purpose;
 use crate::{Kind, PublicKey, Reply, Result};
 
-/// Replies that are kept for each account.
+/// Number of replies kept for each account.
 const REPLIES_MAX: usize = 16;
 
-/// What the leader does with a command before it enters the log.
+/// The leader's decision on whether a command enters the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Admission {
     Propose,
@@ -28,7 +28,7 @@ impl Ledger {
     pub fn admit(&self, bytes: &[u8]) -> Admission {
         let checked = SignedCommand::decode(bytes).and_then(|command| {
             let answered = self.check_command(&command)?;
-            // The log holds a run together with its job, which cannot be made for an invalid run.
+            // A run is logged together with its job, and no job can be built for an invalid run.
             if answered.is_none() && command.kind == Kind::RunTask as u16 {
                 self.check_run(command.account, &command.digest(), command.body)?;
             }
@@ -47,7 +47,11 @@ impl Ledger {
         ensure!(command.cluster == self.cluster, "cluster_mismatch", "the command was signed for another cluster");
         let Some(account) = self.accounts.by_name.get(&sender) else {
             let key = require!(registered_key(command), "sender_unknown", "unknown account '{sender}'");
-            ensure!(command.is_signed_by(&key), "signature_invalid", "not signed by the key that it registers");
+            ensure!(
+                command.is_signed_by(&key),
+                "signature_invalid",
+                "the registration is not signed with the key being registered"
+            );
             ensure!(nonce > 0, "nonce_replayed", "nonces start at 1");
             // Without an account there is no nonce to use up, so a registration that would fail stays out of the log.
             return self.check_registration(sender, command.body).map(|_| None);
@@ -64,7 +68,7 @@ impl Ledger {
         Ok(None)
     }
 
-    /// Applies a command of the log. One that `admit` would refuse now changes nothing.
+    /// Applies a command from the log. A command that `admit` would now refuse changes nothing.
     pub fn apply(&mut self, bytes: &[u8], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         let checked = SignedCommand::decode(bytes).and_then(|command| Ok((command, self.check_command(&command)?)));
@@ -155,7 +159,7 @@ impl Ledger {
     }
 }
 
-/// The key in a self-registration: the account does not exist yet, so the command is checked against the key that it brings.
+/// The key in a self-registration. The account does not exist yet, so the command is verified with this key.
 fn registered_key(command: &SignedCommand<'_>) -> Option<PublicKey> {
     let (name, rest) = command.body.split_first_chunk::<8>()?;
     let is_own = command.kind == Kind::RegisterAccount as u16 && u64::from_le_bytes(*name) == command.account.0;

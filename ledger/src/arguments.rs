@@ -10,16 +10,16 @@ use crate::packed::halves_of;
 use crate::reply::ensure;
 use crate::{Asset, Name, Rate, Rejection, Result, Symbol};
 
-/// Reads the arguments of an action. The body has to end with the last of them.
+/// Reads the arguments of an action. Trailing bytes are an error.
 pub(crate) fn unpack<'a, T>(body: &'a [u8], read: impl FnOnce(&mut Reader<'a>) -> T) -> Result<T> {
     let mut reader = Reader { rest: body, is_malformed: false, invalid: None };
     let arguments = read(&mut reader);
     let is_whole = !reader.is_malformed && reader.rest.is_empty();
-    ensure!(is_whole, "body_malformed", "the body is not that of this action");
+    ensure!(is_whole, "body_malformed", "the body does not match the arguments of this action");
     reader.invalid.map_or(Ok(arguments), Err)
 }
 
-/// Reads on after an error and returns a placeholder; `unpack` then returns the error.
+/// After an error, continues and returns placeholders; `unpack` then returns the error.
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
     is_malformed: bool,
@@ -62,7 +62,7 @@ impl<'a> Reader<'a> {
         self.word(2) == 1
     }
 
-    /// The position of one of `count` words.
+    /// An index into a list of `count` words.
     pub(crate) fn word(&mut self, count: usize) -> u8 {
         let [word] = self.array();
         self.is_malformed |= usize::from(word) >= count;
@@ -74,7 +74,7 @@ impl<'a> Reader<'a> {
         *values.get(usize::from(self.word(N))).unwrap_or(&values[0])
     }
 
-    /// In text order.
+    /// Returns the bytes in text order.
     pub(crate) fn uuid(&mut self) -> [u8; 16] {
         halves_of(self.array())
     }
@@ -99,19 +99,22 @@ impl<'a> Reader<'a> {
     /// Smallest units of the market's token.
     pub(crate) fn amount(&mut self) -> u64 {
         let amount = self.u64();
-        let overflow = || Rejection::new("amount_overflow", format!("{amount} units are beyond 2^62 - 1"));
+        let overflow = || Rejection::new("amount_overflow", format!("{amount} units exceed the limit of 2^62 - 1"));
         self.checked(if amount <= AMOUNT_MAX as u64 { Ok(amount) } else { Err(overflow()) }, 0)
     }
 
     pub(crate) fn name(&mut self) -> Name {
         let name = Name(self.u64());
-        self.checked(if name.0 == 0 { Err(Rejection::new("name_invalid", "a name is empty")) } else { Ok(name) }, name)
+        self.checked(
+            if name.0 == 0 { Err(Rejection::new("name_invalid", "a name must not be empty")) } else { Ok(name) },
+            name,
+        )
     }
 
     pub(crate) fn asset(&mut self) -> Asset {
         let (amount, symbol) = (i64::from_le_bytes(self.array()), self.u64());
         let placeholder = Asset { amount: 0, symbol: Symbol::new(0x4100).expect("A is a symbol") };
-        let invalid = || Rejection::new("asset_invalid", format!("{symbol:#x} is no symbol"));
+        let invalid = || Rejection::new("asset_invalid", format!("{symbol:#x} is not a valid token symbol"));
         let asset = Symbol::new(symbol).ok_or_else(invalid).and_then(|symbol| Asset::new(amount, symbol));
         self.checked(asset, placeholder)
     }
@@ -144,9 +147,9 @@ impl<'a> Reader<'a> {
         let text = self.any_text();
         let is_control = |character: char| character < '\u{20}' || character == '\u{7f}';
         let checked = if text.len() < *size.start() {
-            Err(Rejection::new("text_invalid", "a text is too short"))
+            Err(Rejection::new("text_invalid", "a text argument is too short"))
         } else if text.contains(is_control) {
-            Err(Rejection::new("text_invalid", format!("{text:?} has a control character")))
+            Err(Rejection::new("text_invalid", format!("{text:?} contains a control character")))
         } else {
             expect_size(text, *size.end())
         };
@@ -156,6 +159,6 @@ impl<'a> Reader<'a> {
 
 fn expect_size(text: &str, size_max: usize) -> Result<&str> {
     let size = text.len();
-    ensure!(size <= size_max, "field_too_long", "{size} bytes of text, at most {size_max}");
+    ensure!(size <= size_max, "field_too_long", "text has {size} bytes, limit is {size_max}");
     Ok(text)
 }

@@ -17,7 +17,7 @@ const PRECISION_MAX: u8 = 18;
 pub struct Symbol(u64);
 
 impl Symbol {
-    /// The money of the market and of reservations: `4,ZIG`.
+    /// The currency of the market and of reservations: `4,ZIG`.
     pub const MONEY: Self = Self(0x4749_5a04);
 
     pub fn new(raw: u64) -> Option<Self> {
@@ -61,7 +61,7 @@ pub struct Asset {
 impl Asset {
     pub fn new(amount: i64, symbol: Symbol) -> Result<Self> {
         let is_valid = amount.unsigned_abs() <= AMOUNT_MAX as u64;
-        ensure!(is_valid, "amount_overflow", "{amount} units are beyond 2^62 - 1");
+        ensure!(is_valid, "amount_overflow", "{amount} units exceed the limit of 2^62 - 1");
         Ok(Self { amount, symbol })
     }
 
@@ -76,7 +76,7 @@ impl Asset {
             return Ok(units);
         }
         let amount = text.parse::<Self>()?.scaled(Symbol::MONEY)?.amount;
-        Ok(require!(u64::try_from(amount).ok(), "asset_invalid", "{text} is less than nothing"))
+        Ok(require!(u64::try_from(amount).ok(), "asset_invalid", "amount {text} must not be negative"))
     }
 
     /// The same amount with the decimals of a token.
@@ -84,10 +84,10 @@ impl Asset {
         let digits = symbol.precision().checked_sub(self.symbol.precision());
         let digits = digits.filter(|_| self.symbol.code() == symbol.code());
         let digits = if self.amount == 0 { Some(0) } else { digits };
-        let digits = require!(digits, "symbol_mismatch", "{self}: the token is {symbol}");
+        let digits = require!(digits, "symbol_mismatch", "{self} does not match the token {symbol}");
         let amount = 10_i64.checked_pow(digits as u32).and_then(|factor| self.amount.checked_mul(factor));
         let amount = amount.filter(|amount| amount.unsigned_abs() <= AMOUNT_MAX as u64);
-        Ok(Self { amount: require!(amount, "amount_overflow", "{self} is beyond 2^62 - 1 units"), symbol })
+        Ok(Self { amount: require!(amount, "amount_overflow", "{self} exceeds the limit of 2^62 - 1 units"), symbol })
     }
 
     /// Two little-endian halves: amount and symbol.
@@ -124,7 +124,7 @@ impl FromStr for Asset {
         raw[1..=code.len()].copy_from_slice(code.as_bytes());
         let symbol = Symbol::new(u64::from_le_bytes(raw)).ok_or_else(invalid)?;
         let units = format!("{whole}{fraction}").parse::<i64>().ok();
-        Self::new(sign * require!(units, "amount_overflow", "{text} is beyond 2^62 - 1 units"), symbol)
+        Self::new(sign * require!(units, "amount_overflow", "{text} exceeds the limit of 2^62 - 1 units"), symbol)
     }
 }
 

@@ -13,11 +13,11 @@ pub const SIZE_MAX: usize = 1 << 20;
 /// A decoded command. Its signature is not verified yet.
 #[derive(Clone, Copy, Debug)]
 pub struct SignedCommand<'a> {
-    /// In text order.
+    /// The cluster's uuid, in text order.
     pub cluster: [u8; 16],
     pub account: Name,
     pub nonce: u64,
-    /// A number of `Kind`, or an unknown one.
+    /// The number of a `Kind`; may be unknown.
     pub kind: u16,
     pub body: &'a [u8],
     /// The signed bytes.
@@ -50,7 +50,7 @@ impl<'a> SignedCommand<'a> {
     }
 }
 
-/// The bytes to sign. A command is these and the 64 bytes of the signature.
+/// The bytes to sign. A command consists of these bytes and the 64-byte signature.
 pub fn message(cluster: [u8; 16], account: Name, nonce: u64, kind: u16, body: &[u8]) -> Vec<u8> {
     pack(&(MAGIC, halves_of(cluster), account, nonce, kind, body))
 }

@@ -29,7 +29,7 @@ pub(crate) fn is_signed_by(key: Option<PublicKey>, message: &[u8], signature: &S
     key.is_some_and(|key| key.verify_strict(message, &Signature::from_bytes(signature)).is_ok())
 }
 
-/// True for a point on the curve that is not of small order: for those, anybody can make signatures.
+/// True if the key is a curve point that is not of small order. Signatures for small-order keys can be forged.
 pub(crate) fn is_usable(key: &PublicKey) -> bool {
     VerifyingKey::from_bytes(key).is_ok_and(|key| !key.is_weak())
 }
@@ -56,7 +56,7 @@ pub fn output_digest(exit_code: i32, stdout: &[u8; 32], outputs: &BTreeMap<&[u8]
     sha256(&[b"ZGO1", &pack(&(exit_code, stdout, outputs))])
 }
 
-/// The uuid of a copy of a job for an account, or for a number from 1 on (contracts.md K-4 and K-11).
+/// The uuid of a job's copy. `holder` is an account, or a copy number starting at 1 (contracts.md K-4 and K-11).
 pub fn copy_id(job: [u8; 16], holder: u64) -> [u8; 16] {
     let digest = sha256(&[b"ZGJ1", &halves_of(job), &holder.to_le_bytes()]);
     *digest.first_chunk().expect("a hash has 32 bytes")

@@ -19,16 +19,16 @@ pub struct Genesis {
     /// Only operators act for a contract account without a key.
     pub jobs_contract: (Name, Option<PublicKey>),
     pub registry_contract: (Name, Option<PublicKey>),
-    /// Anybody who has a key may register an account.
+    /// True if any key holder may register an account.
     pub is_registration_open: bool,
     pub market: MarketRules,
-    /// Starts the package `workloadmanager`. Otherwise an operator can.
+    /// Starts the package `workloadmanager` at once. Otherwise an operator can start it later.
     pub has_reservations: bool,
     /// Deletes a reservation if a node has not provided its workloads when provisioning expires.
     pub cancels_unprovisioned: bool,
     /// Farmers can confirm only payments that are in the ledger.
     pub needs_payment_proof: bool,
-    /// Blocks after which metered work is recorded, even if its job goes on.
+    /// Number of blocks after which metered work is recorded, even if its job is still running.
     pub meter_flush_ticks: u64,
 }
 

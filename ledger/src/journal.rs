@@ -1,20 +1,20 @@
 //! Replays a journal to audit it.
 //!
-//! A ledger depends only on its inputs. A replay applies all records again, verifies their signatures, and compares the hash after
-//! each one. It differs if any record was changed, added or left out.
+//! A ledger depends only on its inputs. A replay applies all records again, verifies their signatures, and compares the
+//! hash after each one. The hash differs if any record was changed, added or left out.
 
 pub use crate::record::{Input, Record};
 
 use crate::ledger::Ledger;
 
-/// Why records are not the history of a ledger.
+/// The reason why a journal failed its audit.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JournalError {
     #[error("malformed bytes after record {after}")]
     Malformed { after: u64 },
     #[error("found record {found} where {expected} was expected")]
     OutOfPlace { expected: u64, found: u64 },
-    #[error("record {number} was changed: replaying it gives another hash")]
+    #[error("record {number} was changed: replaying it gives a different hash")]
     Different { number: u64 },
 }
 

@@ -1,6 +1,6 @@
-//! JSON in which no object has a name twice: readers differ in which of the values they take.
+//! Parses JSON and rejects duplicate keys, because parsers disagree on which value wins.
 //!
-//! Texts that are signed have no fractions either, because those do not have one text.
+//! Signed JSON must not contain fractions either, because they have no canonical form.
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde_json::{Map, Value};
@@ -8,19 +8,19 @@ use serde_json::{Map, Value};
 use crate::reply::ensure;
 use crate::{Rejection, Result};
 
-/// Parses a signed object, from its first byte on. Names are sorted.
+/// Parses a signed object without leading whitespace, and sorts its keys.
 pub(crate) fn parse(text: &str) -> Result<Value> {
-    ensure!(text.starts_with('{'), "json_invalid", "it does not begin with '{{'");
+    ensure!(text.starts_with('{'), "json_invalid", "the JSON must begin with '{{'");
     let invalid = |error: serde_json::Error| Rejection::new("json_invalid", error.to_string());
     let mut value = read(text, UniqueNames { allows_fractions: false }).map_err(invalid)?;
     value.sort_all_objects();
     Ok(value)
 }
 
-/// Finds a name that occurs twice in an object of this text.
+/// Finds a duplicate key in any object of this text.
 pub fn repeated_name(text: &str) -> Option<String> {
     let error = read(text, UniqueNames { allows_fractions: true }).err()?.to_string();
-    let name = error.strip_prefix('\'')?.split_once("' is there twice")?.0;
+    let name = error.strip_prefix('\'')?.split_once("' is a duplicate key")?.0;
     Some(name.to_owned())
 }
 
@@ -87,7 +87,7 @@ impl<'de> Visitor<'de> for UniqueNames {
         while let Some(name) = from.next_key::<String>()? {
             let value = from.next_value_seed(self)?;
             if members.contains_key(&name) {
-                return Err(A::Error::custom(format!("'{name}' is there twice")));
+                return Err(A::Error::custom(format!("'{name}' is a duplicate key")));
             }
             members.insert(name, value);
         }

@@ -33,7 +33,7 @@ pub enum Type {
     Word(&'static [&'static str]),
     /// A set of `ROLES`, packed as bits.
     Roles,
-    /// An object whose values are texts.
+    /// An object whose values are strings.
     Pairs,
     Optional(&'static Type),
     List(&'static Type),
@@ -81,7 +81,7 @@ const NOTE: Type = Or(&Text, "");
 macro_rules! kinds {
     ($($kind:ident = $number:literal $name:literal
         ($($argument:ident: $type:expr),*) $(-> ($($result:ident: $result_type:expr),+))?;)+) => {
-        /// What a command asks for. Numbers are never reused.
+        /// The action that a command requests. Numbers are never reused.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         #[repr(u16)]
         pub enum Kind {

@@ -1,6 +1,6 @@
 //! The state of a ledger: its tables, its clock, and the events and records of its changes.
 //!
-//! The contracts change it (`contract/`), and `apply.rs` decides which of them an input reaches.
+//! The contracts in `contract/` change the state, and `apply.rs` dispatches each input to its contract.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ use crate::table::tokens::Tokens;
 use crate::{Digest, Genesis, Name, Reply, Result, Symbol};
 
 const BLOCK_HASHES_MAX: usize = 256;
-/// Past events that can be read.
+/// Number of past events kept for reading.
 const EVENTS_MAX: usize = 1024;
 
 /// The result of an input.
@@ -110,7 +110,7 @@ impl Ledger {
         genesis.gateways.iter().for_each(|(name, key)| open(*name, Some(*key), GATEWAY));
         [jobs_contract, registry_contract].into_iter().for_each(|(name, key)| open(name, key, 0));
         let (token, _) = genesis.market.token;
-        // Otherwise the first to register this name could issue the market's money.
+        // Otherwise the first user to register this name could issue the market's token.
         if !ledger.accounts.by_name.contains_key(&token) {
             ledger.accounts.open(token, Account { created, ..Account::default() });
         }
@@ -170,8 +170,8 @@ impl Ledger {
 
     /// The seed for drawing testers.
     ///
-    /// It includes the leader's time stamp: a client knows the block hash alone before it signs, and could try nonces until the
-    /// draw suits it.
+    /// The seed includes the leader's time stamp. The block hash is not enough: a client knows it before signing, and
+    /// could try nonces until it gets the testers it wants.
     pub(crate) fn chance(&self) -> Digest {
         sha256(&[&self.block_hash(), &self.epoch_us.to_le_bytes()])
     }
@@ -227,7 +227,7 @@ impl Ledger {
         Applied { reply: self.reply(outcome.map(|()| Vec::new())), events: Vec::new(), record: Vec::new() }
     }
 
-    /// Panics if the state contradicts itself.
+    /// Panics if the state is inconsistent.
     pub fn check_invariants(&self) {
         self.accounts.check_invariants();
         self.tokens.check_invariants();

@@ -75,5 +75,5 @@ pub const GATEWAY_ACCOUNT: &str = "gateway";
 /// The account of the operators.
 pub const OPERATOR_ACCOUNT: &str = "operator";
 
-/// A result whose error is a rejection unless another is named.
+/// A result whose error type defaults to `Rejection`.
 type Result<T, E = Rejection> = std::result::Result<T, E>;

@@ -22,11 +22,11 @@ const MAGIC: [u8; 4] = *b"ZGM1";
 const HEAD_SIZE: usize = 84;
 pub const PAYLOAD_MAX: usize = 4096;
 const TTL_MAX: u32 = 1000;
-/// Letters to one key.
+/// Maximum number of letters to one key.
 const LETTERS_PER_RECIPIENT_MAX: usize = 64;
-/// Letters from one account, so that it cannot fill the mailbox alone.
+/// Maximum number of letters from one account, so that it cannot fill the mailbox alone.
 pub const LETTERS_PER_SENDER_MAX: usize = 1024;
-/// All letters; 64 MiB with the longest payloads.
+/// Maximum number of letters in total; 64 MiB with the longest payloads.
 const LETTERS_MAX: usize = 16_384;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -145,7 +145,7 @@ pub fn sealing_key(key: &PublicKey) -> Option<[u8; 32]> {
     VerifyingKey::from_bytes(key).ok().map(|key| key.to_montgomery().to_bytes())
 }
 
-/// The secret X25519 key with which an account opens what was sealed for it.
+/// The secret X25519 key with which an account opens payloads sealed for it.
 pub fn opening_key(secret: &[u8; 32]) -> [u8; 32] {
     SigningKey::from_bytes(secret).to_scalar_bytes()
 }

@@ -18,7 +18,7 @@ pub struct Rate(Asset);
 
 impl Rate {
     pub fn new(hourly: Asset) -> Result<Self> {
-        ensure!(hourly.amount >= 0, "rate_invalid", "{hourly} is less than nothing");
+        ensure!(hourly.amount >= 0, "rate_invalid", "the rate must not be negative: {hourly}");
         Ok(Self(hourly))
     }
 
@@ -31,7 +31,7 @@ impl Rate {
         self.0.scaled(symbol).map(Self)
     }
 
-    /// What a time in microseconds earns.
+    /// The pay for `time` microseconds.
     pub fn earned(self, time: u64) -> Due {
         Due(self.0.amount as u128 * u128::from(time))
     }
@@ -57,7 +57,7 @@ impl FromStr for Rate {
     }
 }
 
-/// Money that somebody has earned, with its fraction: smallest units of a token × microseconds of an hour.
+/// An earned amount with its exact fraction, in smallest units of a token × microseconds per hour.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Due(u128);
 
@@ -71,7 +71,7 @@ impl Due {
         (self.0 / HOUR_US).min(AMOUNT_MAX as u128) as i64
     }
 
-    /// The time in microseconds that earns this at a pay of `hourly` units.
+    /// The time in microseconds needed to earn this amount at `hourly` units per hour.
     pub(crate) fn time_at(self, hourly: u128) -> u64 {
         self.0.checked_div(hourly).and_then(|time| time.try_into().ok()).unwrap_or(u64::MAX)
     }

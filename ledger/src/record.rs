@@ -12,7 +12,7 @@ use crate::{
 /// Anything that changes a ledger. All inputs come from the masters' log.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub enum Input<'a> {
-    /// Only the first input is this one.
+    /// Always the first input, and never a later one.
     Genesis(Genesis),
     /// The bytes of a signed command.
     Command(Cow<'a, [u8]>),
@@ -27,13 +27,13 @@ pub enum Input<'a> {
     ShardStored(StoredShard),
     /// These workers of the market are up.
     Heard(Vec<Name>),
-    /// An account has brought this node into the cluster.
+    /// This node joined the cluster with the account's invitation.
     NodeJoined(Name, [u8; 16]),
     /// The outputs of accounts that run the job of an agreement were compared.
     Compared(Address, Vec<ComparedChunks>),
     /// The job of an agreement has ended.
     AgreementEnded(Address),
-    /// These reserved containers run.
+    /// These reserved containers are running.
     ContainersHeard(Vec<WorkloadId>),
     /// The result of a reserved workload: its state, a message, and data in JSON.
     WorkloadReported(WorkloadId, ResultState, Cow<'a, str>, Cow<'a, str>),
@@ -41,7 +41,7 @@ pub enum Input<'a> {
 
 /// An input with the hash of the ledger after it.
 ///
-/// The hash is chained over all inputs, replies and events, so a change anywhere in a journal shows.
+/// The hash is chained over all inputs, replies and events, so any change to a journal is detected.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub struct Record<'a> {
     /// Records are numbered from 1 without gaps.

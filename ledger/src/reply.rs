@@ -9,7 +9,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::packed::pack;
 
-/// Limits a message in bytes: it may quote the command, and is kept with the account's last replies.
+/// Maximum bytes of a message. Messages may quote the command, and are kept with the account's last replies.
 const MESSAGE_MAX: usize = 256;
 
 /// Why a command was rejected. Only the code is a stable interface.
@@ -45,7 +45,7 @@ macro_rules! ensure {
 }
 pub(crate) use ensure;
 
-/// The value of an option. Rejects if there is none.
+/// Unwraps an option, or rejects if it is `None`.
 macro_rules! require {
     ($option:expr, $($rejection:tt)+) => {
         match $option {

@@ -17,7 +17,7 @@ fn complete(text: &str) -> Option<String> {
         return from_uuid(file).map(|_| text.to_owned());
     }
     let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
-    // The colon of a port is followed by a path, that of a tag is not.
+    // A colon followed by a path introduces a port, not a tag.
     let (path, tag) = match rest.rsplit_once(':') {
         Some((path, tag)) if !tag.contains('/') => (path, Some(tag)),
         _ => (rest, None),

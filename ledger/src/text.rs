@@ -1,4 +1,4 @@
-//! The text forms of bytes. Each value has exactly one text, except that uuids are read in either case.
+//! Text encodings of bytes. Each value has exactly one encoding, except that uuids are parsed in either case.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

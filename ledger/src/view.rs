@@ -23,7 +23,7 @@ use crate::reply::{reject, require};
 use crate::text::{self, hex, uuid};
 use crate::{ContributorRole, EventValue, LedgerEvent, Mailbox, Name, Rejection, Result};
 
-/// Rows of a page if the request has no limit.
+/// Default number of rows per page.
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
 /// Bytes after which a page ends early: it has to fit into one message.
@@ -33,7 +33,7 @@ const PAGE_SIZE_MAX: usize = 1 << 20;
 #[derive(Clone, PartialEq, Debug)]
 pub struct View {
     pub body: Value,
-    /// If the list goes on, the value of `after` for the next page.
+    /// The value of `after` for the next page; `None` on the last page.
     pub next: Option<String>,
 }
 
@@ -132,7 +132,7 @@ fn event_json(event: &LedgerEvent) -> Value {
     body
 }
 
-/// The parameters after the `?`. A parameter that no reader has taken is an error.
+/// The parameters after the `?`. Any parameter left unread is an error.
 struct Query(Vec<(String, String)>);
 
 impl Query {
@@ -166,7 +166,7 @@ impl Query {
         Ok(View { body, next: None })
     }
 
-    /// Returns the key after which the page starts, and the page. All filters have been taken.
+    /// Returns the key after which the page starts, and the page. Call it after taking all filters.
     fn page<K>(mut self, read: impl Fn(&str) -> Result<K>) -> Result<(Option<K>, Page)> {
         let limit = self.take("limit", |text| {
             let limit = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
@@ -188,7 +188,7 @@ impl Page {
         let (mut body, mut size, mut last) = (Vec::new(), 0, None);
         for (key, row) in rows {
             size += row.to_string().len();
-            // The first row is taken whatever its size, or reading could not go on.
+            // The first row is always included, whatever its size, so that paging makes progress.
             if body.len() == self.limit || size > PAGE_SIZE_MAX && !body.is_empty() {
                 return View { body: body.into(), next: last };
             }
@@ -234,7 +234,7 @@ fn after_key<K: Ord, V>(rows: &BTreeMap<K, V>, after: Option<K>) -> impl Iterato
     rows.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
 }
 
-/// The same for keys that start with a name, optionally only for one name.
+/// Like `after_key`, for keys that start with a name; `of` restricts the rows to one name.
 fn after_key_of<K: Ord + Copy + Default, V>(
     rows: &BTreeMap<(Name, K), V>,
     of: Option<Name>,

@@ -21,7 +21,7 @@ const SAMPLE: u64 = 8;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Conduct {
     Honest,
-    /// Invents all outputs, each time others.
+    /// Invents all outputs, different ones each time.
     Liar,
     /// Invents one output in ten, to earn the full price with less work.
     LazyLiar,

@@ -163,7 +163,7 @@ fn e28_a_fund_pays_what_it_covers_and_owes_the_rest() {
     {
         assert_eq!(world.submit("alice", Kind::FundProtocol, of().asset(quantity)), Err(code), "{quantity}");
     }
-    // Anybody can add money, and bob can ask for what is due to him.
+    // Any account can add money, and bob can claim his pay.
     world.accept("bob", Kind::FundProtocol, of().asset("0.0100 ZIG"));
     world.accept("alice", Kind::FundProtocol, of().asset("0.0200 ZIG"));
     assert_eq!(world.accept("bob", Kind::Claim, Body::default())[4..], asset("0.0201 ZIG").encode());

@@ -148,7 +148,7 @@ fn s1_35_letters_are_limited_per_recipient_and_per_sender() {
     assert!(post(&mut mailbox, &world.ledger, &letter(3, 9, b"more")).is_ok());
     assert_eq!(letters(&mailbox, &world.ledger, &to(3)).len(), 2);
 
-    // Letters to ever new keys reach the limit of their sender.
+    // Letters to many different keys reach the sender's limit.
     let to_nobody = |n: u32| {
         let mut to = [0; 32];
         to[..4].copy_from_slice(&n.to_le_bytes());

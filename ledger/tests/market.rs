@@ -80,7 +80,7 @@ fn attach(address: Address) -> Body {
     Body::default().raw(&address).raw(&[5; 16])
 }
 
-/// An account ran chunks. Some made what the majority made, others did not.
+/// Records chunks of an account: `agreed` matched the majority, `differed` did not.
 fn compare(world: &mut World, address: Address, account: &str, agreed: u64, differed: u64) {
     world.ledger.compare(address, &[ComparedChunks { account: name(account), agreed, differed }], NOW);
     world.ledger.check_invariants();
@@ -173,7 +173,7 @@ fn workers_are_paid_until_their_last_accepted_output_and_the_rest_is_refunded() 
 }
 
 #[test]
-fn whose_outputs_differ_is_not_paid_and_loses_its_deposit() {
+fn an_account_with_wrong_outputs_is_not_paid_and_loses_its_deposit() {
     let mut world = a_market();
     let (before, supply) = (world.units("alice"), world.supply());
     let deal = a_deal(&mut world);
@@ -183,7 +183,7 @@ fn whose_outputs_differ_is_not_paid_and_loses_its_deposit() {
     compare(&mut world, deal.address, "carol", 99, 1);
     compare(&mut world, deal.address, "dave", 4, 1);
     world.tick_with(&ALL, 1040);
-    // E-38: what is found after the last block has no effect.
+    // E-38: a mismatch found after the last block has no effect.
     compare(&mut world, deal.address, "bob", 0, 1);
     // carol loses 200 units, and no account gets them: the client is only refunded her price.
     assert_eq!((world.units("bob"), world.units("carol"), world.units("alice")), (120, 0, before - 120));
@@ -193,7 +193,7 @@ fn whose_outputs_differ_is_not_paid_and_loses_its_deposit() {
     let tester = world.ledger.reputation(name("dave"));
     assert_eq!((tester.reports, tester.agreed_with_majority), (5, 4));
     assert_eq!(world.ledger.reputation(name("carol")).score(), 333);
-    // With what is left, carol cannot serve for as long again.
+    // carol's remaining deposit is too small for another agreement of this length.
     let again = Wanted { redundancy: 1, workers: &["carol"], ..PLAIN };
     assert_eq!(bought(&world.accept("alice", Kind::BuyContract, again.body())).reason, "deposit_too_low");
 }
@@ -233,14 +233,14 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
     assert_eq!(bought(&world.accept("alice", Kind::BuyContract, exact.body())).returned, 0);
     let busy = Wanted { redundancy: 1, workers: &["carol"], ..PLAIN };
     assert_eq!(bought(&world.accept("alice", Kind::BuyContract, busy.body())).reason, "worker_busy");
-    // dave's node has not been heard for longer than the window.
+    // dave's node has sent no heartbeat for longer than the window.
     world.tick_with(&["bob", "carol"], 1061);
     let down = Wanted { redundancy: 1, workers: &["dave"], ..PLAIN };
     assert_eq!(bought(&world.accept("alice", Kind::BuyContract, down.body())).reason, "worker_down");
 }
 
 #[test]
-fn a_deposit_must_be_there() {
+fn an_offer_needs_money_for_its_deposit() {
     let mut world = World::with_money();
     assert_eq!(world.submit("bob", Kind::RegisterMarketWorker, offer(3, 100, false)), Err("balance_insufficient"));
     world.give("bob", 300);
@@ -346,7 +346,7 @@ fn e41_workers_that_do_not_acknowledge_are_dropped_and_refunded() {
 }
 
 #[test]
-fn e39_e40_only_more_than_half_are_a_majority() {
+fn e39_e40_a_majority_needs_more_than_half() {
     assert_eq!(ledger::majority(&["x"]), Some(&"x"));
     assert_eq!(ledger::majority(&["x", "x"]), Some(&"x"));
     assert_eq!(ledger::majority(&["x", "y"]), None);

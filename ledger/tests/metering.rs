@@ -84,7 +84,7 @@ fn contributors_need_no_registration() {
 }
 
 #[test]
-fn a_fund_covers_new_work_only_after_what_is_due() {
+fn a_fund_covers_its_debts_before_new_work() {
     let mut world = at_work();
     let covered = |world: &World| world.ledger.covered_time(name("alice"), name("alice"));
     assert_eq!(covered(&world), 5_000_000);

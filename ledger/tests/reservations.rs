@@ -442,7 +442,7 @@ fn containers(cpus: &[u32]) -> String {
 }
 
 #[test]
-fn case_13_nodes_have_only_what_is_not_reserved() {
+fn case_13_reservations_cannot_exceed_the_free_capacity() {
     let mut world = a_world();
     let order =
         |world: &mut World, json: &str| world.submit(&account_of(41), Kind::RegisterReservation, reservation(json, 41));
@@ -452,7 +452,7 @@ fn case_13_nodes_have_only_what_is_not_reserved() {
     assert_eq!(order(&mut world, &containers(&[3])), Err("capacity_exceeded"));
     assert_eq!(order(&mut world, &JSON.replace(r#""size":10"#, r#""size":201"#)), Err("capacity_exceeded"));
     assert!(order(&mut world, &containers(&[2])).is_ok());
-    // Nobody has signed them in time, so the node is free again.
+    // They were not signed in time, so the node is free again.
     world.ledger.tick(1_700_000_600_000_000);
     let later = containers(&[8]).replace("1700000600", "1700000700");
     assert!(order(&mut world, &later).is_ok());

@@ -135,7 +135,7 @@ fn runs_are_listed_in_both_directions() {
     let mut world = World::new();
     world.accept("operator", Kind::CreateTask, Body::default().text("redis").text("").text(""));
     let status = |status: u8| Body::default().u64(1).raw(&[status]);
-    // Workers have a role too, but would choose what others run.
+    // Workers have a role too, but must not choose the images that others run.
     world.register("eve", 90);
     for roles in [2, 4, 8] {
         world.accept("operator", Kind::SetRoles, Body::default().name("eve").u16(roles));
@@ -223,7 +223,7 @@ fn tasks_and_their_idempotency_keys_belong_to_an_account() {
     }
     assert_eq!(world.submit("alice", Kind::CreateTask, create("more", "")), Err("limit_invalid"));
     world.accept("bob", Kind::CreateTask, create("bobs", ""));
-    // An image that could not be imported gives way to another one.
+    // A task whose import failed is evicted to make room.
     let failed = Body::default().u64(3).raw(&[3]).raw(&[0]).u64(0).text("no such image");
     world.accept("operator", Kind::SetTaskStatus, failed);
     world.accept("alice", Kind::CreateTask, create("more", ""));
@@ -364,7 +364,7 @@ fn e53_workloads_are_shown_with_defaults() {
     assert!(of(&world, NODE).is_empty(), "the farmer has not signed");
     let signature = key(43).sign(format!("1{json}farmer43").as_bytes()).to_bytes();
     world.accept("alice", Kind::SignFarmer, Body::default().u32(1).u32(43).raw(&signature));
-    // A network is there once, however many parts a node has of it.
+    // A network is listed once, however many of its parts are on the node.
     for (node, workloads) in [(NODE, &["1-1", "1-2"][..]), (&second, &["1-3"]), (&third, &["1-4"])] {
         assert_eq!(of(&world, node), workloads);
     }

@@ -1,22 +1,22 @@
 //! Decides which messages are admitted: they must be well-formed, come from the node that owns the connection, and be
 //! allowed for its role.
 //!
-//! ZeroMQ only proves which key a peer has. A key that is bound to a node may send messages of that node only. A key
-//! without a node is bound to the first node uuid that it uses on a connection, unless that uuid belongs to another
-//! key; it may send only what clients or peers of the seed may send.
+//! ZeroMQ proves only which key a peer has. A key that is bound to a node may send only as that node. A key without a
+//! node is bound to the first node uuid that it uses on a connection, unless that uuid belongs to another key. Such a
+//! key may send only client messages and the messages of the seed (the original protocol).
 
 use wire::{ErrorCode, FixedPart, GenericMessage, HEADER_SIZE, JobId, KINDS, Kind, NodeId, Role};
 
 use crate::peer::PeerClass;
 
-/// What a peer has proved when it connects.
+/// The credentials that a peer presented when it connected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Grant {
-    /// It has the key of this certificate.
+    /// The peer has the key of this certificate.
     Certificate { role: Option<Role>, node: Option<NodeId> },
-    /// We connected to it, and it has the expected key.
+    /// We connected to the peer, and it has the expected key.
     Server { role: Role },
-    /// It uses a local socket. Any process that can open its path could also read our keys.
+    /// The peer uses a local socket. Any process that can open its path could also read our keys.
     Local,
 }
 
@@ -37,7 +37,7 @@ pub struct Refusal {
 }
 
 /// Checks a message with `frame_count` frames, of which `frame` is the first. `bound` is the node that the connection
-/// has used before; `is_bound_elsewhere` tells whether a node belongs to another key.
+/// has used before; `is_bound_elsewhere` returns true if a node belongs to another key.
 pub fn admit(
     frame: &[u8],
     frame_count: usize,

@@ -1,6 +1,6 @@
 //! The keys that an endpoint admits: those that the masters list, and the public certificates `*.key` in a directory.
 //!
-//! The directory is followed while the endpoint runs. New certificates are accepted at once, removed ones are refused.
+//! The directory is watched while the endpoint runs. New certificates are accepted at once, removed ones are refused.
 //! The masters' list overrides the certificates, so that a revoked key is refused everywhere.
 
 use std::collections::BTreeMap;
@@ -159,7 +159,7 @@ fn read_dir(dir: &Path) -> BTreeMap<ClientKey, KeyHolder> {
         }
     };
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "key"));
-    // Sorted, so that of two contradicting certificates always the same one is used.
+    // Sorted, so that the same certificate always wins a conflict.
     paths.sort();
     for path in paths {
         let certificate = match Certificate::load(&path) {

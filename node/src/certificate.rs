@@ -21,7 +21,7 @@ use crate::disk::replace_file;
 const SIZE_MAX: u64 = 64 * 1024;
 
 unsafe extern "C" {
-    /// Of libzmq. `zmq_sys` does not export it.
+    /// From libzmq; `zmq_sys` does not export it.
     fn zmq_curve_public(public: *mut c_char, secret: *const c_char) -> c_int;
 }
 
@@ -76,7 +76,7 @@ impl Certificate {
         Certificate { public: self.public, secret: None, metadata: self.metadata.clone() }
     }
 
-    /// Role of the holder. `None` = it may send only the messages of the seed.
+    /// Role of the holder. `None` = it may send only the messages of the seed (the original protocol).
     pub fn role(&self) -> Option<Role> {
         self.metadata.get("role").and_then(|word| Role::from_word(word))
     }
@@ -210,7 +210,7 @@ fn save(path: &Path, certificate: &Certificate, mode: u32) -> Result<(), Certifi
 fn unquote(value: &str) -> Result<&str, String> {
     for quote in ['"', '\''] {
         if let Some(rest) = value.strip_prefix(quote) {
-            let (inside, _) = rest.split_once(quote).ok_or_else(|| format!("the quote of {value} is not closed"))?;
+            let (inside, _) = rest.split_once(quote).ok_or_else(|| format!("missing closing quote in {value}"))?;
             return Ok(inside);
         }
     }
@@ -310,7 +310,7 @@ curve
         let curve = "curve\n  public-key = \"Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID\"\n";
         assert!(error(&format!("metadata\n  role = wizard\n{curve}")).contains("wizard"));
         assert!(error(&format!("metadata\n  node = w3\n{curve}")).contains("w3"));
-        assert!(error(&format!("metadata\n  role = \"worker\n{curve}")).contains("not closed"));
+        assert!(error(&format!("metadata\n  role = \"worker\n{curve}")).contains("missing closing quote"));
     }
 
     #[test]

@@ -55,7 +55,7 @@ pub struct Inbox<T> {
 }
 
 impl<T> Inbox<T> {
-    /// Returns the next item. The error tells whether the channel is empty or all senders are gone.
+    /// Returns the next item. The error distinguishes an empty channel from one whose senders are all gone.
     pub fn try_recv(&self) -> Result<T, TryRecvError> {
         self.rx.try_recv()
     }

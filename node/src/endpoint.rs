@@ -230,8 +230,8 @@ impl Endpoint {
         self.node
     }
 
-    /// Connects to the masters in the settings, in their order, and to those that the data directory remembers. Admits the
-    /// keys that it remembers. A process without masters in its settings is part of no cluster.
+    /// Connects to the masters in the settings, in order, and to those saved in the data directory. Also admits the
+    /// saved keys. A process without masters in its settings is not part of a cluster.
     pub fn connect_masters(
         &mut self,
         masters: &[settings::Server],
@@ -322,7 +322,7 @@ impl Endpoint {
         self.allow_list.admit(key, KeyHolder { role: Some(role), node: Some(node), is_account: false });
     }
 
-    /// Admits the keys that the masters list, and refuses those that they have revoked, also on open connections.
+    /// Admits the keys that the masters list, and refuses revoked keys, even on open connections.
     pub fn admit_listed(&self, keys: &[AdmittedKey]) {
         self.allow_list.set_listed(keys);
     }
@@ -345,8 +345,8 @@ impl Endpoint {
         self.dealers.get(&peer).is_some_and(|dealer| dealer.is_connected)
     }
 
-    /// The outgoing TCP connections that are moving a large message: a peer at the end of a slow link is silent until the
-    /// message is complete, but it is not lost. To be called after each `wait`.
+    /// The outgoing TCP connections that are transferring a large message. A peer behind a slow link appears silent
+    /// until the message is complete, but is not lost. Call this after each `wait`.
     pub fn moving(&mut self) -> Vec<PeerId> {
         let now = self.clock.now();
         let dealers = self.dealers.iter_mut();
@@ -462,7 +462,7 @@ impl Endpoint {
         routers.chain(dealers.map(|(peer, _)| ReadableSocket::Dealer(*peer))).collect()
     }
 
-    /// Applies removed certificates within a second, also to established connections.
+    /// Revokes removed certificates within a second, even on established connections.
     fn refresh_allow_list(&mut self, now: Instant) {
         if now.since(self.refreshed_at) >= REFRESH_INTERVAL {
             self.allow_list.refresh();
@@ -470,7 +470,7 @@ impl Endpoint {
         }
     }
 
-    /// Closes connections that fill the memory, and follows new ones.
+    /// Tracks new connections, and closes those with too much unread data.
     fn check_unread(&mut self, now: Instant) {
         let is_due = now.since(self.checked_at) >= unread::CHECK_INTERVAL;
         for router in &mut self.routers {

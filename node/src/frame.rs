@@ -210,7 +210,7 @@ impl ZmqMessage {
         self.property(c"User-Id")
     }
 
-    /// The descriptor of the connection that it came from.
+    /// The descriptor of the connection on which the message arrived.
     pub(crate) fn connection(&self) -> Option<RawFd> {
         self.property(c"__fd").parse().ok()
     }

@@ -39,7 +39,7 @@ pub enum IdentityError {
 
 impl NodeIdentity {
     /// Opens or creates the data directory, and increments the boot counter. A new directory gets the uuid `preset`, or
-    /// a random one. Fails if the directory belongs to another node than `preset`.
+    /// a random one. Fails if the directory belongs to a node other than `preset`.
     pub fn open(dir: impl AsRef<Path>, preset: Option<NodeId>) -> Result<NodeIdentity, IdentityError> {
         let dir = dir.as_ref();
         let failed = |what| move |source| IdentityError::Io { dir: dir.to_owned(), what, source };

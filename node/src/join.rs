@@ -24,7 +24,7 @@ use crate::settings::file::{MasterEntry, ProcessSettings, default_port, masters_
 use crate::settings::{self, Server};
 use crate::{CertificateError, Endpoint, EndpointConfig, EndpointError, Frame, PeerClass};
 
-/// The environment variable that can have the text of an invitation.
+/// Environment variable for the text of an invitation.
 pub const JOIN_VARIABLE: &str = "ZG_JOIN";
 
 const SETTINGS: &str = "settings.toml";
@@ -33,10 +33,10 @@ const RECEIPT_KEY: &str = "receipt.key";
 /// See `zg-master`.
 const FOUNDERS: &str = "FOUNDERS";
 
-/// How long to try before it is an error.
+/// Time after which joining fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
-/// Ports that are tried from the default one on, in steps of ten.
+/// Number of ports to try, in steps of ten from the default port.
 const PORTS_TRIED: u16 = 50;
 /// `change_master.change`.
 const ADD: u8 = 1;
@@ -87,7 +87,7 @@ fn role<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Role, D::Error> {
 }
 
 impl Invitation {
-    /// `certificate` has the key pair that the masters know.
+    /// `certificate` holds the invitation's key pair, which the masters admit.
     pub fn new(role: Role, account: String, certificate: &Certificate, masters: Vec<Server>) -> Self {
         let secret = certificate.secret.expect("an invitation has a secret key");
         Self { role, account, public: certificate.public, secret: z85(&secret), masters }
@@ -130,7 +130,7 @@ impl Invitation {
         Self::parse(&text, &name.to_string_lossy())
     }
 
-    /// Registers the key of `own`, which names a node. A repetition changes nothing.
+    /// Registers the key of `own`, which must name a node. Idempotent.
     pub fn register(&self, own: &Certificate) -> Result<(), JoinError> {
         let mut invited = Certificate::new();
         (invited.public, invited.secret) = (self.public, parse_z85(&self.secret));
@@ -144,8 +144,8 @@ impl Invitation {
     }
 }
 
-/// Where a role keeps its files if it is not told otherwise. The name of the machine is in it for ordinary users, because
-/// several machines may share a home directory.
+/// The default data directory of a role. For non-root users it includes the host name, because several machines may
+/// share a home directory.
 pub fn default_dir(role: Role) -> PathBuf {
     if rustix::process::geteuid().is_root() {
         return Path::new("/var/lib/ziggurat").join(role.word());
@@ -161,8 +161,8 @@ fn host_name() -> String {
     if short.is_empty() { "localhost".into() } else { short.to_owned() }
 }
 
-/// Returns the path of the settings in `dir`. At the first start, the process joins the cluster with the invitation, and
-/// writes them. Without a path, the invitation is in the environment.
+/// Returns the path of the settings in `dir`. At the first start, joins the cluster with the invitation and writes the
+/// settings. If `invitation` is `None`, the invitation is read from the environment.
 pub fn settings(role: Role, invitation: Option<&Path>, dir: &Path) -> Result<PathBuf, JoinError> {
     let path = dir.join(SETTINGS);
     if path.exists() {
@@ -197,13 +197,13 @@ pub fn settings(role: Role, invitation: Option<&Path>, dir: &Path) -> Result<Pat
         let path = dir.join(FOUNDERS);
         replace_file(&path, b"joined\n", 0o600).map_err(failed(&path))?;
     }
-    // Written last: with it, the process has joined.
+    // Written last: this file marks the join as complete.
     replace_file(&path, settings.to_toml().as_bytes(), 0o600).map_err(failed(&path))?;
     tracing::info!(%role, %node, dir = %dir.display(), "joined the cluster");
     Ok(path)
 }
 
-/// The certificate in `dir`. An interrupted start has left one.
+/// Creates a certificate in `dir`, or loads the one left by an interrupted start.
 fn own_certificate(role: Role, dir: &Path) -> Result<Certificate, JoinError> {
     let path = dir.join(CERTIFICATE);
     if path.exists() {
@@ -252,7 +252,7 @@ fn own_settings(role: Role, own: &Certificate, masters: &[Server]) -> ProcessSet
     }
 }
 
-/// The address from which this machine reaches a master. Others reach this machine there, unless addresses are translated.
+/// The local address used to reach a master. Other nodes can reach this machine there, unless there is NAT.
 fn own_address(masters: &[Server]) -> Option<IpAddr> {
     masters.iter().find_map(|master| {
         let address = master.endpoint.strip_prefix("tcp://")?;
@@ -273,7 +273,7 @@ fn free_ports(role: Role) -> (u16, u16) {
     (found, found + 1)
 }
 
-/// A conversation with the masters of a process that has no settings yet.
+/// Connections to the masters for a process that has no settings yet.
 struct Conversation {
     endpoint: Endpoint,
     node: NodeId,
@@ -304,7 +304,7 @@ impl Conversation {
             if clock.now() >= resend_at {
                 resend_at = clock.now() + RESEND_INTERVAL;
                 for (peer, _) in &self.masters {
-                    // It is sent again later.
+                    // A failed send is retried later.
                     let _ = self.endpoint.send(*peer, frame.clone());
                 }
             }
@@ -325,7 +325,7 @@ impl Conversation {
         Err(JoinError::Silent { masters: masters.join(", ") })
     }
 
-    /// Returns an error if repeating the request is of no use.
+    /// Returns an error unless the request is worth retrying.
     fn on_error(&mut self, code: Option<ErrorCode>, detail: &[u8]) -> Result<(), JoinError> {
         match code {
             Some(ErrorCode::NotLeader) => {
@@ -341,7 +341,7 @@ impl Conversation {
         }
     }
 
-    /// The records that the leader answers.
+    /// Queries the leader, and returns the records in its answer.
     fn query(&mut self, subject: Subject) -> Result<Vec<u8>, JoinError> {
         let (node, subject) = (self.node, subject as u16);
         let answer = self.ask(|request| Query { request, subject, ..Query::DEFAULT }.frame(node, b""))?;
@@ -351,7 +351,7 @@ impl Conversation {
         }
     }
 
-    /// The other masters, as a new one reaches them.
+    /// The other masters, with the addresses that a new master connects to.
     fn group(&mut self, own: NodeId) -> Result<Vec<MasterEntry>, JoinError> {
         let nodes = self.query(Subject::Nodes)?;
         let mut from = Reader::new(&nodes);

@@ -1,5 +1,5 @@
-//! What every process needs around its core: poll loop, encrypted sockets, clock, signals, logging, settings. It makes
-//! no decisions.
+//! The runtime around every role's core: poll loop, encrypted sockets, clock, signals, logging, settings. It makes no
+//! decisions.
 //!
 //! The shell of a role opens a `NodeIdentity`, an `Endpoint` and a `Clock`. Its loop then waits, reads the clock once,
 //! drains the endpoint, steps the core and performs its actions. Other threads reach the loop through an `Inbox`, whose

@@ -12,13 +12,13 @@ pub use histogram::Histogram;
 
 /// The values of a histogram of durations.
 pub struct Buckets {
-    /// Upper bounds in seconds, each with the number of durations between it and the one before.
+    /// Upper bounds in seconds, each with the count of its own bucket (not cumulative).
     counts: Vec<(String, u64)>,
     sum_us: u64,
 }
 
 impl Buckets {
-    /// The last count belongs to no bound.
+    /// The last count is for the bucket without an upper bound.
     pub fn new(bounds_us: &[u64], counts: impl IntoIterator<Item = u64>, sum_us: u64) -> Self {
         let bounds = bounds_us.iter().map(|bound| format!("{:?}", *bound as f64 / 1e6));
         Self { counts: bounds.chain(["+Inf".to_owned()]).zip(counts).collect(), sum_us }
@@ -67,7 +67,7 @@ impl Metrics {
         let _ = writeln!(self.text, "{name}_count {so_far}\n{name}_sum {}", buckets.sum_us as f64 / 1e6);
     }
 
-    /// Adds what the cluster has done since it was founded.
+    /// Adds the cluster's totals since its creation.
     pub fn totals(&mut self, totals: &Totals) {
         let Totals { finished, failed, canceled, aborted, .. } = *totals;
         let ended = [("finished", finished), ("failed", failed), ("canceled", canceled), ("aborted", aborted)];

@@ -51,7 +51,7 @@ pub fn run<E: Display>(
         let dir = join::default_dir(role);
         usage += &format!(
             "\n       {name} --join FILE [--dir DIR]\n\n  --join FILE  Join a cluster with an invitation from zg invite \
-             {role}; - = standard input.\n               {JOIN_VARIABLE} can have the text of the file instead.\n  \
+             {role}; - = standard input.\n               {JOIN_VARIABLE} can hold the text of the file instead.\n  \
              --dir DIR    Directory for keys, settings and data [default: {}]",
             dir.display()
         );

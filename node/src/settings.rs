@@ -19,7 +19,7 @@ pub enum SettingsError {
     #[error("invalid settings {}: {detail}", path.display())]
     Parse { path: PathBuf, detail: String },
     #[error(
-        "{MASTERS_VARIABLE}: '{entry}' is no master: expected ENDPOINT KEY for each one, separated by commas, such as \
+        "{MASTERS_VARIABLE}: '{entry}' is not a master address: expected comma-separated ENDPOINT KEY pairs, such as \
          tcp://10.0.0.1:7001 Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{{hID"
     )]
     Masters { entry: String },
@@ -35,7 +35,7 @@ pub fn load<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, SettingsEr
     parse(&text).map_err(|detail| SettingsError::Parse { path: path.to_owned(), detail })
 }
 
-/// Parses TOML. The error shows the wrong line.
+/// Parses TOML. The error shows the invalid line.
 pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
     toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())
 }

@@ -9,7 +9,7 @@ use crate::bell::{Bell, BellState};
 static REQUESTED: AtomicBool = AtomicBool::new(false);
 static BELL: AtomicPtr<BellState> = AtomicPtr::new(ptr::null_mut());
 
-/// Tells whether the process was asked to stop. SIGPIPE is ignored, so child processes must restore its default.
+/// Reports whether the process was asked to stop. SIGPIPE is ignored, so child processes must restore its default.
 #[derive(Clone, Copy, Debug)]
 pub struct Stop(());
 

@@ -15,7 +15,7 @@ const ZMQ_ZAP_ENFORCE_DOMAIN: c_int = 93;
 /// Also missing in the `zmq` crate: sets `TCP_USER_TIMEOUT`.
 const ZMQ_TCP_MAXRT: c_int = 80;
 const HANDSHAKE_INTERVAL_MS: i32 = 2_000;
-/// Heartbeats are the data that a machine must acknowledge even if nobody else sends anything.
+/// Heartbeats give the other machine data to acknowledge, even on an idle connection.
 const HEARTBEAT_INTERVAL_MS: i32 = 1_000;
 /// A connection is closed if the other machine acknowledges no data for this time.
 const ACKNOWLEDGEMENT_TIMEOUT_MS: c_int = 5_000;
@@ -26,7 +26,7 @@ const RECONNECT_INTERVAL_MS: i32 = 50;
 const RECONNECT_INTERVAL_MAX_MS: i32 = 1_000;
 const CONNECT_TIMEOUT_MS: i32 = 3_000;
 const BACKLOG: i32 = 1_024;
-/// More bytes than the heartbeats of `MOVING_INTERVAL`.
+/// More bytes than heartbeats alone transfer in `MOVING_INTERVAL`.
 const BYTES_MOVED_MIN: u64 = 2_048;
 /// Interval in which a connection must move `BYTES_MOVED_MIN`.
 const MOVING_INTERVAL: Duration = Duration::from_secs(2);
@@ -147,7 +147,7 @@ pub(crate) struct Monitor {
     pub(crate) is_readable: bool,
     /// The descriptor of a DEALER's connection, which belongs to libzmq.
     connection: Option<RawFd>,
-    /// The bytes that the connection had moved at some time in the last `MOVING_INTERVAL`.
+    /// A time within the last `MOVING_INTERVAL`, and the bytes that the connection had transferred by then.
     moved: (Instant, u64),
 }
 
@@ -192,7 +192,7 @@ impl Monitor {
         None
     }
 
-    /// True if the TCP connection has moved more than heartbeats since this was last true.
+    /// True if the TCP connection has transferred more than heartbeats since this last returned true.
     pub(crate) fn is_moving(&mut self, now: Instant) -> bool {
         let Some(moved) = self.connection.and_then(bytes_moved) else { return false };
         let (since, before) = self.moved;
@@ -216,7 +216,7 @@ pub(crate) fn bytes_received(connection: RawFd) -> Option<u64> {
 }
 
 /// Returns how many bytes a TCP connection has sent and had acknowledged, and how many it has received. If libzmq has
-/// closed the connection a moment ago, the answer may be `None` or that of another one.
+/// just closed the connection, the result may be `None` or belong to another connection.
 fn transferred(connection: RawFd) -> Option<[u64; 2]> {
     // `tcp_info` of linux/tcp.h up to `tcpi_bytes_received`; libc's type ends before that.
     let mut info = [0_u64; 17];
@@ -256,7 +256,7 @@ pub(crate) fn token_of(routing_id: &[u8]) -> Option<(NodeId, Token)> {
 pub(crate) struct Received {
     /// The first frames. Further ones were dropped.
     pub(crate) frames: Vec<Frame>,
-    /// Number of all frames, and their bytes.
+    /// Number and total size of all frames, including dropped ones.
     pub(crate) count: usize,
     pub(crate) size: usize,
 }
@@ -398,8 +398,8 @@ impl PolledSocket {
 }
 
 impl Drop for PolledSocket {
-    /// Stops monitoring. The `Monitor` must be dropped later than this: libzmq's thread would block for ever on
-    /// reporting to a monitor that does not exist, and with it all connections.
+    /// Stops monitoring. The `Monitor` must be dropped after this: otherwise libzmq's thread, and with it all
+    /// connections, would block forever on reporting to the missing monitor.
     fn drop(&mut self) {
         // SAFETY: a live socket of this thread; without an address libzmq stops monitoring, if it does.
         unsafe { zmq_sys::zmq_socket_monitor(self.socket.as_mut_ptr(), std::ptr::null(), 0) };

@@ -1,7 +1,7 @@
-//! Closes connections that have sent far more than was read.
+//! Closes connections with too much unread data.
 //!
-//! libzmq hands out a message only when its last frame has arrived, and limits neither the number of its frames nor the
-//! bytes that wait to be read. Without this check, one client could fill the memory of a server with a single message.
+//! libzmq delivers a message only after its last frame has arrived, and limits neither the number of frames nor the
+//! bytes that it buffers. Without this check, one client could exhaust a server's memory with a single message.
 
 use std::collections::BTreeMap;
 use std::os::fd::RawFd;
@@ -10,9 +10,9 @@ use wire::Duration;
 
 use crate::socket::{Monitor, bytes_received};
 
-/// Bytes of one connection that may wait. The credit between peers stays well below it.
+/// Maximum unread bytes per connection. Flow control between peers keeps them well below this.
 const UNREAD_MAX: u64 = 64 * wire::limit::MIB as u64;
-/// What a fast connection receives in this time comes on top.
+/// Time between checks. A connection can exceed `UNREAD_MAX` by the bytes that it receives in this time.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that ZMTP and CURVE add to a frame.
 const FRAME_OVERHEAD: u64 = 42;
@@ -25,17 +25,17 @@ pub(crate) struct Unread {
 
 #[derive(Clone, Copy, Default)]
 struct Connection {
-    /// Bytes that it had received when none of its messages waited.
+    /// Total bytes received at the last moment when nothing was unread.
     base: u64,
-    /// Bytes of the messages that were read since.
+    /// Bytes of the messages read since then.
     read: u64,
 }
 
 impl Connection {
-    /// Bytes that wait if it has received this many in total. `is_drained` says that no complete message waits.
+    /// Returns the unread bytes, given the total `received`. `is_drained` = no complete message is waiting.
     fn unread(&mut self, received: u64, is_drained: bool) -> u64 {
         if is_drained && self.read > 0 {
-            // The overhead was only estimated.
+            // Reset the baseline, because the overhead is only an estimate.
             *self = Self { base: received, read: 0 };
         }
         received.saturating_sub(self.base + self.read)
@@ -58,7 +58,7 @@ impl Unread {
         }
     }
 
-    /// Follows new and ended connections, and closes those with too many unread bytes.
+    /// Tracks opened and closed connections, and closes those with too many unread bytes.
     pub(crate) fn check(&mut self, is_drained: bool) {
         while let Some((event, connection)) = self.monitor.next_event() {
             if event == zmq_sys::ZMQ_EVENT_ACCEPTED {
@@ -74,7 +74,7 @@ impl Unread {
             if unread <= UNREAD_MAX {
                 return true;
             }
-            tracing::warn!(unread, "a connection was closed: it sends more than it may");
+            tracing::warn!(unread, "closed a connection with too much unread data");
             // SAFETY: only ends the transfer. libzmq notices, and closes the descriptor.
             unsafe { libc::shutdown(*connection, libc::SHUT_RDWR) };
             false

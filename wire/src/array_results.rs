@@ -1,5 +1,5 @@
-//! The results of an array as one input: a small stored file that names the segments of the job. A worker reads the rest
-//! when a program looks at it, so a job that uses a million results starts as fast as one that uses ten.
+//! The results of an array as one input: a small stored file that names the segments of the job. A worker fetches the
+//! rest on demand, so a job that uses a million results starts as fast as one that uses ten.
 
 use crate::encoding::{Encoding, encode_fields};
 use crate::segment::SegmentRecord;
@@ -15,7 +15,7 @@ encode_fields! { ArrayResults: job, array, segments; }
 pub struct ArrayResults {
     pub job: JobId,
     pub array: ArraySpec,
-    /// They contain the records of all chunks, in order.
+    /// The segments with the records of all chunks, in order.
     pub segments: Vec<SegmentRecord>,
 }
 

@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bits_come_back_as_they_were() {
+    fn bits_round_trip() {
         for count in 0..20_usize {
             let each: Vec<bool> = (0..count).map(|at| at % 3 == 1).collect();
             let bytes = bits(each.iter().copied());

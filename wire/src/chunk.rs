@@ -48,7 +48,7 @@ impl ChunkRange {
     }
 }
 
-/// Ranges from this length on are subtracted as a set.
+/// Ranges of at least this length are subtracted as a set.
 const LONG_RANGE: u32 = 1 << 24;
 
 /// A set of chunk indexes as a compressed bitmap: a million neighbouring chunks take a few bytes.

@@ -1,4 +1,4 @@
-//! Compression of large values that repeat themselves: snapshots, and the jobs of a graph.
+//! Compression of large, repetitive values: snapshots, and the jobs of a graph.
 
 use crate::{DecodeError, Reader, Writer};
 

@@ -13,11 +13,11 @@ encode_fields! {
     JobOwner: account, user_id, user_name;
 }
 
-/// The Unix user ids of accounts start here, with that of the operators. Linux distributions assign neither these ids to
-/// users nor, up to 99,999, to containers.
+/// The first Unix user id for accounts, which is the operators' id. Linux distributions do not assign these ids to
+/// users, nor, up to 99,999, to containers.
 pub const USER_ID_FIRST: u32 = 70_000;
 
-/// For whom a job runs.
+/// The account and Unix user that a job runs as.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct JobOwner {
     /// The account that submitted it; 0 = an operator.
@@ -57,7 +57,7 @@ pub enum LogEvent<'a> {
     NodeRegistered { node: NodeRecord },
     /// These chunks no longer wait for other jobs. Until then, a job with dependencies starts nothing.
     ChunksReleased { job: JobId, ranges: Vec<ChunkRange> },
-    /// The job is to be started in another way.
+    /// The job's scheduling settings have changed.
     JobChanged { job: JobId, control: JobControl },
     /// The job runs only on these nodes. If `is_exclusive`, they start nothing else meanwhile.
     JobPlaced { job: JobId, nodes: Vec<NodeId>, is_exclusive: bool },

@@ -42,7 +42,7 @@ pub const HAVE_READ: u32 = 1;
 pub const DROP_LOST: u32 = 1;
 /// Flag in `reconcile_files`: users have deleted these files and need the space.
 pub const RECONCILE_REMOVED: u32 = 1;
-/// `pin_file.flags`: delete the file if nothing needs it.
+/// `pin_file.flags`: delete the file if it is unreferenced.
 pub const PIN_DELETE: u32 = 1;
 /// `change_node.change`.
 pub const NODE_DRAIN: u8 = 1;
@@ -101,11 +101,12 @@ numbered!(
         Remains = 14 "remains",
         /// The jobs that use a file, directly or in a tree.
         FileUsers = 15 "file_users",
-        /// For operators: all accounts, first their own, which has no name.
+        /// For operators: all accounts, starting with the unnamed operators' account.
         Accounts = 16 "accounts",
         /// The account of the sender. No record = it is an operator.
         OwnAccount = 17 "own account",
-        /// Which files an account may read. The body has its key and the files, the answer a bit for each.
+        /// The files that an account may read. The query's body has its key and the files; the answer has one bit per
+        /// file.
         Readable = 18 "readable",
         /// Administrative changes and refused requests, newest first.
         Events = 19 "events",

@@ -10,9 +10,9 @@ encode_fields! { GraphBody: name, jobs; }
 /// The body of a `submit_graph`. It is compressed, so an environment that all jobs share takes its space once.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GraphBody {
-    /// Name for people; may be empty.
+    /// Display name; may be empty.
     pub name: Vec<u8>,
-    /// The `submit_job` messages. A job can only follow earlier ones.
+    /// The `submit_job` messages. A job can depend only on earlier ones.
     pub jobs: Vec<Vec<u8>>,
 }
 
@@ -33,7 +33,7 @@ impl GraphBody {
         from.end()?;
         match graph.jobs.len() {
             1..=GRAPH_JOBS_MAX => Ok(graph),
-            0 => Err(DecodeError::Body { what: "a graph has at least one job" }),
+            0 => Err(DecodeError::Body { what: "a graph must have at least one job" }),
             _ => Err(DecodeError::Body { what: "a graph has too many jobs" }),
         }
     }
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_jobs_share_is_encoded_once() {
+    fn data_shared_by_jobs_is_encoded_once() {
         let shared = "PATH=/opt/tools/bin ".repeat(100);
         let jobs: Vec<Vec<u8>> = (0..1_000).map(|number| format!("{shared}{number}").into_bytes()).collect();
         let graph = GraphBody { name: b"g".to_vec(), jobs };

@@ -140,9 +140,9 @@ pub trait FixedPart: Copy + 'static {
     /// Number of the request or of the batch of results; 0 = none.
     fn request(&self) -> u64;
 
-    /// Splits a frame of this kind into its fixed part and its body, and returns the `message` of both.
-    // A function of its own for each kind: a common one would save as many registers as the largest kind needs.
-    // `message` is inlined into it, so that each field is written once, to its place in the message.
+    /// Splits a frame of this kind into its fixed part and its body, and passes both to `message`.
+    // Each kind has its own function: a shared one would save as many registers as the largest kind needs. `message` is
+    // inlined into it, so that each field is written once, directly to its place in the message.
     #[inline(never)]
     fn decode<'a, M>(frame: &'a [u8], message: impl Fn(Self, &'a [u8]) -> M) -> Result<M, DecodeError> {
         let length = GenericMessage::peek(frame)?.header_length.get();
@@ -166,8 +166,8 @@ pub trait FixedPart: Copy + 'static {
     }
 }
 
-/// Decodes a frame from an older sender, which omits the newest fields. They get their defaults, also a field that was
-/// cut.
+/// Decodes a frame from an older sender, which omits the newest fields. Missing and truncated fields get their
+/// defaults.
 #[cold]
 #[inline(never)]
 fn decode_short<'a, T: FixedPart, M>(frame: &'a [u8], message: impl Fn(T, &'a [u8]) -> M) -> Result<M, DecodeError> {

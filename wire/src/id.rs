@@ -97,8 +97,8 @@ impl JobId {
         Self(Uuid::now_v7().into_bytes())
     }
 
-    /// The id for the hash of an idempotency key. Others can guess it, so its end names the account (0 = the operators),
-    /// and masters accept it from no other one.
+    /// The id for the hash of an idempotency key. Such an id can be guessed, so it ends with the account (0 = the
+    /// operators), and masters accept it only from that account.
     pub fn keyed(hash: Hash, account: u64) -> Self {
         let mut end = Self::NIL;
         end.0[9..12].copy_from_slice(KEYED_MARK);

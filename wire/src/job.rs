@@ -35,16 +35,17 @@ pub struct Dependency {
 /// The settings that decide when the chunks of a job start. They can be changed until it ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct JobControl {
-    /// Nothing more is started.
+    /// No further chunks are started.
     pub is_held: bool,
     pub priority: i32,
     /// Limit of chunks that run at the same time; 0 = no limit.
     pub running_max: u32,
-    /// Nothing is started until then. The masters reset it to zero at that time.
+    /// No chunk starts before this time. The masters then reset it to zero.
     pub begin_at: WallTime,
     /// Time limit for each chunk, in milliseconds; 0 = no limit.
     pub time_limit_ms: u64,
-    /// Memory for each chunk, in bytes; 0 = not specified. It grows when a chunk has run out of it and is retried.
+    /// Memory for each chunk, in bytes; 0 = not specified. It grows when a chunk is retried after running out of
+    /// memory.
     pub memory: u64,
 }
 
@@ -87,7 +88,7 @@ pub struct Service {
 /// A directory of limited size that containers of a reservation share on a node. It outlives them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Volume {
-    /// Its own number in the reservation.
+    /// The volume's workload number in the reservation.
     pub workload: u32,
     /// Bytes.
     pub size: u64,
@@ -144,7 +145,7 @@ pub struct Input {
 /// Everything about a job except the bytes of its program and the uuids of its inputs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobSpec {
-    /// Name for people; may be empty.
+    /// Display name; may be empty.
     pub name: Vec<u8>,
     /// The command: the name of the program, then its arguments. The program is looked up on the worker unless it is in
     /// the body.
@@ -204,7 +205,7 @@ pub struct JobSpec {
     pub host_tmp: bool,
     /// Run no program: each chunk succeeds as soon as it could start.
     pub is_noop: bool,
-    /// Account for whose research the job is, packed as in the ledger; 0 = nobody pays for it.
+    /// The researcher's account, packed as in the ledger; 0 = the job is unpaid.
     pub researcher: u64,
     /// Owner of the protocol that pays; 0 = the researcher's main one.
     pub payer: u64,
@@ -223,15 +224,15 @@ pub struct JobSpec {
     pub begin_at: WallTime,
     /// Wait before the first retry of a failed chunk, in milliseconds. It doubles with each further one.
     pub retry_wait_ms: u64,
-    /// Inputs that other jobs make. These jobs are also in `uses`.
+    /// Inputs produced by other jobs. These jobs are also in `uses`.
     pub results: Vec<ResultInput>,
     /// Number of copies of the job that are run by nodes of different owners and compared; 0 or 1 = the job itself is run.
     pub redundancy: u32,
-    /// The job of which this one is a copy; nil = none. Only masters make copies.
+    /// The original job, if this is a copy; otherwise nil. Only masters make copies.
     pub copy_of: JobId,
-    /// The account whose node runs the copy, packed as in the ledger, or the copy's number from 1 on.
+    /// The account whose node runs the copy, packed as in the ledger, or the copy's number, starting at 1.
     pub copy_for: u64,
-    /// The reserved container that the job is. Only masters make such jobs.
+    /// Set if the job is a reserved container. Only masters make such jobs.
     pub service: Option<Service>,
     pub signal: Option<EarlySignal>,
 }

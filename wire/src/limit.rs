@@ -7,7 +7,7 @@ pub const MIB: usize = 1024 * KIB;
 pub const FRAME_SIZE_MAX: usize = 2 * MIB;
 /// The largest piece of file content in one frame: the unit of file transfer.
 pub const BLOCK_SIZE: usize = MIB;
-/// The most output of a running chunk in one answer.
+/// Maximum bytes of a running chunk's output in one answer.
 pub const OUTPUT_READ_SIZE_MAX: usize = 64 * KIB;
 /// Frames of one multipart message: the header, and up to 64 MiB of content in answer to a 41-byte `file_request`.
 pub const FRAMES_MAX: usize = 1 + 64;

@@ -78,12 +78,12 @@ impl Masters {
         self.target
     }
 
-    /// Makes `peer` the target, because it leads or was named as the leader.
+    /// Makes `peer` the target, because it is the leader or was named as the leader.
     pub fn turn_to(&mut self, peer: PeerId) {
         self.target = Some(peer);
     }
 
-    /// Makes the next master the target, because the current one does not answer or knows no leader.
+    /// Makes the next master the target, because the current one does not answer or has no leader.
     pub fn try_next(&mut self) {
         let next = self.others().next();
         self.target = next.or(self.target);

@@ -12,7 +12,7 @@ use crate::{
     NodeWelcome, PeerId, Writer,
 };
 
-/// Time until an unanswered hello is repeated. It doubles each time, up to the second value.
+/// Initial time until an unanswered hello is repeated. It doubles each time, up to `HELLO_INTERVAL_MAX`.
 const HELLO_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const HELLO_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// Time without a message after which a leader counts as unknown. Heartbeats are sent and answered at least every
@@ -50,14 +50,14 @@ pub struct NodeNames {
     pub failure_domain: String,
 }
 
-/// See the module. Each method appends its actions to `actions`.
+/// See the module documentation. Each method appends its actions to `actions`.
 #[derive(Debug)]
 pub struct MasterLink {
     masters: Masters,
     /// The registration of this boot; its `request` numbers the current hello.
     hello: NodeHello,
     names: Vec<u8>,
-    /// True if the target of `masters` is known to lead.
+    /// True if the target of `masters` is known to be the leader.
     is_leading: bool,
     /// Highest term of a leader so far.
     term: u64,
@@ -83,7 +83,7 @@ impl MasterLink {
         for text in [&names.name, &names.endpoint, &names.bulk_endpoint, &names.failure_domain] {
             texts.string(text.as_bytes());
         }
-        // Far from the numbers of earlier boots, whose answers may still arrive.
+        // Start far from the request numbers of earlier boots, whose answers may still arrive.
         let request = hello.boot.0.rotate_left(32) + 1;
         Self {
             hello_at: masters.target().map(|_| now),
@@ -146,7 +146,7 @@ impl MasterLink {
         self.hello_at.into_iter().chain(silent_at).min()
     }
 
-    /// Gives up a silent leader, and repeats an unanswered hello.
+    /// Drops a silent leader, and repeats an unanswered hello.
     pub fn tick<A: From<MasterAction>>(&mut self, now: Instant, actions: &mut Vec<A>) {
         if self.is_leading && now >= self.heartbeat_at + LEADER_SILENCE_MAX {
             self.try_next();
@@ -226,7 +226,7 @@ impl MasterLink {
             return;
         }
         if self.leader() == Some(from) {
-            // Any other error, as `busy`, shows that the leader is alive.
+            // Any other error, such as `busy`, shows that the leader is alive.
             self.heartbeat_at = now;
         }
         if code == Some(ErrorCode::UnknownNode) {
@@ -248,14 +248,14 @@ impl MasterLink {
         }
     }
 
-    /// A message in which a master claims to be the leader. Returns false if a newer leader is known; the sender will
-    /// notice that itself.
+    /// Handles a master's claim to be the leader. Returns false if a newer leader is known; the sender will find that
+    /// out by itself.
     fn on_leader(&mut self, from: PeerId, term: u64, now: Instant) -> bool {
         if term < self.term {
             return false;
         }
         (self.term, self.heartbeat_at) = (term, now);
-        // Two connections to one master are one leader.
+        // Two connections to the same master count as one leader.
         if !self.is_leading || !self.target().is_some_and(|target| self.masters.is_same(from, target)) {
             self.masters.turn_to(from);
         }

@@ -42,7 +42,7 @@ messages! {
         time_limit_ms: u64;
     } body "The job body (see below) unless `known` or `count` is 0: program, input uuids, spec."
 
-    /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. The states canceled and writing_back (what a running program has written so far) keep outputs and change no chunk.
+    /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. The states canceled and writing_back (a running program's output so far) keep outputs and change no chunk.
     2 WorkerStatus "worker_status" from [Worker LoadBalancer Storage] min 42 {
         job_uuid: JobId;
         /// 0 idle, 1 accepted, 2 fetching, 3 running, 4 writing_back, 5 succeeded, 6 failed, 7 canceled, 8 killed, 9 lost.
@@ -237,7 +237,7 @@ messages! {
         /// Boot of the load balancer.
         boot: BootNonce;
         num_items: u32;
-        /// Bit 0: a newer boot of the worker has been seen, so the old one has certainly ended. Bit 1: the worker was stopped, so its chunks run again without a crash.
+        /// Bit 0: a newer boot of the worker has been seen, so the old one has certainly ended. Bit 1: the worker was stopped, so its chunks run again and no crash is counted.
         flags: u32;
         reserved: u32;
     } body "`num_items` chunk items."
@@ -521,7 +521,7 @@ messages! {
         file_uuid: FileId;
         /// Time from now for which the file stays pinned; 0 = unpin it.
         seconds: u64;
-        /// Bit 0: delete the file at once if nothing needs it.
+        /// Bit 0: delete the file at once if it is unreferenced.
         flags: u32;
     } body "The name that `zg file ls` shows, in up to 255 bytes. Empty = it does not change."
 
@@ -535,7 +535,7 @@ messages! {
     48 ChangeNode "change_node" from [Worker Client Gateway] min 54 {
         request: u64;
         subject: NodeId;
-        /// 1 = drain: the node gets no new work or files; 2 = end the drain; 3 = remove the node for good, and revoke its key; 4 = the sender, a worker, ends and holds no chunks.
+        /// 1 = drain: the node gets no new work or files; 2 = end the drain; 3 = remove the node for good, and revoke its key; 4 = the sender, a worker, is exiting and holds no chunks.
         change: u8;
         /// Bit 0: remove the node even if files are lost with it.
         flags: u32;
@@ -567,7 +567,7 @@ messages! {
         offset: u64;
         /// Number of bytes to return, at most 64 KiB.
         length: u32 = crate::limit::OUTPUT_READ_SIZE_MAX as u32;
-        /// 0 = none. A *session* is a command that runs beside the program, in its sandbox; the client chooses its number. The answer then has output of the command, and the worker forgets what is before `offset`.
+        /// 0 = none. A *session* is a command that runs beside the program, in its sandbox; the client chooses its number. The answer then has output of the command, and the worker discards the output before `offset`.
         session: u64;
         /// Session: position of the first input byte in the body.
         input_offset: u64;
@@ -594,7 +594,7 @@ messages! {
         ended: u32;
     } body "The output from `offset` on; empty = there is no more yet."
 
-    /// Changes who may use the cluster. Answered with `committed`.
+    /// Changes access to the cluster. Answered with `committed`.
     53 ChangeAccess "change_access" from [Client Gateway] min 82 {
         request: u64;
         /// 1 = invite a person or nodes, and create the account if it is new; 2 = register a key of the invited person or node, which sends this with the key of the invitation; 3 = remove an account; 4 = revoke a key; 5 = set the Unix user of an account; 6 = create an access token.
@@ -613,17 +613,17 @@ messages! {
         subject: NodeId;
         /// Id of the Unix user; 0 = none, the account gets an id of its own.
         user_id: u32;
-        /// What the token allows: 0 = reading, 1 = also changes of what its account owns, 2 = all that its account may do.
+        /// Scope of the token: 0 = read only, 1 = also change the account's own resources, 2 = all rights of the account.
         scope: u8;
     } body "The name of the Unix user, the note of the token, or the name of the account that gets the files of a removed one."
 
-    /// Lets other accounts read the command, logs and files of a job, or ends that. Answered with `committed`.
+    /// Grants or revokes other accounts' read access to the command, logs and files of a job. Answered with `committed`.
     54 ShareJob "share_job" from [Client Gateway] min 58 {
         request: u64;
         job_uuid: JobId;
         /// Name of the account; 0 = all.
         account: u64;
-        /// 1 = share the job; 0 = end that.
+        /// 1 = share the job; 0 = stop sharing it.
         is_shared: u8;
     } body "None."
 
@@ -640,7 +640,7 @@ messages! {
     /// Submits jobs that depend on each other. They are accepted together or not at all, and answered with one `job_accepted`. They get the numbers after that of the graph. A repeated submit is the same graph.
     56 SubmitGraph "submit_graph" from [Client Gateway] min 49 {
         request: u64;
-        /// Chosen by the client, like that of a job.
+        /// Chosen by the client, like the uuid of a job.
         job_uuid: JobId;
     } body "The graph (see below)."
 }

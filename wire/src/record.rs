@@ -142,7 +142,7 @@ pub struct Receipt {
     pub mac: [u8; 32],
 }
 
-/// A key that may connect, as the masters tell other nodes. 57 bytes.
+/// A key that may connect, as sent by the masters to other nodes. 57 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct AdmittedKey {

@@ -26,7 +26,8 @@ pub struct Bundle {
     pub stderr_length: u64,
     /// Length of all outputs in bytes.
     pub outputs_length: u64,
-    /// Hash of what copies of the chunk have in common; nil unless the job is a copy. It is sent after the results of a batch.
+    /// Hash by which copies of the chunk are compared; nil unless the job is a copy. It is sent after the results of a
+    /// batch.
     pub digest: Hash,
 }
 
@@ -134,7 +135,7 @@ impl OutputIndex {
         to.bytes
     }
 
-    /// The parts that are equal if another run has made the same outputs: without times, permissions and holes.
+    /// The index in a form that is equal for runs with the same outputs: without times, permissions and holes.
     pub fn comparable(&self) -> Vec<u8> {
         let comparable = |output: &OutputEntry| OutputEntry {
             name: output.name.clone(),
@@ -158,7 +159,7 @@ impl OutputIndex {
     }
 }
 
-/// Workers write indexes, and clients create files from them.
+/// Validates an output. Indexes come from workers, and clients create files from them.
 fn check_output(output: &OutputEntry) -> Result<(), &'static str> {
     output.name.split(|byte| *byte == b'/').try_for_each(crate::tree::check_name)?;
     let mut end = 0;

@@ -213,7 +213,7 @@ mod tests {
         ChunkRecord { chunk, state, attempt: 1, failures: 0, node, started_at, finished_at, result: Some(result) }
     }
 
-    /// One of each kind of end.
+    /// A segment with one chunk for each way of ending.
     fn a_segment() -> Segment {
         let written = Bundle { file: FileId([9; 16]), offset: 3, stdout_length: 5, ..Bundle::default() };
         let with_output = |mut record: ChunkRecord| {
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn a_short_chunk_takes_a_dozen_bytes() {
-        // Two workers take turns by tens.
+        // Two workers alternate every ten chunks.
         let records = (0..SEGMENT_CHUNKS_MAX).map(|chunk| ChunkRecord {
             node: NodeId([(chunk / 10 % 2 + 1) as u8; 16]),
             ..finished(chunk, START + u64::from(chunk) * 500)

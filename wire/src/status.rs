@@ -47,13 +47,13 @@ numbered!(
 );
 
 numbered!(
-    /// What an access token allows: only reading, also changes of what its account owns, or everything that its account
-    /// may do.
+    /// Permissions of an access token: read only, also change the account's own resources, or all rights of the
+    /// account.
     Scope: u8 { Read = 0 "read", Write = 1 "write", Admin = 2 "admin" }
 );
 
 numbered!(
-    /// What a key of an account is for.
+    /// The purpose of an account's key.
     KeyKind: u8 { Connection = 0 "connection", Invitation = 1 "invitation", Token = 2 "token" }
 );
 
@@ -103,7 +103,7 @@ numbered!(
 );
 
 numbered!(
-    /// What is kept of runs that do not succeed: all they wrote, standard output and error, or nothing.
+    /// The outputs kept from unsuccessful runs: all, only standard output and error, or none.
     Keep: u8 { All = 0 "all", Streams = 1 "streams", None = 2 "none" }
 );
 
@@ -125,13 +125,13 @@ impl Cause {
 }
 
 numbered!(
-    /// What ran a chunk: the worker itself, or a container runtime. A result has two bits for it.
+    /// The executor of a chunk: the worker itself, or a container runtime. It takes two bits in a result.
     Executor: u8 { Process = 0 "process", Crun = 1 "crun", Docker = 2 "docker" }
 );
 
 numbered!(
-    /// How far a program that ran without a container was separated from its machine: not at all, by the namespaces of
-    /// an ordinary user, or by those of root.
+    /// Isolation of a program that ran without a container: none, unprivileged user namespaces, or namespaces created
+    /// by root.
     SandboxLevel: u8 { None = 0 "none", User = 1 "user", Full = 2 "full" }
 );
 
@@ -141,7 +141,7 @@ numbered!(
 );
 
 numbered!(
-    /// What a name in a directory stands for.
+    /// The type of a directory entry.
     EntryKind: u8 { File = 0 "file", Directory = 1 "directory", Symlink = 2 "symlink" }
 );
 

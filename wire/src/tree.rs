@@ -141,7 +141,7 @@ impl From<i64> for EntryTime {
 /// An error in a tree.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TreeError {
-    #[error("it is no tree: {what}")]
+    #[error("not a tree: {what}")]
     Layout { what: &'static str },
     #[error("invalid tree: entry {entry}: {what}")]
     Entry { entry: usize, what: &'static str },
@@ -179,7 +179,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         }
         let (head, _) = Head::ref_from_prefix(all).map_err(|_| layout("it is too short"))?;
         if &head.magic != MAGIC {
-            return Err(layout("it does not begin as one"));
+            return Err(layout("the magic number is wrong"));
         }
         let (files, entries) = (head.files.get() as usize, head.entries.get() as usize);
         if entries == 0 || entries > ENTRIES_MAX {
@@ -289,7 +289,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
                 0 => self.check_file(at, entry)?,
                 1 => {
                     if entry.first.get() != next || entry.length.get() > self.entries as u64 - next {
-                        return wrong("its children are not in their place");
+                        return wrong("its children are at the wrong position");
                     }
                     if depth >= DEPTH_MAX {
                         return wrong("it is nested too deeply");
@@ -337,8 +337,8 @@ impl<B: AsRef<[u8]>> Tree<B> {
         let mut last: &[u8] = b"";
         for child in &self.entries()[self.children(directory)] {
             let name = self.text(child.name_offset.get(), child.name_length.get().into());
-            let name = name.ok_or(TreeError::Layout { what: "a name exceeds the names" })?;
-            let order = if name > last { Ok(()) } else { Err("the names are not sorted, or it occurs twice") };
+            let name = name.ok_or(TreeError::Layout { what: "a name lies outside the name table" })?;
+            let order = if name > last { Ok(()) } else { Err("the name is out of order or a duplicate") };
             check_name(name).and(order).map_err(|why| TreeError::Name { name: bytes_text(name), why })?;
             last = name;
         }
@@ -347,7 +347,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
 
     fn check_link(&self, at: usize, entry: &Entry) -> Result<(), TreeError> {
         let Some(target) = self.text(entry.first.get(), entry.length.get()) else {
-            return Err(TreeError::Entry { entry: at, what: "its target exceeds the names" });
+            return Err(TreeError::Entry { entry: at, what: "its target lies outside the name table" });
         };
         if target.is_empty() || target.len() >= PATH_SIZE_MAX || target.contains(&0) {
             let why = "the target of a symlink must have 1 to 4095 bytes, and no NUL byte";

@@ -116,7 +116,7 @@ fn a_cluster_grows_from_one_master_by_one_command_for_each_process() {
         Process::start_in(&variables, "zg-worker", &data, "settings.toml", &[])
     };
     let said = start("tcp://127.0.0.1:1").last_words(&data, "settings.toml");
-    assert!(said.contains("'tcp://127.0.0.1:1' is no master"), "{said}");
+    assert!(said.contains("'tcp://127.0.0.1:1' is not a master address"), "{said}");
     let text = fs::read_to_string(settings).expect("it is there");
     let value =
         |name: &str| text.lines().rev().find_map(|line| line.strip_prefix(name)).expect("a master").trim_matches('"');

@@ -67,7 +67,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     });
     dev.write("order.json", order.to_string());
     dev.json(&["reservation", "create", "order.json", "--as", "carol"]);
-    dev.zg(&["reservation", "create", "order.json", "--as", "carol"]).expect_error(1, &["ordered exactly this before"]);
+    dev.zg(&["reservation", "create", "order.json", "--as", "carol"]).expect_error(1, &["identical reservation"]);
     dev.json(&["reservation", "sign-farmer", "1", "--as", "farmer"]);
     let starts = |count: usize| until(|| (page("/starts")? == "start\n".repeat(count)).then_some(()));
     assert!(starts(1).is_some(), "{}\n{}", dev.json(&["reservation", "info", "1"]), dev.logs());

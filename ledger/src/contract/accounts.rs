@@ -1,4 +1,4 @@
-//! Accounts: registration, roles, grants to contracts, and the nodes that work for them (contracts.md §2.2).
+//! Accounts: registration, roles, grants to contracts, and the binding of nodes to accounts (contracts.md §2.2).
 
 use crate::arguments::unpack;
 use crate::crypto::is_usable;
@@ -24,18 +24,18 @@ impl Ledger {
     }
 
     pub(crate) fn expect_operator(&self, sender: Name) -> Result<()> {
-        ensure!(self.is_operator(sender), "not_authorized", "'{sender}' is no operator");
+        ensure!(self.is_operator(sender), "not_authorized", "'{sender}' is not an operator");
         Ok(())
     }
 
-    /// An account acts for itself, and operators act for contracts.
+    /// Fails unless `sender` may act for `contract`. An account acts for itself, and operators act for contracts.
     pub(crate) fn expect_authority(&self, sender: Name, contract: Name) -> Result<()> {
         let may_act = sender == contract || self.is_operator(sender);
         ensure!(may_act, "not_authorized", "'{sender}' may not act for '{contract}'");
         Ok(())
     }
 
-    /// Returns name and account of a registration that can be carried out.
+    /// Validates a registration, and returns the new account with its name.
     pub(crate) fn check_registration(&self, sender: Name, body: &[u8]) -> Result<(Name, Account)> {
         let (name, key, account) = unpack(body, |from| {
             let (name, key) = (from.name(), from.array());
@@ -51,13 +51,17 @@ impl Ledger {
             (name, key, account)
         })?;
         let is_self = !self.accounts.by_name.contains_key(&sender);
-        ensure!(!is_self || self.is_registration_open, "registration_closed", "only operators register accounts here");
+        ensure!(
+            !is_self || self.is_registration_open,
+            "registration_closed",
+            "self-registration is closed: ask an operator"
+        );
         let is_allowed = if is_self { account.roles == 0 } else { self.is_operator(sender) };
-        ensure!(is_allowed, "not_authorized", "only an operator may register '{name}' so");
-        ensure!(!self.accounts.by_name.contains_key(&name), "account_exists", "'{name}' is taken");
-        ensure!(is_usable(&key), "pubkey_invalid", "these 32 bytes are no Ed25519 key that can be used");
+        ensure!(is_allowed, "not_authorized", "only an operator may register '{name}' with roles or on its behalf");
+        ensure!(!self.accounts.by_name.contains_key(&name), "account_exists", "account '{name}' already exists");
+        ensure!(is_usable(&key), "pubkey_invalid", "the key is not a usable Ed25519 public key");
         if let Some(other) = self.accounts.by_key.get(&key) {
-            reject!("pubkey_exists", "it is the key of '{other}'");
+            reject!("pubkey_exists", "this key already belongs to '{other}'");
         }
         expect_roles(account.roles)?;
         Ok((name, account))
@@ -88,7 +92,7 @@ impl Ledger {
         self.accounts.expect(account)?;
         self.accounts.expect(code)?;
         let is_new = self.accounts.grants.insert((account, code));
-        ensure!(is_new, "grant_exists", "'{account}' has granted '{code}' that already");
+        ensure!(is_new, "grant_exists", "'{account}' already has a grant for '{code}'");
         emit!(self, "account.granted", account, code);
         Ok(())
     }
@@ -96,7 +100,7 @@ impl Ledger {
     pub(crate) fn revoke_code(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (account, code) = self.unpack_grant(sender, body)?;
         let was_granted = self.accounts.grants.remove(&(account, code));
-        ensure!(was_granted, "grant_unknown", "'{account}' has granted '{code}' nothing");
+        ensure!(was_granted, "grant_unknown", "'{account}' has no grant for '{code}'");
         emit!(self, "account.revoked", account, code);
         Ok(())
     }
@@ -105,11 +109,11 @@ impl Ledger {
         let (account, code) = unpack(body, |from| (from.name(), from.name()))?;
         let is_contract = [self.jobs_contract, self.registry_contract].contains(&account);
         let may_grant = sender == account || is_contract && self.is_operator(sender);
-        ensure!(may_grant, "not_authorized", "'{sender}' may not grant anything for '{account}'");
+        ensure!(may_grant, "not_authorized", "'{sender}' may not change the grants of '{account}'");
         Ok((account, code))
     }
 
-    /// The account whose machine a command offers, if no node is bound to it.
+    /// The account whose machine this command offers, if that account has no bound node.
     pub fn seller_without_node(&self, command: &[u8]) -> Option<Name> {
         let command = SignedCommand::decode(command).ok()?;
         // A farmer may offer the node of another account.
@@ -121,7 +125,7 @@ impl Ledger {
         self.account(seller).filter(|account| account.node.is_none()).map(|_| seller)
     }
 
-    /// Binds an account to the node that it has brought into the cluster.
+    /// Binds an account to a node that joined the cluster with the account's invitation.
     pub fn bind_own_node(&mut self, name: Name, node: [u8; 16], epoch_us: u64) -> Applied {
         let is_free = self.account(name).is_some_and(|account| account.node.is_none());
         if !is_free || self.accounts.by_node.contains_key(&node) {
@@ -139,7 +143,7 @@ impl Ledger {
         self.expect_operator(sender)?;
         self.accounts.expect(name)?;
         let owner = node.and_then(|node| self.accounts.by_node.get(&node)).copied().unwrap_or(name);
-        ensure!(owner == name, "node_bound", "the node works for '{owner}'");
+        ensure!(owner == name, "node_bound", "the node is already bound to '{owner}'");
         let account = self.accounts.by_name.get_mut(&name).expect("checked above");
         let before = std::mem::replace(&mut account.node, node);
         before.map(|before| self.accounts.by_node.remove(&before));
@@ -150,6 +154,6 @@ impl Ledger {
 }
 
 fn expect_roles(roles: u16) -> Result<()> {
-    ensure!(roles & !ROLES == 0, "roles_invalid", "roles {roles:#x} are not known");
+    ensure!(roles & !ROLES == 0, "roles_invalid", "unknown role bits in {roles:#x}");
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! Agreements from their purchase to the settlement: acknowledgement, testing, payment (contracts.md §4.4 to §4.6).
 //!
-//! The masters run the client's job on the bought workers, and a random sample of its chunks on the testers. They compare the
-//! outputs, and report here who agreed with the majority. An account whose outputs differ gets nothing and loses as much of
-//! its deposit as the worker could have earned. That money is destroyed, so that nobody gains by a false accusation.
+//! The masters run the client's job on the purchased workers, and a random sample of its chunks on the testers. They
+//! compare the outputs and report here which accounts agreed with the majority. An account whose outputs differ is not
+//! paid, and forfeits its deposit up to the amount that the worker could have earned. That money is destroyed, so a
+//! false accusation earns nothing.
 
 use crate::arguments::unpack;
 use crate::crypto::sha256;
@@ -34,7 +35,7 @@ impl Ledger {
         attached.filter(|_| command.kind == Kind::AttachJob as u16).map(|(_, job)| job)
     }
 
-    /// Records whose outputs agreed with those of the majority.
+    /// Records, for each account, how many outputs agreed with the majority.
     pub fn compare(&mut self, address: Address, chunks: &[ComparedChunks], epoch_us: u64) -> Applied {
         let Some(agreement) = self.market.agreements.get_mut(&address).filter(|agreement| agreement.is_open()) else {
             return self.unchanged(Ok(()));
@@ -60,13 +61,13 @@ impl Ledger {
         Ok(require!(self.market.agreements.get_mut(&address), "agreement_unknown", "there is no such agreement"))
     }
 
-    /// The sender as a worker that can still serve the agreement.
+    /// Returns the sender's worker entry, if the sender can still serve the agreement.
     fn expect_serving(&mut self, address: Address, sender: Name) -> Result<&mut AgreementWorker> {
         let agreement = self.expect_agreement(address)?;
         let is_open = agreement.is_open();
         let worker = agreement.worker(sender);
-        let worker = require!(worker, "not_authorized", "'{sender}' is no worker of this agreement");
-        ensure!(is_open && !worker.is_no_show, "state_invalid", "the agreement is over for '{sender}'");
+        let worker = require!(worker, "not_authorized", "'{sender}' is not a worker of this agreement");
+        ensure!(is_open && !worker.is_no_show, "state_invalid", "the agreement has ended for '{sender}'");
         Ok(worker)
     }
 
@@ -101,7 +102,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// A worker of an agreement is up for a block. The first time, that acknowledges the agreement.
+    /// Counts one block of uptime for a worker of an agreement. The first block also acknowledges the agreement.
     pub(super) fn count_service(&mut self, account: Name) {
         let Some(address) = self.market.workers.get(&account).and_then(|worker| worker.agreement) else { return };
         let height = self.height();
@@ -114,13 +115,13 @@ impl Ledger {
         }
     }
 
-    /// The masters have checked that the job exists, and waits.
+    /// Attaches a job to an agreement. The masters have already checked that the job exists and is waiting.
     pub(crate) fn attach_job(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (address, job) = unpack(body, |from| (from.array(), from.uuid()))?;
         let agreement = self.expect_agreement(address)?;
-        ensure!(agreement.client == sender, "not_authorized", "'{sender}' has not bought this agreement");
-        ensure!(agreement.is_open(), "state_invalid", "the agreement is over");
-        ensure!(agreement.job.is_none(), "job_attached", "the agreement has its job already");
+        ensure!(agreement.client == sender, "not_authorized", "'{sender}' is not the client of this agreement");
+        ensure!(agreement.is_open(), "state_invalid", "the agreement has ended");
+        ensure!(agreement.job.is_none(), "job_attached", "the agreement already has a job");
         agreement.job = Some(job);
         emit!(self, "market.job_attached", agreement = address);
         Ok(())
@@ -142,7 +143,7 @@ impl Ledger {
             let is_running = agreement.is_open() && height < agreement.end;
             if is_running && (height - agreement.start).is_multiple_of(every) {
                 let mut testers = self.draw_testers(*address, agreement);
-                // The former ones may still be at work, and have their deposits at stake.
+                // Earlier testers stay in the list: they may still be running chunks, and their deposits are at stake.
                 testers.retain(|drawn| agreement.testers.iter().all(|known| known.account != drawn.account));
                 self.market.agreement(*address).testers.extend(testers);
             }
@@ -221,7 +222,7 @@ impl Ledger {
         self.close(number, address, paid, refunded);
     }
 
-    /// Destroys as much of an account's deposit as there was to gain, if its outputs differed from those of the majority.
+    /// Destroys up to `gain` of an account's deposit if its outputs differed from the majority.
     fn punish(&mut self, address: Address, client: Name, chunks: &ComparedChunks, gain: u64) {
         let account = chunks.account;
         let Some(worker) = self.market.workers.get_mut(&account).filter(|_| chunks.differed > 0) else { return };
@@ -254,8 +255,8 @@ impl Ledger {
         );
     }
 
-    /// Draws testers for an agreement, never its client or workers. They must be up and idle, and have as much to lose as the
-    /// workers. Volunteers are preferred to other workers.
+    /// Draws testers for an agreement, excluding its client and workers. Testers must be up and idle, and have as much
+    /// at stake as the workers. Volunteers are preferred to other workers.
     pub(super) fn draw_testers(&self, address: Address, agreement: &Agreement) -> Vec<Tester> {
         let can_test = |name: &Name, worker: &MarketWorker| {
             *name != agreement.client

@@ -1,7 +1,7 @@
 //! Reserved containers: the list for the masters, the results, and the payment of farmers.
 //!
-//! The masters run each container as a job of its node, and report here what becomes of it. The customer's money is locked when
-//! the reservation is registered. Farmers get it for the time in which containers ran, and the rest is returned.
+//! The masters run each container as a job on its node, and report its state here. The customer's money is locked when
+//! the reservation is registered. Farmers are paid for the time that the containers ran, and the rest is refunded.
 
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ use crate::table::reservations::{Charge, NextAction, Purpose, Reservation, Resul
 use crate::table::tasks::service_id;
 use crate::{Name, Result};
 
-/// If a container was not heard for longer, it was down meanwhile.
+/// A longer gap between two reports of a container counts as downtime.
 const SILENCE_MAX_US: u64 = 10_000_000;
 
 /// A reservation and the number of its workload.
@@ -28,14 +28,15 @@ pub type WorkloadId = (u32, u32);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ActiveWorkload {
     pub id: WorkloadId,
-    /// The job that is its container. Nobody can predict it before all farmers have signed, and use it for another job.
+    /// Uuid of the container's job. It is unpredictable until all farmers have signed, so no other job can take it
+    /// first.
     pub job: [u8; 16],
     pub category: Category,
-    /// It has to be deleted.
+    /// True if the workload has to be deleted.
     pub is_ending: bool,
 }
 
-/// A container, as its node needs it.
+/// The settings that a node needs to run a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReservedContainer {
     pub customer: Name,
@@ -100,27 +101,27 @@ impl Ledger {
         })
     }
 
-    /// The settings of a container. An error says why its node cannot run it.
+    /// The settings of a container, or the reason why its node cannot run it.
     pub fn reserved_container(&self, (id, number): WorkloadId) -> Result<ReservedContainer> {
         let (reservation, workload) = self.reservations.find_workload((id, number))?;
         let content = reservation.contents(|workload| workload.id == number).remove(0).1;
         let node = self.farm_node(text(&content["node_id"])).and_then(|node| self.account(node.account)?.node);
-        let node = require!(node, "node_unknown", "its node is not bound to an account any more");
+        let node = require!(node, "node_unknown", "the node is no longer bound to an account");
         let customer = self.accounts.name_of(reservation.customer_tid);
         let volumes = content["volumes"].as_array().into_iter().flatten().map(|mount| {
             let own = text(&mount["volume_id"]).strip_prefix('-').and_then(|own| own.parse::<u32>().ok());
-            let own = require!(own, "volume_unknown", "it mounts a volume of another reservation");
+            let own = require!(own, "volume_unknown", "cannot mount a volume of another reservation");
             let is_it = |volume: &Workload| {
                 (volume.id, volume.category, &volume.nodes) == (own, Category::Volume, &workload.nodes)
             };
             let volume = reservation.contents(is_it);
             let size = volume.first().and_then(|(_, volume)| volume["size"].as_u64());
-            let size = require!(size, "volume_unknown", "{own} is no volume on the node of the container");
+            let size = require!(size, "volume_unknown", "{own} is not a volume on the container's node");
             Ok(ReservedVolume { id: (id, own), size, path: text(&mount["mountpoint"]).to_owned() })
         });
         let pairs = content["environment"].as_object().into_iter().flatten();
         let has_secrets = content["secret_environment"].as_object().is_some_and(|secrets| !secrets.is_empty());
-        require!((!has_secrets).then_some(()), "unsupported", "nodes have no key to read secret_environment");
+        require!((!has_secrets).then_some(()), "unsupported", "secret_environment is not supported by nodes");
         Ok(ReservedContainer {
             customer: customer.unwrap_or_default(),
             node,
@@ -134,7 +135,7 @@ impl Ledger {
         })
     }
 
-    /// These containers run now.
+    /// Records that these containers are running.
     pub fn hear_containers(&mut self, running: &[WorkloadId], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         let now = self.epoch_us;

@@ -1,4 +1,4 @@
-//! The jobs contract: who worked how long for which researcher, and payouts (contracts.md §3.2).
+//! The jobs contract: time contributed to each researcher, and payouts (contracts.md §3.2).
 
 use crate::arguments::unpack;
 use crate::event::emit;
@@ -34,7 +34,11 @@ impl Ledger {
 
     pub(crate) fn expect_connected(&self) -> Result<()> {
         let registry = self.registry_contract;
-        ensure!(self.jobs.is_connected, "not_connected", "no registry is connected: zg contract connect {registry}");
+        ensure!(
+            self.jobs.is_connected,
+            "not_connected",
+            "no registry is connected: run zg contract connect {registry}"
+        );
         Ok(())
     }
 
@@ -47,7 +51,7 @@ impl Ledger {
         let registry = unpack(body, |from| from.name())?;
         self.expect_authority(sender, self.jobs_contract)?;
         let is_known = [self.registry_contract, no_registry()].contains(&registry);
-        ensure!(is_known, "registry_unknown", "'{registry}' is no registry contract");
+        ensure!(is_known, "registry_unknown", "'{registry}' is not a registry contract");
         self.jobs.is_connected = registry == self.registry_contract;
         emit!(self, "jobs.connected", registry_contract = registry);
         Ok(())
@@ -59,7 +63,7 @@ impl Ledger {
         self.expect_researcher(researcher)?;
         self.accounts.expect(contributor)?;
         let (is_new, word) = (self.contribution(role, contributor, researcher).is_none(), role.word());
-        ensure!(is_new, "already_registered", "'{contributor}' is a {word} of '{researcher}'");
+        ensure!(is_new, "already_registered", "'{contributor}' is already a {word} of '{researcher}'");
         self.jobs.contributions.insert((role, contributor, researcher), Contribution::default());
         let fields = [(word, contributor.into()), ("researcher", researcher.into())];
         self.emit(format!("jobs.{word}_registered"), fields);
@@ -75,7 +79,7 @@ impl Ledger {
         let due = self.registry.due_to(role, contributor, researcher);
         let is_settled = due.is_none() && !self.jobs.metered.keys().any(metered);
         let due = due.map_or_else(|| "time".into(), |due| due.to_string());
-        ensure!(is_settled, "unpaid_remaining", "{due} of '{contributor}' is not paid yet: see payout");
+        ensure!(is_settled, "unpaid_remaining", "'{contributor}' is still owed {due}: run zg contract payout first");
         self.jobs.contributions.remove(&(role, contributor, researcher));
         self.emit(format!("jobs.{word}_deleted"), [(word, contributor.into()), ("researcher", researcher.into())]);
         Ok(())
@@ -94,7 +98,7 @@ impl Ledger {
         let JobRow { worker, time, researcher } = row;
         expect_time(duration)?;
         let before = self.jobs.find(ContributorRole::Worker, worker, researcher)?;
-        ensure!(!self.jobs.shards.has(worker, time), "job_exists", "'{worker}' has a job of {time} us already");
+        ensure!(!self.jobs.shards.has(worker, time), "job_exists", "'{worker}' already has a job of {time} us");
         let after = before.add(duration)?;
         self.jobs.shards.insert(row);
         self.jobs.contributions.insert((ContributorRole::Worker, worker, researcher), after);
@@ -132,7 +136,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Adds what a recorded time has earned to the debts of its protocol.
+    /// Adds the pay for recorded time to the protocol's debts.
     fn credit(&mut self, of: Metered, time: u64) {
         let Metered { role, protocol, contributor, job } = of;
         let payer = self.registry.protocols.get_mut(&protocol).expect("a protocol stays while it owes something");
@@ -141,29 +145,30 @@ impl Ledger {
         self.earn(contributor, protocol.1, Work::Job { job, role, time, rate }, rate.hourly().symbol);
     }
 
-    /// Pays a contributor what is due, as far as the fund reaches. Returns the amount, and whether another account got it.
+    /// Pays a contributor the amount due, up to the fund's balance. Returns the amount, and whether it went to another
+    /// account.
     pub(crate) fn payout(&mut self, sender: Name, body: &[u8]) -> Result<(Asset, bool)> {
         let (owner, funder, researcher, contributor, role) =
             unpack(body, |from| (from.name(), from.name(), from.name(), from.name(), from.text(0..=usize::MAX)))?;
         let may_order = sender == funder || sender == contributor;
-        ensure!(may_order, "not_authorized", "'{sender}' may not pay what '{funder}' has");
+        ensure!(may_order, "not_authorized", "'{sender}' may not order a payout from '{funder}'");
         self.expect_connected()?;
         let known = ContributorRole::ALL.into_iter().find(|known| known.word() == role);
         let role = require!(known, "type_invalid", "'{role}' is neither worker nor dispatcher");
         let protocol = self.registry.find(owner, researcher)?;
         let Protocol { fundaccount, fund, .. } = *protocol;
         let Contribution { total_time, .. } = self.jobs.find(role, contributor, researcher)?;
-        ensure!(funder == fundaccount, "funder_mismatch", "'{fundaccount}' pays for this protocol, not '{funder}'");
+        ensure!(funder == fundaccount, "funder_mismatch", "this protocol is funded by '{fundaccount}', not '{funder}'");
         self.expect_registry_grant()?;
         let due = protocol.debts.get(&(role, contributor)).map_or(0, |debt| debt.due.units());
         ensure!(due > 0, "nothing_to_pay", "'{contributor}' has been paid for all {total_time} us");
         let due = Asset { amount: due, ..fund };
-        ensure!(fund.amount > 0, "fund_exhausted", "{due} are due, and the fund is empty: add money to it");
+        ensure!(fund.amount > 0, "fund_exhausted", "{due} is due, but the fund is empty: add money to it");
         let quantity = self.pay((owner, researcher), role, contributor);
         Ok((quantity, contributor != fundaccount))
     }
 
-    /// Pays the sender all that is due to it, as far as the funds reach. Returns a payment for each role in each protocol.
+    /// Pays the sender everything it is owed, up to each fund's balance. Returns one payment per role and protocol.
     pub(crate) fn claim(&mut self, sender: Name, body: &[u8]) -> Result<Vec<Asset>> {
         unpack(body, |_| ())?;
         self.expect_connected()?;
@@ -183,8 +188,8 @@ impl Ledger {
 }
 
 fn expect_time(time: u64) -> Result<()> {
-    ensure!(time > 0, "time_zero", "no time is nothing to record");
-    ensure!(time <= TIME_MAX, "time_overflow", "{time} us are beyond 2^63 - 1");
+    ensure!(time > 0, "time_zero", "time must be positive");
+    ensure!(time <= TIME_MAX, "time_overflow", "{time} us exceeds the limit of 2^63 - 1");
     Ok(())
 }
 

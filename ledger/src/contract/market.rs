@@ -22,17 +22,17 @@ struct Purchase {
     value: u64,
     max_price: Option<u64>,
     app_type: String,
-    /// Empty = the cheapest that fit.
+    /// Empty = choose the cheapest suitable workers.
     workers: Vec<Name>,
 }
 
-/// The workers that can serve a purchase, and what they cost together.
+/// The workers chosen for a purchase, and their total cost.
 struct Deal {
     workers: Vec<Name>,
-    /// For a block.
+    /// Price per block.
     price: u64,
     cost: u64,
-    /// Height.
+    /// Block height at which the agreement ends.
     end: u64,
 }
 
@@ -45,7 +45,7 @@ impl Ledger {
         self.market.reputation.get(&name).copied().unwrap_or_default()
     }
 
-    /// Blocks of uptime per thousand since the worker registered.
+    /// The worker's uptime since it registered, in thousandths.
     pub fn uptime(&self, name: Name) -> Option<u64> {
         let worker = self.market.workers.get(&name)?;
         let since = self.height() - worker.registered_at;
@@ -64,13 +64,13 @@ impl Ledger {
                 from.optional(|from| from.amount()),
             )
         })?;
-        ensure!(max_length > 0, "length_invalid", "an agreement has a block at least");
+        ensure!(max_length > 0, "length_invalid", "the maximum length must be at least 1 block");
         let earned = price.checked_mul(max_length).filter(|earned| *earned <= AMOUNT_MAX as u64);
         let deposit = deposit.or(earned);
-        let deposit = require!(deposit, "amount_overflow", "the longest agreement would earn more than there can be");
+        let deposit = require!(deposit, "amount_overflow", "price times maximum length exceeds 2^62 - 1 units");
         let locked = self.market.workers.get(&sender).map_or(0, |worker| worker.deposit);
         let is_free = deposit >= locked || !self.market.is_engaged(sender);
-        ensure!(is_free, "worker_busy", "'{sender}' needs its deposit until its agreements are settled");
+        ensure!(is_free, "worker_busy", "'{sender}' cannot lower its deposit during an agreement");
         self.change_deposit(sender, locked, deposit)?;
         let height = self.height();
         let market = &mut self.market;
@@ -100,15 +100,15 @@ impl Ledger {
 
     fn expect_market_worker(&mut self, name: Name) -> Result<&mut MarketWorker> {
         let worker = self.market.workers.get_mut(&name);
-        Ok(require!(worker, "worker_unknown", "'{name}' offers nothing in the market"))
+        Ok(require!(worker, "worker_unknown", "'{name}' has no offer in the market"))
     }
 
     pub(crate) fn change_price(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let price = unpack(body, |from| from.amount())?;
         let MarketWorker { deposit, max_length, .. } = *self.expect_market_worker(sender)?;
-        // With less, nobody could buy the longest agreement.
+        // With a smaller deposit, no client could buy the longest agreement.
         let needed = price.checked_mul(max_length).filter(|needed| *needed <= AMOUNT_MAX as u64);
-        let needed = require!(needed, "amount_overflow", "the longest agreement would earn more than there can be");
+        let needed = require!(needed, "amount_overflow", "price times maximum length exceeds 2^62 - 1 units");
         self.change_deposit(sender, deposit, deposit.max(needed))?;
         let worker = self.expect_market_worker(sender)?;
         (worker.price, worker.deposit) = (price, deposit.max(needed));
@@ -119,7 +119,7 @@ impl Ledger {
     pub(crate) fn unregister_market_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         unpack(body, |_| ())?;
         let deposit = self.expect_market_worker(sender)?.deposit;
-        ensure!(!self.market.is_engaged(sender), "worker_busy", "'{sender}' serves or tests an agreement");
+        ensure!(!self.market.is_engaged(sender), "worker_busy", "'{sender}' is still serving or testing an agreement");
         self.change_deposit(sender, deposit, 0)?;
         self.market.workers.remove(&sender);
         emit!(self, "market.worker_left", worker = sender);
@@ -140,12 +140,12 @@ impl Ledger {
         !self.market.open.is_empty() || self.height().is_multiple_of((self.market.rules.heartbeat_window / 2).max(1))
     }
 
-    /// Blocks since the masters have heard a worker of the market.
+    /// Number of blocks since the last heartbeat of a market worker.
     pub fn silence(&self, name: Name) -> u64 {
         self.market.workers.get(&name).map_or(0, |worker| self.height() - worker.last_heartbeat)
     }
 
-    /// True if the masters have heard the worker lately.
+    /// True if the masters recently received a heartbeat from the worker.
     pub(super) fn is_market_worker_up(&self, worker: &MarketWorker) -> bool {
         self.height() - worker.last_heartbeat <= self.market.rules.heartbeat_window
     }
@@ -155,7 +155,7 @@ impl Ledger {
         self.market.workers.keys().map(|name| (*name, self.account(*name).and_then(|account| account.node)))
     }
 
-    /// The masters hear these workers. They need not sign anything for that: an offer is their leave.
+    /// Records heartbeats from these workers. No signature is needed: a worker consents by making an offer.
     pub fn hear(&mut self, workers: &[Name], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         for worker in workers {
@@ -165,7 +165,8 @@ impl Ledger {
         self.finish(Input::Heard(workers.to_vec()))
     }
 
-    /// Buys an agreement. Returns its address, cost, change and end, or the zero address and the reason why not.
+    /// Buys an agreement. Returns its address, cost, change and end, or the zero address and the reason for the
+    /// refusal.
     pub(crate) fn buy_contract(
         &mut self,
         sender: Name,

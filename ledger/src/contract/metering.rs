@@ -51,7 +51,7 @@ impl Ledger {
         self.finish(Input::WorkEnded(job))
     }
 
-    /// Records metered time. It waits while no registry is connected.
+    /// Records metered time. Nothing is recorded until a registry is connected.
     pub(crate) fn flush_metered(&mut self, is_due: impl Fn(&Metered) -> bool) {
         if !self.jobs.is_connected {
             return;
@@ -71,7 +71,8 @@ impl Ledger {
         }
     }
 
-    /// A row's time is also its key. If it is taken, the row gets the next free one, and the worker is credited with `time`.
+    /// A row's time is also its key. If that key is taken, the row gets the next free one; the worker is still credited
+    /// with `time`.
     fn record_job(&mut self, of: Metered, time: u64) -> Result<()> {
         let (worker, researcher) = (of.contributor, of.protocol.1);
         let key = (time..=TIME_MAX).find(|key| !self.jobs.shards.has(worker, *key)).unwrap_or(TIME_MAX);

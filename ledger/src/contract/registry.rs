@@ -14,7 +14,7 @@ impl Ledger {
         self.registry.protocols.get(&(owner, researcher))
     }
 
-    /// The protocol that pays for a researcher's job, with its owner. Without an owner, the researcher's main one.
+    /// The protocol that pays for a researcher's job, and its owner. `owner` = `None` selects the main protocol.
     pub fn protocol_for(&self, owner: Option<Name>, researcher: Name) -> Result<(Name, &Protocol)> {
         self.expect_connected()?;
         let owner = owner.map_or_else(|| self.registry.main_of(researcher).map(|key| key.0), Ok)?;
@@ -28,7 +28,7 @@ impl Ledger {
         unpack(command.body, |from| (from.name(), from.name())).ok().filter(|_| is_deletion)
     }
 
-    /// CPU time in microseconds that the fund of a protocol covers, besides what is due. 0 if there is no such protocol.
+    /// CPU time in microseconds that a protocol's fund covers after its debts. 0 if there is no such protocol.
     pub fn covered_time(&self, owner: Name, researcher: Name) -> u64 {
         let Some(protocol) = self.protocol(owner, researcher) else { return 0 };
         let free = Due::of(protocol.fund.amount).minus(self.owed((owner, researcher)));
@@ -37,7 +37,7 @@ impl Ledger {
         free.time_at(pay + dispatcher_pay)
     }
 
-    /// All that a protocol owes, also for time that is not recorded yet.
+    /// A protocol's total debt, including time that is not recorded yet.
     fn owed(&self, key: ProtocolKey) -> Due {
         let protocol = &self.registry.protocols[&key];
         let metered = self.jobs.metered.iter().filter(|(of, _)| of.protocol == key);
@@ -62,19 +62,19 @@ impl Ledger {
         })?;
         let (owner, researcher) = key;
         let Protocol { fundaccount, fund, tokencontract, .. } = protocol;
-        ensure!(sender == owner, "not_authorized", "'{sender}' is not '{owner}'");
-        ensure!(fund.amount > 0, "asset_invalid", "a fund of {fund} pays nobody");
+        ensure!(sender == owner, "not_authorized", "'{sender}' may not add a protocol for '{owner}'");
+        ensure!(fund.amount > 0, "asset_invalid", "the fund must be positive, not {fund}");
         self.accounts.expect(researcher)?;
         self.accounts.expect(fundaccount)?;
         let is_new = self.protocol(owner, researcher).is_none();
-        ensure!(is_new, "protocol_exists", "'{owner}' has a protocol for '{researcher}'");
+        ensure!(is_new, "protocol_exists", "'{owner}' already has a protocol for '{researcher}'");
         // The fund is locked at once.
         let may_spend = owner == fundaccount || self.is_granted(fundaccount, owner);
-        ensure!(may_spend, "grant_missing", "'{fundaccount}' has not granted '{owner}' to spend for it");
+        ensure!(may_spend, "grant_missing", "'{fundaccount}' has not allowed '{owner}' to spend its money");
         self.expect_registry_grant()?;
         self.tokens.find(tokencontract, fund.symbol)?;
         let has_row = self.tokens.balance(tokencontract, fundaccount, fund.symbol).is_some();
-        ensure!(has_row, "balance_row_missing", "'{fundaccount}' never had any of this token");
+        ensure!(has_row, "balance_row_missing", "'{fundaccount}' has never held this token");
         let (dispatcher_pay, pay) = (protocol.dispatcher_pay.of(fund.symbol)?, protocol.pay.of(fund.symbol)?);
         self.tokens.expect_balance(tokencontract, fundaccount, fund)?;
         self.tokens.lock(tokencontract, fundaccount, fund);
@@ -87,12 +87,16 @@ impl Ledger {
     pub(crate) fn fund_protocol(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (owner, researcher, quantity) = unpack(body, |from| (from.name(), from.name(), from.asset()))?;
         let Protocol { fund, tokencontract, .. } = *self.registry.find(owner, researcher)?;
-        ensure!(quantity.symbol == fund.symbol, "symbol_mismatch", "the fund has amounts such as {fund}");
-        ensure!(quantity.amount > 0, "asset_invalid", "{quantity} is not more than nothing");
+        ensure!(
+            quantity.symbol == fund.symbol,
+            "symbol_mismatch",
+            "the amount must match the fund's token, as in {fund}"
+        );
+        ensure!(quantity.amount > 0, "asset_invalid", "the amount must be positive, not {quantity}");
         self.tokens.expect_balance(tokencontract, sender, quantity)?;
         self.tokens.lock(tokencontract, sender, quantity);
         let protocol = self.registry.protocols.get_mut(&(owner, researcher)).expect("found above");
-        // All money together is within the supply.
+        // Cannot overflow: the sum of all amounts is at most the supply.
         protocol.fund.amount += quantity.amount;
         emit!(self, "registry.funded", owner, researcher, quantity);
         Ok(())
@@ -102,14 +106,14 @@ impl Ledger {
     pub(crate) fn delete_protocol(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (owner, researcher) = unpack(body, |from| (from.name(), from.name()))?;
         let key = (owner, researcher);
-        ensure!(sender == owner, "not_authorized", "'{sender}' is not '{owner}'");
+        ensure!(sender == owner, "not_authorized", "'{sender}' may not delete a protocol of '{owner}'");
         let Protocol { fund, .. } = *self.registry.find(owner, researcher)?;
         if self.jobs.metered.keys().any(|of| of.protocol == key) {
             self.expect_connected()?;
         }
         let due = Asset { amount: self.owed(key).units(), ..fund };
         let is_enough = due.amount <= fund.amount;
-        ensure!(is_enough, "fund_exhausted", "{due} are due, and the fund has {fund}: add money to it first");
+        ensure!(is_enough, "fund_exhausted", "{due} is due, but the fund has only {fund}: add money to it first");
         self.flush_metered(|of| of.protocol == key);
         let debts: Vec<(ContributorRole, Name)> = self.registry.protocols[&key].debts.keys().copied().collect();
         for (role, contributor) in debts {
@@ -129,12 +133,12 @@ impl Ledger {
     pub(crate) fn expect_registry_grant(&self) -> Result<()> {
         let registry = self.registry_contract;
         let is_granted = self.is_granted(registry, registry);
-        ensure!(is_granted, "grant_missing", "'{registry}' has not granted itself to pay");
+        ensure!(is_granted, "grant_missing", "'{registry}' needs a grant to itself to make payouts");
         Ok(())
     }
 
-    /// Pays a contributor what is due, as far as the fund reaches. A fraction of the smallest unit remains due. Returns the
-    /// amount, which may be zero.
+    /// Pays a contributor the amount due, up to the fund's balance. A fraction of the smallest unit remains due.
+    /// Returns the amount, which may be zero.
     pub(crate) fn pay(&mut self, key: ProtocolKey, role: ContributorRole, contributor: Name) -> Asset {
         let (owner, researcher) = key;
         let protocol = self.registry.protocols.get_mut(&key).expect("the caller has found it");

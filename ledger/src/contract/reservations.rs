@@ -1,4 +1,4 @@
-//! Reservations: workloads for certain nodes, which customer, signers and farmers have to sign (contracts.md §5).
+//! Reservations: workloads for specific nodes, signed by the customer, the signers and the farmers (contracts.md §5).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ impl Ledger {
         self.reservations.by_id.get(&id)
     }
 
-    /// Reservations from an id on.
+    /// The reservations with ids from `id` upwards.
     pub(crate) fn reservations_from(&self, id: u32) -> impl Iterator<Item = (u32, &Reservation)> {
         self.reservations.by_id.range(id..).map(|(id, reservation)| (*id, reservation))
     }
@@ -58,7 +58,7 @@ impl Ledger {
         id
     }
 
-    /// Registers a node. Without a farm, it belongs to the first one of the sender, which is created if necessary.
+    /// Registers a node. If no farm is given, the node joins the sender's first farm, which is created if necessary.
     pub(crate) fn register_node(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (uuid, node) = unpack(body, |from| {
             let (account, farm, uuid) = (from.name(), from.u32(), from.uuid());
@@ -72,18 +72,18 @@ impl Ledger {
         let own = self.reservations.farms.iter().find(|(_, known)| known.owner_tid == tid).map(|(id, _)| *id);
         if farm != 0 {
             let known = require!(self.reservations.farms.get(&farm), "farm_unknown", "there is no farm {farm}");
-            ensure!(known.owner_tid == tid, "not_authorized", "farm {farm} is not '{sender}'s");
+            ensure!(known.owner_tid == tid, "not_authorized", "farm {farm} does not belong to '{sender}'");
         }
         let pubkey = self.accounts.expect(account)?.pubkey;
         // Only an operator binds nodes to accounts. Otherwise the owner of a farm could claim anybody's node.
         let bound = self.accounts.by_name[&account].node;
         let is_bound = bound.is_some_and(|node| [node, [0; 16]].contains(&uuid));
-        ensure!(is_bound, "node_bound", "the node does not work for '{account}': an operator binds it");
+        ensure!(is_bound, "node_bound", "the node is not bound to '{account}': ask an operator to bind it");
         let id = pubkey.map(|key| node_id(&key));
         let id = require!(id, "not_authorized", "'{account}' has no key to sign results with");
         let is_free =
             self.farm_node(&id).is_none_or(|node| node.farm == if farm == 0 { own.unwrap_or(0) } else { farm });
-        ensure!(is_free, "node_exists", "'{account}' is of another farm");
+        ensure!(is_free, "node_exists", "the node of '{account}' belongs to another farm");
         let farm = if farm == 0 { own.unwrap_or_else(|| self.open_farm(sender, sender.to_string())) } else { farm };
         self.reservations.nodes.insert(id, FarmNode { farm, ..node });
         emit!(self, "node.registered", account, farm = u64::from(farm));
@@ -99,10 +99,10 @@ impl Ledger {
         let customer = self.accounts.name_of(customer_tid);
         let customer = require!(customer, "customer_unknown", "there is no account {customer_tid}");
         let may_order = sender == customer || self.accounts.has_roles(sender, OPERATOR | GATEWAY);
-        ensure!(may_order, "not_authorized", "'{sender}' may not order anything for '{customer}'");
+        ensure!(may_order, "not_authorized", "'{sender}' may not make reservations for '{customer}'");
         let mut data = ReservationData::parse(json, epoch)?;
         if data.delete.signers.is_empty() {
-            // A customer can always end what it has ordered.
+            // Without listed signers, the customer alone can delete the reservation.
             data.delete = SigningRequest { signers: BTreeSet::from([customer_tid]), quorum_min: 1 };
         }
         let farmers = self.farmers_of(&data)?;
@@ -111,16 +111,20 @@ impl Ledger {
         }
         for request in [&data.provision, &data.delete] {
             let (count, quorum) = (request.signers.len(), request.quorum_min);
-            ensure!(quorum as usize <= count, "quorum_invalid", "{count} cannot sign {quorum} times");
+            ensure!(
+                quorum as usize <= count,
+                "quorum_invalid",
+                "quorum_min is {quorum}, but there are only {count} signers"
+            );
         }
         let is_ours = data.cluster_id.as_ref().is_none_or(|id| *id == text::uuid(self.cluster));
-        ensure!(is_ours, "cluster_mismatch", "it was signed for another cluster");
+        ensure!(is_ours, "cluster_mismatch", "the reservation was signed for another cluster");
         let digest = digest_of(customer_tid, json);
         let is_new = !self.reservations.digests.contains(&digest);
-        ensure!(is_new, "reservation_duplicate", "the customer has ordered exactly this before");
+        ensure!(is_new, "reservation_duplicate", "the customer has already made an identical reservation");
         let is_signed = |signature| is_signed_by(self.key_of(customer_tid), json.as_bytes(), signature);
         let is_valid = customer_signature.as_ref().is_none_or(is_signed);
-        ensure!(is_valid, "signature_invalid", "'{customer}' has not signed these bytes");
+        ensure!(is_valid, "signature_invalid", "the signature of '{customer}' does not match the reservation");
 
         let json = json.to_owned();
         let reservation =
@@ -156,7 +160,7 @@ impl Ledger {
         nodes.map(owner).collect()
     }
 
-    /// Refuses a reservation that needs more than its nodes have left.
+    /// Refuses a reservation that exceeds the free capacity of its nodes.
     fn check_room(&self, new: &Reservation) -> Result<()> {
         for (id, asked) in new.needs(|_, _| true) {
             let node = self.farm_node(&id).expect("its owner was found");
@@ -170,7 +174,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Reserved resources of some nodes. A workload counts from its registration until its node reports it deleted (K-8).
+    /// Resources reserved on the selected nodes. A workload counts from its registration until its node reports it
+    /// deleted (K-8).
     pub(crate) fn reserved(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, Resources> {
         let mut reserved = BTreeMap::<String, Resources>::new();
         for (_, reservation) in self.reservations_from(0).filter(|(_, reservation)| !reservation.is_over()) {
@@ -195,7 +200,7 @@ impl Ledger {
         }
         self.expect_next(reservation, reservation.data.expiration_provisioning, &[NextAction::Create])?;
         let is_signed = is_signed_by(self.key_of(reservation.customer_tid), reservation.json.as_bytes(), &signature);
-        ensure!(is_signed, "signature_invalid", "the customer has not signed these bytes");
+        ensure!(is_signed, "signature_invalid", "the customer's signature does not match the reservation");
         self.reservations.existing(id).customer_signature = Some(signature);
         emit!(self, "reservation.signed", reservation = u64::from(id), role = "customer");
         self.advance(id, false);
@@ -203,9 +208,14 @@ impl Ledger {
     }
 
     fn expect_next(&self, reservation: &Reservation, expiration: u64, allowed: &[NextAction]) -> Result<()> {
-        ensure!(self.epoch() < expiration, "reservation_expired", "its time is over");
+        ensure!(self.epoch() < expiration, "reservation_expired", "the reservation has expired");
         let next = reservation.next_action;
-        ensure!(allowed.contains(&next), "state_invalid", "it waits for {}", next.word());
+        ensure!(
+            allowed.contains(&next),
+            "state_invalid",
+            "not allowed while the reservation is in state {}",
+            next.word()
+        );
         Ok(())
     }
 
@@ -227,17 +237,17 @@ impl Ledger {
             Purpose::Delete => (*expiration_reservation, &[NextAction::Deploy][..], &delete.signers),
         };
         self.expect_next(reservation, expiration, allowed)?;
-        ensure!(signers.contains(&tid), "signer_not_listed", "nobody has asked {tid} to sign this");
-        ensure!(before.is_none(), "already_signed", "{tid} has signed with other bytes");
+        ensure!(signers.contains(&tid), "signer_not_listed", "account {tid} is not a listed signer for this step");
+        ensure!(before.is_none(), "already_signed", "account {tid} has already given a different signature");
         let message = format!("{id}{}{}{tid}", reservation.json, purpose.word());
         let is_signed = is_signed_by(self.key_of(tid), message.as_bytes(), &signature);
-        ensure!(is_signed, "signature_invalid", "{tid} has not signed this for that purpose");
+        ensure!(is_signed, "signature_invalid", "the signature of account {tid} is not valid for this step");
         // A customer who owns the nodes has nothing to pay.
         let is_paid = reservation.paid.contains(&tid) || tid == reservation.customer_tid;
         ensure!(
             purpose != Purpose::Farmer || !self.reservations.needs_payment_proof || is_paid,
             "payment_missing",
-            "the customer has not paid {tid} yet, by a transfer with memo 'reservation {id}'"
+            "the customer must first pay account {tid} by a transfer with memo 'reservation {id}'"
         );
         let signed = ReservationSignature { tid, signature, epoch: self.epoch() };
         self.reservations.existing(id).signatures[purpose as usize].push(signed);
@@ -283,10 +293,15 @@ impl Ledger {
         let at = parse_gwid(gwid)?;
         let (reservation, workload) = self.reservations.find_workload(at)?;
         let node = self.node_of(sender, workload);
-        let node = require!(node, "not_authorized", "'{sender}' is no node of workload {gwid}");
-        ensure!(reservation.is_active(), "state_invalid", "it waits for {}", reservation.next_action.word());
+        let node = require!(node, "not_authorized", "'{sender}' is not a node of workload {gwid}");
+        ensure!(
+            reservation.is_active(),
+            "state_invalid",
+            "not allowed while the reservation is in state {}",
+            reservation.next_action.word()
+        );
         let is_deleted = result.state == ResultState::Deleted;
-        ensure!(!is_deleted, "result_state_invalid", "what is deleted is told with workload_deleted");
+        ensure!(!is_deleted, "result_state_invalid", "use workload_deleted to report a deletion");
         let expected = workload.category;
         ensure!(result.category == expected, "category_mismatch", "workload {gwid} is a {expected:?}");
         if !result.data_json.is_empty() {
@@ -294,7 +309,7 @@ impl Ledger {
         }
         let signed = [&[result.state as u8], result.message.as_bytes(), result.data_json.as_bytes()].concat();
         let is_signed = is_signed_by(self.accounts.by_name[&sender].pubkey, &signed, &result.signature);
-        ensure!(is_signed, "signature_invalid", "the node has not signed this result");
+        ensure!(is_signed, "signature_invalid", "the node's signature does not match the result");
         let is_ok = result.state == ResultState::Ok;
         self.reservations.existing(at.0).results.insert((at.1, node), result);
         emit!(self, "reservation.result", workload = gwid, is_ok);
@@ -312,9 +327,14 @@ impl Ledger {
             true => self.node_of(sender, workload),
             false => workload.nodes.iter().find(|of| *of == node && self.is_operator(sender)).cloned(),
         };
-        let node = require!(node, "not_authorized", "'{sender}' may not say that of workload {gwid}");
+        let node = require!(node, "not_authorized", "'{sender}' may not report workload {gwid} as deleted");
         let next = reservation.next_action;
-        ensure!(next == NextAction::Delete, "state_invalid", "it waits for {}", next.word());
+        ensure!(
+            next == NextAction::Delete,
+            "state_invalid",
+            "not allowed while the reservation is in state {}",
+            next.word()
+        );
         let missing = WorkloadResult {
             category: workload.category,
             state: ResultState::Ok,
@@ -345,7 +365,7 @@ impl Ledger {
         }
     }
 
-    /// Advances the reservations with an expiration that has passed, in the order of their ids.
+    /// Advances the reservations whose expiration has passed, in id order.
     pub(crate) fn tick_reservations(&mut self) {
         let later = self.reservations.due.split_off(&(self.epoch() + 1, 0));
         let due = std::mem::replace(&mut self.reservations.due, later);
@@ -359,6 +379,6 @@ impl Ledger {
 fn expect_object(json: &str) -> Result<()> {
     match serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(json) {
         Ok(_) => Ok(()),
-        Err(error) => reject!("json_invalid", "the result's data is no JSON object: {error}"),
+        Err(error) => reject!("json_invalid", "the result's data is not a JSON object: {error}"),
     }
 }

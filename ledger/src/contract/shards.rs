@@ -21,7 +21,8 @@ impl Ledger {
         self.jobs.shards.content(shard)
     }
 
-    /// Shards with more than `rows_max` rows in memory. None while no registry is connected: they could not be moved.
+    /// Shards with more than `rows_max` rows in memory. Empty while no registry is connected: they cannot be moved
+    /// then.
     pub fn long_shards(&self, rows_max: usize) -> impl Iterator<Item = u16> {
         let is_connected = self.jobs.is_connected;
         let long = self.jobs.shards.hot.iter().filter(move |(_, rows)| is_connected && rows.len() > rows_max);
@@ -52,7 +53,8 @@ impl Ledger {
         self.push_shard(sender, &stored_shard(body)?)
     }
 
-    /// Drops the rows that the masters have stored in a file. They act for the jobs contract without a signature.
+    /// Drops the rows that the masters have stored in a file. The masters act for the jobs contract without a
+    /// signature.
     pub fn push_stored(&mut self, stored: &StoredShard, epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         match self.push_shard(self.jobs_contract, stored) {

@@ -12,7 +12,7 @@ use crate::table::accounts::{GATEWAY, OPERATOR};
 use crate::table::tasks::{PROGRAM, RunEnd, TIMES_MAX, Task, TaskRun, TaskStatus, job_of};
 use crate::{Digest, Kind, Name, Result, SignedCommand};
 
-/// Bytes of a command and its parameters, as for any job.
+/// Maximum bytes of a command and its parameters, as for any job.
 const COMMAND_SIZE_MAX: usize = 128 << 10;
 const TASKS_MAX: usize = 10_000;
 const TASKS_PER_ACCOUNT_MAX: usize = 1_000;
@@ -31,7 +31,7 @@ impl Ledger {
         self.tasks.runs_by_job.contains_key(&job)
     }
 
-    /// The images that gateways have to bring.
+    /// The images that gateways have to import.
     pub fn new_images(&self) -> impl Iterator<Item = &str> {
         let is_new = |task: &&Task| matches!(task.status, TaskStatus::Submitted | TaskStatus::Importing);
         self.tasks.tasks.values().filter(is_new).map(|task| &*task.repository)
@@ -42,7 +42,7 @@ impl Ledger {
         self.tasks.tasks.values().filter_map(|task| task.digest)
     }
 
-    /// BLAKE3 hash and size of the image with this name, if a task has brought it to the cluster.
+    /// BLAKE3 hash and size of the image with this name, if a task has imported it.
     pub fn stored_image(&self, repository: &str) -> Option<(Digest, u64)> {
         let whole = whole_repository(repository).ok()?;
         let is_it = |task: &&Task| {
@@ -66,7 +66,7 @@ impl Ledger {
         repository.into_iter().collect()
     }
 
-    /// The account that a command acts for. Only gateways and operators may name another one than their own.
+    /// The account that a command acts for. Only gateways and operators may name an account other than their own.
     fn acting_for(&self, sender: Name, other: Option<Name>) -> Result<Name> {
         let Some(other) = other.filter(|other| *other != sender) else { return Ok(sender) };
         ensure!(
@@ -122,7 +122,7 @@ impl Ledger {
         Ok(id)
     }
 
-    /// Fails if there are too many tasks. The oldest one whose image could not be imported gives way.
+    /// Enforces the task limits. Evicts the oldest task whose import failed, or fails if there is none.
     fn make_room_for_task(&mut self, sender: Name) -> Result<()> {
         let tasks = &self.tasks.tasks;
         let is_shared = self.accounts.has_roles(sender, OPERATOR | GATEWAY);
@@ -181,10 +181,18 @@ impl Ledger {
             let (digest, size, error) = (from.optional(|from| from.array()), from.u64(), from.text(0..=512));
             (id, next, digest, size, error, from.appended(|from| from.u64()))
         })?;
-        ensure!(self.accounts.has_roles(sender, OPERATOR | GATEWAY), "not_authorized", "'{sender}' brings no images");
+        ensure!(
+            self.accounts.has_roles(sender, OPERATOR | GATEWAY),
+            "not_authorized",
+            "'{sender}' is neither a gateway nor an operator"
+        );
         let Task { status: before, imports, .. } = *self.task(id)?;
         // A slow gateway must not report the old image after a refresh.
-        ensure!(import.is_none_or(|import| import == imports), "state_invalid", "task {id} is at import {imports}");
+        ensure!(
+            import.is_none_or(|import| import == imports),
+            "state_invalid",
+            "stale status: the current import of task {id} is {imports}"
+        );
         let may_change = before.may_become(next) && (next == TaskStatus::Ready) == digest.is_some();
         ensure!(may_change, "state_invalid", "task {id} is {} and cannot become {}", before.word(), next.word());
         let updated = self.epoch();
@@ -245,7 +253,7 @@ impl Ledger {
             ensure!(may_pay, "not_authorized", "researcher must be the caller");
         }
         let status = self.task(task)?.status;
-        // A repeated request gets its first answer, also during a refresh.
+        // A repeated request gets its original answer, even during a refresh.
         let is_repeated = self.tasks.runs_by_key.contains_key(&(sender, key.clone()));
         ensure!(status == TaskStatus::Ready || is_repeated, "task_not_ready", "task {task} is {}", status.word());
         let (job, submitted_us, first_detail) = (job_of(command_digest), self.epoch_us, self.tasks.last_detail + 1);
@@ -286,7 +294,7 @@ fn has_image(task: &Task, whole: &str) -> bool {
 fn check_parameter(name: &str) -> Result<()> {
     let is_letter = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
     let is_name = !name.is_empty() && name.bytes().all(is_letter) && !name.starts_with(|c: char| c.is_ascii_digit());
-    ensure!(is_name, "parameter_invalid", "'{name}' is no name of a variable");
+    ensure!(is_name, "parameter_invalid", "'{name}' is not a valid variable name");
     ensure!(!name.starts_with("ZG_"), "parameter_invalid", "{name} is reserved");
     Ok(())
 }

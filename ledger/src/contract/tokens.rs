@@ -28,7 +28,7 @@ impl Ledger {
         self.accounts.expect(issuer)?;
         expect_positive(maximum)?;
         let key = (contract, maximum.symbol.code());
-        ensure!(!self.tokens.by_key.contains_key(&key), "token_exists", "'{contract}' has that token already");
+        ensure!(!self.tokens.by_key.contains_key(&key), "token_exists", "'{contract}' already has this token");
         let (market, money) = self.market.rules.token;
         let fits = (contract, key.1) != (market, money.code()) || maximum.symbol == money;
         let example = Asset { amount: 1, symbol: money };
@@ -48,14 +48,18 @@ impl Ledger {
         };
         self.accounts.expect(to)?;
         let max = Asset { amount: token.max_supply, ..quantity };
-        ensure!(token.supply + quantity.amount <= max.amount, "supply_exceeded", "there may be {max} at most");
+        ensure!(
+            token.supply + quantity.amount <= max.amount,
+            "supply_exceeded",
+            "the supply would exceed the maximum of {max}"
+        );
         self.tokens.by_key.entry((contract, token.symbol.code())).or_insert(token);
         self.tokens.change_supply(contract, to, quantity);
         emit!(self, "token.issued", contract, to, quantity, memo = &*memo);
         Ok(())
     }
 
-    /// The market's token, if it does not exist yet and an operator issues it. Others have to be created first.
+    /// Returns the market's token if an operator is issuing it for the first time. Other tokens must be created first.
     fn first_issue(&self, contract: Name, sender: Name, quantity: Asset) -> Option<Token> {
         let is_market = (contract, quantity.symbol) == self.market.rules.token && quantity.amount > 0;
         let is_first = is_market && self.token(contract, quantity.symbol.code()).is_none() && self.is_operator(sender);
@@ -72,10 +76,15 @@ impl Ledger {
     }
 
     fn expect_issuer(&self, contract: Name, sender: Name, quantity: Asset) -> Result<Token> {
-        // Found by its code first: another precision is reported only to the issuer.
+        // Looked up by code alone, so that a wrong precision is reported only to the issuer.
         let token = self.token(contract, quantity.symbol.code());
         let token = require!(token, "token_unknown", "'{contract}' has no token {}", quantity.symbol);
-        ensure!(token.issuer == sender, "not_authorized", "'{}' issues this token", token.issuer);
+        ensure!(
+            token.issuer == sender,
+            "not_authorized",
+            "only the issuer '{}' may issue or retire this token",
+            token.issuer
+        );
         let token = *self.tokens.find(contract, quantity.symbol)?;
         expect_positive(quantity)?;
         Ok(token)
@@ -84,8 +93,8 @@ impl Ledger {
     pub(crate) fn transfer(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (contract, from, to, quantity, memo) =
             unpack(body, |from| (from.name(), from.name(), from.name(), from.asset(), from.text(0..=256)))?;
-        ensure!(sender == from, "not_authorized", "'{sender}' may not spend what '{from}' has");
-        ensure!(from != to, "transfer_to_self", "'{from}' has it already");
+        ensure!(sender == from, "not_authorized", "'{sender}' may not transfer from account '{from}'");
+        ensure!(from != to, "transfer_to_self", "cannot transfer from '{from}' to itself");
         self.accounts.expect(to)?;
         self.tokens.find(contract, quantity.symbol)?;
         expect_positive(quantity)?;
@@ -103,6 +112,6 @@ impl Ledger {
 }
 
 fn expect_positive(quantity: Asset) -> Result<()> {
-    ensure!(quantity.amount > 0, "asset_invalid", "{quantity} is not more than nothing");
+    ensure!(quantity.amount > 0, "asset_invalid", "the amount must be positive, not {quantity}");
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::{Digest, Name, PublicKey, Reply, Result};
 
 /// May act for any contract account.
 pub const OPERATOR: u16 = 1;
-/// Forwards requests that others have signed.
+/// Forwards requests signed by other accounts.
 pub(crate) const GATEWAY: u16 = 16;
 /// All roles: operator, worker, dispatcher, storage, gateway.
 pub(crate) const ROLES: u16 = 31;
@@ -24,7 +24,7 @@ pub struct Account {
     pub email: String,
     pub host: String,
     pub description: String,
-    /// The engine's node that works for this account.
+    /// The node that is bound to this account.
     pub node: Option<[u8; 16]>,
     /// Seconds since 1970.
     pub created: u64,

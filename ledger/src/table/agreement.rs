@@ -16,7 +16,7 @@ worded!(
     }
 );
 
-/// The chunks that an account has run for an agreement, by whether its outputs are those of the majority.
+/// Counts of an account's chunks in an agreement, by whether their outputs matched the majority.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct ComparedChunks {
     pub account: Name,
@@ -36,28 +36,28 @@ impl ComparedChunks {
 pub struct AgreementWorker {
     pub account: Name,
     pub pubkey: PublicKey,
-    /// Price for a block when the agreement was bought.
+    /// Price per block at the time of purchase.
     pub price: u64,
     pub endpoint: String,
     pub dtport: u16,
     pub port: u16,
     /// Height of the acknowledgement, if there was one.
     pub acked_at: Option<u64>,
-    /// It did not acknowledge in time.
+    /// True if the worker did not acknowledge in time.
     pub is_no_show: bool,
     /// Number of blocks in which its node was up.
     pub blocks_up: u64,
     /// `blocks_up` when its last output was accepted.
     pub blocks_worked: u64,
     pub chunks: ComparedChunks,
-    /// Set when the agreement is settled: true if it was paid.
+    /// Set when the agreement is settled: true if the worker was paid.
     pub has_passed: Option<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct Tester {
     pub account: Name,
-    /// Height at which it was drawn.
+    /// Height at which the tester was drawn.
     pub since: u64,
     pub chunks: ComparedChunks,
 }
@@ -66,9 +66,9 @@ pub struct Tester {
 pub struct Agreement {
     pub client: Name,
     pub workers: Vec<AgreementWorker>,
-    /// All that were drawn, also those that were replaced.
+    /// All testers drawn so far, including replaced ones.
     pub testers: Vec<Tester>,
-    /// Price of all workers together for a block.
+    /// Total price of all workers per block.
     pub price: u64,
     pub redundancy: u32,
     pub app_type: String,
@@ -105,7 +105,7 @@ impl Agreement {
         if let Some(worker) = self.worker(chunks.account) {
             worker.chunks.add(chunks);
             if chunks.agreed > 0 {
-                // The block that has begun counts too.
+                // The current block counts too.
                 worker.blocks_worked = worker.blocks_up + 1;
             }
         } else if let Some(tester) = self.testers.iter_mut().find(|tester| tester.account == chunks.account) {
@@ -113,15 +113,15 @@ impl Agreement {
         }
     }
 
-    /// The blocks for which a worker is paid: those until its last accepted output. If there was no job, those in which it was
-    /// available. Zero if an output differed from that of the majority.
+    /// Number of blocks for which a worker is paid: up to its last accepted output or, without a job, all blocks in
+    /// which it was available. Zero if any output differed from the majority.
     pub(crate) fn paid_blocks(&self, worker: &AgreementWorker) -> u64 {
         let blocks = if self.job.is_some() { worker.blocks_worked } else { worker.blocks_up };
         if worker.chunks.differed > 0 { 0 } else { blocks.min(self.length()) }
     }
 }
 
-/// The output that more than half of those who ran a chunk have made.
+/// The output produced by more than half of a chunk's runs, if any.
 pub fn majority<T: PartialEq>(outputs: &[T]) -> Option<&T> {
     outputs.iter().find(|output| outputs.iter().filter(|other| other == output).count() * 2 > outputs.len())
 }

@@ -10,7 +10,7 @@ use crate::rate::Due;
 use crate::word::worded;
 use crate::{Name, Rate, Symbol};
 
-/// Entries of an account's history.
+/// Maximum number of entries in an account's history.
 const RECENT_MAX: usize = 1_000;
 
 worded!(
@@ -18,21 +18,22 @@ worded!(
     Payer { Protocol = "protocols", Market = "agreements", Reservation = "reservations" }
 );
 
-/// Work, and the money for it.
+/// A piece of work and its pay.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) enum Work {
     /// CPU time in microseconds. `job` is the number of the job; 0 = recorded by hand.
     Job { job: u64, role: ContributorRole, time: u64, rate: Rate },
-    /// Blocks at a price in smallest units. Without any, an output was wrong, and `lost` units of the deposit were destroyed.
+    /// Blocks at a price in smallest units. Zero blocks = an output was wrong, and `lost` units of the deposit were
+    /// destroyed.
     Agreement { agreement: Address, blocks: u64, price: u64, lost: u64 },
-    /// CPU time in microseconds for which a container ran, and the smallest units that were paid: at most those for the
-    /// reserved time.
+    /// A container's CPU time in microseconds, and the amount paid in smallest units, capped at the reserved time's
+    /// cost.
     Reservation { reservation: u32, time: u64, rate: Rate, paid: i64 },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Earning {
-    /// Number of the event before it.
+    /// Number of the preceding event.
     pub(crate) seq: u64,
     /// Seconds since 1970.
     pub(crate) epoch: u64,
@@ -41,7 +42,7 @@ pub(crate) struct Earning {
     pub(crate) work: Work,
 }
 
-/// Who pays whom in which money.
+/// A payer, a payee and a token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Relation {
     pub(crate) customer: Name,
@@ -52,9 +53,9 @@ pub(crate) struct Relation {
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Earnings {
-    /// What each account has earned lately, the oldest first.
+    /// Recent earnings of each account, oldest first.
     pub(crate) recent: BTreeMap<Name, VecDeque<Earning>>,
-    /// All that was ever earned, by `Payer`.
+    /// Lifetime earnings, indexed by `Payer`.
     pub(crate) totals: BTreeMap<Relation, [Due; 3]>,
 }
 

@@ -1,4 +1,4 @@
-//! Who contributed how much time to which researcher (contracts.md §3.1). All times are durations in microseconds.
+//! Time contributed to each researcher, by account (contracts.md §3.1). All times are durations in microseconds.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{Name, Result};
 pub(crate) const TIME_MAX: u64 = i64::MAX as u64;
 
 worded!(
-    /// What an account does for a researcher.
+    /// The role in which an account works for a researcher.
     ContributorRole { Worker = "worker", Dispatcher = "dispatcher" }
 );
 
@@ -28,7 +28,7 @@ impl Contribution {
     pub(crate) fn add(self, time: u64) -> Result<Self> {
         let Self { total_time: before, unpaid_time } = self;
         let total_time = before.checked_add(time).filter(|sum| *sum <= TIME_MAX);
-        let total_time = require!(total_time, "time_overflow", "{before} us and {time} us are beyond 2^63 - 1");
+        let total_time = require!(total_time, "time_overflow", "{before} us plus {time} us exceeds 2^63 - 1");
         // This cannot overflow: unpaid time is a part of the total.
         Ok(Self { total_time, unpaid_time: unpaid_time + time })
     }
@@ -45,7 +45,7 @@ pub(crate) struct Jobs {
     pub(crate) metered: BTreeMap<Metered, u64>,
 }
 
-/// Whose time is metered, and who pays for it.
+/// The key of metered time: its contributor and the protocol that pays for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Metered {
     pub(crate) role: ContributorRole,
@@ -57,7 +57,7 @@ pub(crate) struct Metered {
 impl Jobs {
     pub(crate) fn find(&self, role: ContributorRole, contributor: Name, researcher: Name) -> Result<Contribution> {
         let found = self.contributions.get(&(role, contributor, researcher)).copied();
-        Ok(require!(found, "not_registered", "'{contributor}' is no {} of '{researcher}'", role.word()))
+        Ok(require!(found, "not_registered", "'{contributor}' is not a {} of '{researcher}'", role.word()))
     }
 
     /// Notes that recorded time has been paid.
@@ -83,7 +83,7 @@ pub struct MeteredWork {
     pub researcher: Name,
     /// Uuid of the worker in text order.
     pub worker: [u8; 16],
-    /// The person whose machine the worker is, if no account is bound to it.
+    /// The owner of the worker's machine, used if no account is bound to the worker.
     pub worker_owner: Option<Name>,
     /// Uuid of the load balancer that assigned the chunk.
     pub dispatcher: [u8; 16],

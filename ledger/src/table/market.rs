@@ -11,14 +11,14 @@ use crate::{Asset, Name, Symbol};
 /// Parameters of the market, fixed when the ledger is created.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct MarketRules {
-    /// Contract and symbol of the token in which all amounts are.
+    /// Contract and symbol of the market's currency.
     pub token: (Name, Symbol),
     pub tester_count: usize,
     /// Blocks after which new testers are drawn; 0 = never.
     pub rotate_testers_every: u64,
     /// Blocks within which a worker has to acknowledge.
     pub ack_blocks: u64,
-    /// The most blocks of uptime that a heartbeat counts for.
+    /// Maximum number of blocks of uptime credited for one heartbeat.
     pub heartbeat_window: u64,
 }
 
@@ -40,18 +40,18 @@ pub struct MarketWorker {
     /// Order of first registration, from 0.
     pub index: u32,
     pub name: String,
-    /// Smallest units for a block.
+    /// Price per block, in smallest units.
     pub price: u64,
-    /// The most blocks of one agreement.
+    /// Maximum length of an agreement, in blocks.
     pub max_length: u64,
     /// Kind of work; empty = any.
     pub app_type: String,
     pub is_tester: bool,
-    /// Money that it loses if its outputs are wrong, in smallest units. It cannot earn more with one agreement.
+    /// The stake for wrong outputs, in smallest units. Also the most that the worker can earn from one agreement.
     pub deposit: u64,
-    /// Height.
+    /// Block height of the registration.
     pub registered_at: u64,
-    /// Height.
+    /// Block height of the last heartbeat.
     pub last_heartbeat: u64,
     /// Blocks of uptime until the last heartbeat.
     pub up_blocks: u64,

@@ -17,18 +17,18 @@ pub(crate) type ProtocolKey = (Name, Name);
 pub struct Protocol {
     pub title: String,
     pub datadir: String,
-    /// Gets what is left when the protocol is deleted.
+    /// Receives the rest of the fund when the protocol is deleted.
     pub fundaccount: Name,
     /// Money in escrow, from which contributors are paid.
     pub fund: Asset,
     pub tokencontract: Name,
     pub dispatcher_pay: Rate,
     pub pay: Rate,
-    /// What is due for recorded time.
+    /// Unpaid amounts for recorded time.
     pub(crate) debts: BTreeMap<(ContributorRole, Name), Debt>,
 }
 
-/// What a protocol owes a contributor.
+/// A protocol's debt to a contributor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Debt {
     /// Unpaid time in microseconds.
@@ -44,7 +44,7 @@ impl Debt {
     /// Subtracts a payment. Returns the time that it paid for.
     pub(crate) fn pay(&mut self, units: i64, rate: Rate) -> u64 {
         let due = self.due.minus(Due::of(units));
-        // Less than a unit stays due, but no time.
+        // A remainder below one unit stays due, but its time counts as paid.
         let left = if due.units() == 0 { 0 } else { rate.time_for(due).min(self.time) };
         let paid = self.time - left;
         *self = Self { time: left, due };
@@ -74,7 +74,7 @@ impl Registry {
         Ok(require!(protocol, "protocol_unknown", "'{owner}' has no protocol for '{researcher}'"))
     }
 
-    /// What the protocols of a researcher owe a contributor, in the money of the first that owes something.
+    /// The debt of a researcher's protocols to a contributor, in the token of the first protocol that has a debt.
     pub(crate) fn due_to(&self, role: ContributorRole, contributor: Name, researcher: Name) -> Option<Asset> {
         let owners = self.owners.get(&researcher).into_iter().flatten();
         let debts = owners.filter_map(|owner| {

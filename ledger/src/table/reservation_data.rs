@@ -13,9 +13,9 @@ use crate::word::worded;
 
 /// The type of a field.
 pub(crate) enum Shape {
-    /// A whole number within these bounds, both included.
+    /// An integer in this inclusive range.
     Number(u64, u64),
-    /// A text of at most this many bytes.
+    /// A string of at most this many bytes.
     Text(usize),
     Flag,
     /// One of these words, in any case.
@@ -26,7 +26,7 @@ pub(crate) enum Shape {
     Range,
     List(&'static Shape),
     Object(&'static [Field]),
-    /// An object with any names, whose values are texts.
+    /// An object with arbitrary keys and string values.
     Texts,
 }
 
@@ -157,7 +157,7 @@ pub struct Workload {
     pub(crate) farmer_tid: u32,
 }
 
-/// Who may sign, and how many of them have to.
+/// The allowed signers, and the number of signatures required.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct SigningRequest {
     pub signers: BTreeSet<u32>,
@@ -188,17 +188,21 @@ impl ReservationData {
         let mut workloads: Vec<Workload> = Category::ALL.into_iter().flat_map(of).collect();
         workloads.sort_by_key(|workload| workload.id);
         let count = workloads.len();
-        ensure!(count > 0, "workloads_empty", "it asks for nothing");
+        ensure!(count > 0, "workloads_empty", "the reservation has no workloads");
         let are_numbered = workloads.iter().map(|workload| workload.id).eq(1..=count as u32);
-        ensure!(are_numbered, "workload_ids_invalid", "workload ids are 1 to {count}, each once");
+        ensure!(are_numbered, "workload_ids_invalid", "workload ids must be 1 to {count}, without duplicates");
         let ends = ["expiration_provisioning", "expiration_reservation"].map(|name| json[name].as_u64());
         let [Some(expiration_provisioning), Some(expiration_reservation)] = ends else {
-            reject!("expiration_missing", "it says not when it ends");
+            reject!("expiration_missing", "expiration_provisioning and expiration_reservation are required");
         };
         let are_ordered = epoch < expiration_provisioning && expiration_provisioning <= expiration_reservation;
-        ensure!(are_ordered, "expiration_invalid", "it ends before it can begin");
+        ensure!(
+            are_ordered,
+            "expiration_invalid",
+            "expiration_provisioning must be in the future and not after expiration_reservation"
+        );
         let has_nodes = |it: &Workload| !it.nodes.is_empty() && !it.nodes.iter().any(String::is_empty);
-        ensure!(workloads.iter().all(has_nodes), "node_missing", "a workload is for no node");
+        ensure!(workloads.iter().all(has_nodes), "node_missing", "every workload needs a node_id");
         expect_volumes(&json, &workloads)?;
         Ok(Self {
             workloads,
@@ -256,7 +260,7 @@ fn expect_volumes(json: &Value, workloads: &[Workload]) -> Result<()> {
     let mounts = list(json, "containers").iter().flat_map(|container| list(container, "volumes"));
     for mount in mounts.filter_map(|mount| mount["volume_id"].as_str()) {
         let is_known = !mount.starts_with('-') || volumes.contains(mount);
-        ensure!(is_known, "volume_unknown", "'{mount}' is no volume of this reservation");
+        ensure!(is_known, "volume_unknown", "'{mount}' is not a volume of this reservation");
     }
     Ok(())
 }
@@ -269,7 +273,7 @@ fn expect_known(json: &Value, shape: &Shape, path: &str) -> Result<()> {
             let path = format!("{path}/{name}");
             match fields.iter().find(|(known, ..)| known == name) {
                 Some((_, _, shape)) => expect_known(member, shape, &path),
-                None => reject!("field_unknown", "there is no field {path}"),
+                None => reject!("field_unknown", "unknown field {path}"),
             }
         }),
         _ => Ok(()),
@@ -304,6 +308,6 @@ fn expect_shape(json: &Value, shape: &Shape, path: &str) -> Result<()> {
         }
         _ => false,
     };
-    ensure!(is_valid, "field_invalid", "{path} cannot be that");
+    ensure!(is_valid, "field_invalid", "{path} has an invalid type or value");
     Ok(())
 }

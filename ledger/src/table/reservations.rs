@@ -26,7 +26,7 @@ worded!(
 );
 
 worded!(
-    /// What a signature allows.
+    /// The step that a signature authorizes.
     Purpose { Provision = "provision", Farmer = "farmer", Delete = "delete" }
 );
 
@@ -69,7 +69,7 @@ pub struct Reservation {
     pub(crate) farmers: BTreeSet<u32>,
     /// Farmers whom the customer has paid for this reservation.
     pub(crate) paid: BTreeSet<u32>,
-    /// Money of the customer that is neither paid nor returned yet, in smallest units.
+    /// The customer's money that is not yet paid out or refunded, in smallest units.
     pub(crate) escrow: u64,
     /// By container.
     pub(crate) charges: BTreeMap<u32, Charge>,
@@ -81,9 +81,9 @@ pub(crate) struct Charge {
     pub(crate) farmer: Name,
     pub(crate) cpus: u64,
     pub(crate) price: Rate,
-    /// When the masters last heard that it runs, in microseconds since 1970.
+    /// Time at which the container was last reported running, in microseconds since 1970.
     pub(crate) heard_us: u64,
-    /// Microseconds for which it ran.
+    /// Total run time in microseconds.
     pub(crate) served_us: u64,
 }
 
@@ -95,7 +95,7 @@ impl Charge {
 }
 
 impl Reservation {
-    /// True if it needs no resources any more.
+    /// True if the reservation no longer needs resources.
     pub(crate) fn is_over(&self) -> bool {
         matches!(self.next_action, NextAction::Invalid | NextAction::Deleted)
     }
@@ -105,7 +105,7 @@ impl Reservation {
         matches!(self.next_action, NextAction::Deploy | NextAction::Delete)
     }
 
-    /// True if this is the last result of each workload on each of its nodes.
+    /// True if the latest result of every workload on each of its nodes has this state.
     fn is_everywhere(&self, state: ResultState) -> bool {
         let has_state = |workload: &Workload, node: &String| {
             let result = self.results.get(&(workload.id, node.clone()));
@@ -114,7 +114,7 @@ impl Reservation {
         self.data.workloads.iter().all(|workload| workload.nodes.iter().all(|node| has_state(workload, node)))
     }
 
-    /// Returns the next step if the current one is complete. Only a Tick ends a reservation because of its time.
+    /// Returns the next step if the current one is complete. Only a Tick can expire a reservation.
     pub(crate) fn next(&self, epoch: u64, is_tick: bool, cancels_unprovisioned: bool) -> Option<NextAction> {
         let signed = |purpose: Purpose| &self.signatures[purpose as usize];
         let has_quorum = |request: &SigningRequest, purpose| signed(purpose).len() >= request.quorum_min as usize;
@@ -156,7 +156,7 @@ pub struct FarmNode {
     pub hdd: u32,
     /// GiB.
     pub ssd: u32,
-    /// For each CPU of a container.
+    /// Price for each CPU of a container.
     pub price: Rate,
 }
 
@@ -175,7 +175,7 @@ pub(crate) struct Reservations {
     pub(crate) by_id: BTreeMap<u32, Reservation>,
     /// Expirations that have not passed yet, two for each reservation: time and id.
     pub(crate) due: BTreeSet<(u64, u32)>,
-    /// Digests of all reservations so far, each of its customer and text.
+    /// Digests of all reservations so far, each over the customer and the JSON text.
     pub(crate) digests: BTreeSet<Digest>,
     pub(crate) farms: BTreeMap<u32, Farm>,
     /// By the base58 text of the account's key.
@@ -199,7 +199,11 @@ impl Reservations {
     }
 
     pub(crate) fn expect_started(&self) -> Result<()> {
-        ensure!(self.is_started, "package_not_started", "an operator starts it: zg contract start workloadmanager");
+        ensure!(
+            self.is_started,
+            "package_not_started",
+            "reservations are off: an operator must run zg contract start workloadmanager"
+        );
         Ok(())
     }
 }
@@ -209,7 +213,7 @@ pub(crate) fn digest_of(customer_tid: u32, json: &str) -> Digest {
     sha256(&[&customer_tid.to_le_bytes(), json.as_bytes()])
 }
 
-/// Parses a number from 1 on without sign and leading zeros.
+/// Parses a positive number without sign or leading zeros.
 pub(crate) fn plain_number(text: &str) -> Option<u32> {
     text.parse().ok().filter(|number: &u32| *number > 0 && number.to_string() == text)
 }
@@ -218,7 +222,7 @@ pub(crate) fn plain_number(text: &str) -> Option<u32> {
 pub fn parse_gwid(text: &str) -> Result<(u32, u32)> {
     let parts = text.split_once('-');
     let parts = parts.and_then(|(reservation, workload)| Some((plain_number(reservation)?, plain_number(workload)?)));
-    Ok(require!(parts, "gwid_invalid", "'{text}' is no workload, as 7-3"))
+    Ok(require!(parts, "gwid_invalid", "'{text}' is not a workload id such as 7-3"))
 }
 
 /// Parses a global workload id, also in its integer form.

@@ -1,7 +1,7 @@
 //! The archive of completed work: rows in 1,024 shards, each with a hash that anybody can check (contracts.md §3.6).
 //!
-//! The rows of a long shard are moved to a file on the storage nodes, a cold segment. Their keys stay here, so that no work is
-//! recorded twice. Rows return only from a file that still has its hash.
+//! The rows of a long shard are moved to a file on the storage nodes, a cold segment. Their keys stay here, so that no
+//! work is recorded twice. Rows are loaded back only from a file that matches the recorded hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ pub struct StoredShard {
 }
 
 impl StoredShard {
-    /// `content` is what `Ledger::shard_content` returned.
+    /// `content` is the result of `Ledger::shard_content`.
     pub fn new(shard: u16, file: [u8; 16], content: &[u8]) -> Self {
         Self { shard, file, digest: sha256(&[content]) }
     }
@@ -81,7 +81,7 @@ impl Shards {
         let (shard, bucket) = place_of(worker, time);
         let row = self.rows.get(&(worker, time));
         let row = require!(row, "job_unknown", "'{worker}' has no job of {time} us");
-        let other = require!(row, "row_cold", "the row is in a file of shard {shard}: load that first");
+        let other = require!(row, "row_cold", "the row is in a cold segment of shard {shard}: load the segment first");
         ensure!(*other == researcher, "researcher_mismatch", "the job was done for '{other}'");
         self.rows.remove(&(worker, time));
         let hot = self.hot.get_mut(&shard).expect("the row is in memory");
@@ -141,7 +141,7 @@ impl Shards {
         let position = require!(position, "segment_unknown", "shard {shard} has no such segment");
         let is_stored = |_: &Vec<JobRow>| sha256(&[content]) == self.segments[&shard][position].digest;
         let rows = rows_of(content).filter(is_stored);
-        let rows = require!(rows, "shard_hash_mismatch", "these bytes are not those of the segment");
+        let rows = require!(rows, "shard_hash_mismatch", "the content does not match the segment's hash");
         let segments = self.segments.get_mut(&shard).expect("looked up above");
         segments.remove(position);
         if segments.is_empty() {
@@ -173,7 +173,7 @@ pub(crate) fn root_of(shards: &[Digest]) -> Digest {
     sha256(&shards.iter().map(|root| &root[..]).collect::<Vec<_>>())
 }
 
-/// Reads what `Shards::content` has written.
+/// Parses the output of `Shards::content`.
 fn rows_of(mut content: &[u8]) -> Option<Vec<JobRow>> {
     let mut rows = Vec::new();
     for _ in 0..BUCKETS {

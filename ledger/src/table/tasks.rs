@@ -14,9 +14,9 @@ use crate::{Digest, Name};
 
 /// Largest number of executions in one run.
 pub const TIMES_MAX: u64 = 1_000_000;
-/// Runs that are kept. Then the oldest finished one is forgotten.
+/// Maximum number of runs kept. Beyond it, the oldest finished run is dropped.
 pub(crate) const RUNS_MAX: usize = 100_000;
-/// The `error` of a status READY for a task that is a program, not an image.
+/// The value of `error` in a READY status that marks the task as a program instead of an image.
 pub const PROGRAM: &str = "program";
 
 worded!(

@@ -31,7 +31,7 @@ pub(crate) struct Tokens {
 }
 
 impl Tokens {
-    /// Finds a token by its code. Another precision is a mismatch.
+    /// Finds a token by its code. Fails if the precision differs.
     pub(crate) fn find(&self, contract: Name, symbol: Symbol) -> Result<&Token> {
         let token = self.by_key.get(&(contract, symbol.code()));
         let token = require!(token, "token_unknown", "'{contract}' has no token {symbol}");
@@ -45,7 +45,7 @@ impl Tokens {
         Ok(token)
     }
 
-    /// Returns `None` if the holder has no row for this token, or the token another precision.
+    /// Returns `None` if the holder has no row for this token, or if the precision differs.
     pub(crate) fn balance(&self, contract: Name, holder: Name, symbol: Symbol) -> Option<i64> {
         self.find(contract, symbol).ok()?;
         self.balances.get(&((contract, symbol.code()), holder)).copied()
@@ -54,7 +54,7 @@ impl Tokens {
     pub(crate) fn expect_balance(&self, contract: Name, holder: Name, quantity: Asset) -> Result<()> {
         let amount = self.balance(contract, holder, quantity.symbol).unwrap_or(0);
         let balance = Asset { amount, ..quantity };
-        ensure!(amount >= quantity.amount, "balance_insufficient", "'{holder}' has {balance}, not {quantity}");
+        ensure!(amount >= quantity.amount, "balance_insufficient", "'{holder}' has {balance}, but needs {quantity}");
         Ok(())
     }
 
@@ -64,7 +64,7 @@ impl Tokens {
         *balance = balance.checked_add(amount.amount).filter(|sum| *sum >= 0).expect("the balance was checked");
     }
 
-    /// Issues to `holder`, or retires from it when the quantity is negative.
+    /// Issues tokens to `holder`, or retires them if the quantity is negative.
     pub(crate) fn change_supply(&mut self, contract: Name, holder: Name, quantity: Asset) {
         let token = self.by_key.get_mut(&(contract, quantity.symbol.code())).expect("the token was checked");
         token.supply += quantity.amount;

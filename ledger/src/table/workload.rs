@@ -1,4 +1,4 @@
-//! What reservations ask for: their workloads with all fields, and the resources that these need (contracts.md §5.1).
+//! The workloads of reservations with all their fields, and the resources they need (contracts.md §5.1).
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ impl Resources {
         Self { cpu, memory, hdd: self.hdd + other.hdd, ssd: self.ssd + other.ssd }
     }
 
-    /// Names the first resource of which more is asked for than `self` has, with both amounts.
+    /// Describes the first resource for which `asked` exceeds `self`, with both amounts.
     pub(crate) fn shortage(self, asked: Self) -> Option<String> {
         let pairs = [
             ("CPUs", asked.cpu, self.cpu),
@@ -35,7 +35,7 @@ impl Resources {
             ("GiB on SSDs", asked.ssd, self.ssd),
         ];
         let short = pairs.into_iter().find(|(_, asked, there)| asked > there);
-        short.map(|(what, asked, there)| format!("{asked} {what} are asked for in all, but it has {there}"))
+        short.map(|(what, asked, there)| format!("reservations would total {asked} {what}, but it has {there}"))
     }
 }
 
@@ -45,10 +45,10 @@ impl Reservation {
         serde_json::from_str(&self.json).unwrap_or_default()
     }
 
-    /// Some workloads with all their fields.
+    /// The selected workloads with all their fields.
     pub(crate) fn contents(&self, is_wanted: impl Fn(&Workload) -> bool) -> Vec<(&Workload, Value)> {
         let wanted: Vec<&Workload> = self.data.workloads.iter().filter(|workload| is_wanted(workload)).collect();
-        // Most reservations have none for a node, and need not be parsed.
+        // Most reservations have no workload for a given node, and need not be parsed.
         if wanted.is_empty() {
             return Vec::new();
         }

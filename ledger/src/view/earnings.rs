@@ -12,7 +12,7 @@ use crate::text::address;
 use crate::{Asset, Name, Result, Symbol};
 
 impl Ledger {
-    /// What an account has earned lately, the newest first.
+    /// An account's recent earnings, newest first.
     pub(super) fn history_page(&self, name: Name, query: Query) -> Result<View> {
         self.accounts.expect(name)?;
         let (after, page) = query.page(value::<u64>)?;

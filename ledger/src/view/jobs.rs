@@ -25,7 +25,7 @@ impl Ledger {
         Ok(contribution_json(role, who, researcher, self.jobs.find(role, who, researcher)?))
     }
 
-    /// Only rows in memory. Those in cold segments are in files.
+    /// Lists only the rows in memory, not those in cold segments.
     pub(super) fn rows_page(&self, mut query: Query) -> Result<View> {
         let worker = query.take("worker", str::parse::<Name>)?;
         let wanted = query.take("researcher", str::parse::<Name>)?;
@@ -73,7 +73,7 @@ impl Ledger {
         })))
     }
 
-    /// The protocol of an owner for itself, or else its first one.
+    /// The owner's protocol for its own research, or else its first protocol.
     pub(super) fn main_protocol_json(&self, owner: Name) -> Result<Value> {
         let own = after_key_of(&self.registry.protocols, Some(owner), None).map(|((_, researcher), _)| *researcher);
         let researcher = if self.protocol(owner, owner).is_some() { None } else { own.into_iter().next() };

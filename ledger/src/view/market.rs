@@ -9,7 +9,7 @@ use crate::reply::require;
 use crate::text::{self, base64, from_hex, hex, uuid};
 use crate::{Address, Agreement, AgreementWorker, Asset, Digest, Mailbox, MarketWorker, Name, Result, public_key_of};
 
-/// The states that can be filtered by. An agreement expires and is settled in the same block, so none is EXPIRED.
+/// The states accepted by the filter. EXPIRED never matches: an agreement is settled in the block in which it expires.
 const STATES: [&str; 4] = ["CREATED", "ACTIVE", "EXPIRED", "SETTLED"];
 
 impl Ledger {
@@ -29,7 +29,7 @@ impl Ledger {
     }
 
     pub(super) fn market_worker_json(&self, name: Name) -> Result<Value> {
-        let worker = require!(self.market_worker(name), "worker_unknown", "'{name}' offers nothing in the market");
+        let worker = require!(self.market_worker(name), "worker_unknown", "'{name}' has no offer in the market");
         Ok(self.offer_json(name, worker))
     }
 

@@ -111,7 +111,7 @@ impl Ledger {
                 "workload_id": format!("{id}-{workload}"),
                 "node_id": node,
                 "data_json": result.data_json,
-                // The masters report what they see of a node, without a signature.
+                // Results reported by the masters have no signature.
                 "signature": if result.signature == [0; 64] { String::new() } else { hex(&result.signature) },
                 "state": result.state.word(),
                 "message": result.message,

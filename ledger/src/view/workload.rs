@@ -6,7 +6,7 @@ use crate::action::number_json;
 use crate::{NextAction, Reservation, Workload};
 
 impl Reservation {
-    /// Views of some workloads. `id` is the reservation's.
+    /// Views of the selected workloads. `id` is the reservation's id.
     pub(super) fn workloads_json(&self, id: u32, is_wanted: impl Fn(&Workload) -> bool) -> Vec<(&Workload, Value)> {
         let show = |(workload, mut content): (_, Value)| {
             let workload: &Workload = workload;

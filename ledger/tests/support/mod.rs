@@ -52,7 +52,7 @@ pub fn protocol(title: &str, fund: &str, dispatcher_pay: i64, pay: i64) -> Body 
     body.asset(fund).name("zgtoken").pay(dispatcher_pay).pay(pay)
 }
 
-/// Pay for an hour: as many units for each microsecond.
+/// Hourly rates, named by the units that they pay per microsecond.
 pub const ONE_TENTH: i64 = ONE / 10;
 pub const HALF: i64 = ONE / 2;
 pub const ONE: i64 = 3_600_000_000;

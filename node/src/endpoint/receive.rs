@@ -177,7 +177,7 @@ impl Endpoint {
         (entry.map(|entry| Grant::Certificate { role: entry.role, node: entry.node }), key, is_account)
     }
 
-    /// The key of the node that the token in this routing id belongs to. The token grants the same as the node's
+    /// The key of the node that owns the token in this routing id. The token grants the same rights as the node's
     /// certificate.
     fn key_by_token(&self, routing_id: &[u8]) -> Option<ClientKey> {
         let (node, token) = socket::token_of(routing_id)?;

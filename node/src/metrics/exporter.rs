@@ -17,7 +17,7 @@ use crate::channel::{self, Inbox, Outbox, Receiver, Sender};
 use crate::clock::Clock;
 use crate::disk;
 
-/// Metrics younger than this are served again.
+/// Metrics younger than this are served from the cache.
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Time that the owner has to write new metrics. After that the old ones are served, with their age.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -161,7 +161,11 @@ fn text(about: &About, latest: Option<&OwnerMetrics>) -> String {
     metrics.gauge("disk_size_bytes", "Size of the disk with the data directory.", disk::total_bytes(&about.dir));
     if let Some(OwnerMetrics { written_at, text }) = latest {
         let age = Clock.now().since(*written_at).as_secs_f64();
-        metrics.gauge("numbers_age_seconds", "Age of the following metrics; above 2 the role is stuck.", age);
+        metrics.gauge(
+            "numbers_age_seconds",
+            "Age of the following metrics. Above 2 seconds, the process is stuck.",
+            age,
+        );
         metrics.text += text;
     }
     metrics.finish()

@@ -9,7 +9,7 @@ impl JobSpec {
         if workers.clone().any(|worker| worker.cpus_milli >= self.cpus_milli && worker.memory >= self.memory) {
             return None;
         }
-        // Of several largest workers the first, so that the text is always the same.
+        // Ties go to the first worker, so that the text is deterministic.
         let largest = workers.clone().rev().max_by_key(|worker| worker.cpus_milli)?;
         if largest.cpus_milli < self.cpus_milli {
             let (asked, has) = (cpus_text(self.cpus_milli), cpus_text(largest.cpus_milli));

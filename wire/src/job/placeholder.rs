@@ -14,10 +14,10 @@ pub struct PlaceholderError {
     pub value: String,
 }
 
-/// Most digits of a number with leading zeros.
+/// Maximum width of a zero-padded number.
 const WIDTH_MAX: usize = 20;
 
-/// What the placeholders stand for.
+/// The values of the placeholders.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlaceholderValues<'a> {
     /// Number of the job.

@@ -5,7 +5,7 @@ use crate::chunk::Repetition;
 use crate::tree::check_name;
 use crate::{JobId, bytes_text, limit};
 
-/// A rule that a job breaks, with the wrong value.
+/// A rule that a job breaks, with the invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     #[error("the array is empty: a job has at least one chunk")]

@@ -29,7 +29,7 @@ encode_fields! {
     EventRecord: at, account, text;
 }
 
-/// A node, as the masters know it.
+/// The masters' record of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeRecord {
     pub node: NodeId,
@@ -97,7 +97,7 @@ pub struct Placement {
 /// Current condition of a node, as the leader sees it. All zero in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NodeHealth {
-    /// Time since the last heartbeat in milliseconds, at least.
+    /// Lower bound on the time since the last heartbeat, in milliseconds.
     pub silent_ms: u64,
     /// Masters and load balancers: log entries that the node has not received yet.
     pub entries_behind: u64,
@@ -193,13 +193,13 @@ pub struct JobRecord {
     pub blocked: u64,
     /// The numbers of these jobs.
     pub waits_for: Vec<u64>,
-    /// Number of the job whose end aborted chunks of this one, because it was not as `--after` wants it; 0 = none.
+    /// Number of the job whose outcome did not meet `--after`, and so aborted chunks of this job; 0 = none.
     pub unmet: u64,
     /// Thousandths of a CPU that each chunk needs.
     pub cpus_milli: u32,
     /// Bytes that each chunk needs; 0 = not specified.
     pub memory: u64,
-    /// The jobs that it follows, by number, unless they were deleted.
+    /// Numbers of the jobs that this job depends on, except deleted ones.
     pub after: Vec<(DependencyKind, u64)>,
     /// Number of the graph that it belongs to; 0 = none.
     pub graph: u64,
@@ -248,7 +248,7 @@ impl JobRecord {
 /// A person who may use the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccountRecord {
-    /// The number of its name.
+    /// The account name, packed as a number.
     pub account: u64,
     pub created_at: WallTime,
     /// Unix user id of its programs on workers that run as root.
@@ -263,16 +263,16 @@ pub struct AccountRecord {
 pub struct KeyRecord {
     pub key: ClientKey,
     pub kind: KeyKind,
-    /// Of its holder, or of those whom an invitation admits.
+    /// Role of the key's holder, or of the processes that an invitation admits.
     pub role: Role,
-    /// What an access token allows.
+    /// Permissions of an access token.
     pub scope: Scope,
     pub added_at: WallTime,
     /// When an invitation or a token expires; zero = never.
     pub ends_at: WallTime,
     /// Keys that an invitation can still admit.
     pub uses_left: u32,
-    /// What a token is for, in the words of its owner.
+    /// The owner's description of a token.
     pub note: String,
 }
 
@@ -280,7 +280,7 @@ pub struct KeyRecord {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EventRecord {
     pub at: WallTime,
-    /// Who made the request; 0 = an operator.
+    /// The account that made the request; 0 = an operator.
     pub account: u64,
     pub text: String,
 }
@@ -335,7 +335,7 @@ impl ChunkRecord {
     }
 }
 
-/// A file, as the masters know it.
+/// The masters' record of a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileRecord {
     pub file: FileId,
@@ -372,7 +372,7 @@ pub struct StatusRecord {
     pub files: u64,
     pub log_first_index: u64,
     pub snapshot_index: u64,
-    /// Files with fewer copies than there should and could be.
+    /// Files with fewer copies than configured, although there are enough storage nodes.
     pub files_short: u64,
     /// Files without any copy.
     pub files_lost: u64,

@@ -1,5 +1,5 @@
-//! What a cluster has done since it was founded, for monitoring. The masters count it in their log, so the numbers continue
-//! when another master leads.
+//! A cluster's totals since its creation, for monitoring. They are derived from the masters' log, so they survive a
+//! change of leader.
 
 use crate::encoding::{Encoding, encode_fields, export_encoding};
 use crate::{DecodeError, Reader, Writer};
@@ -66,7 +66,7 @@ pub struct Totals {
     pub ran: DurationCounts,
     /// CPU time of these attempts, in microseconds.
     pub cpu_us: u64,
-    /// Stored files with outputs.
+    /// Total size of the stored output files, in bytes.
     pub output_bytes: u64,
 }
 

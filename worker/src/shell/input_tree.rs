@@ -152,6 +152,6 @@ mod tests {
             .expect("a cache");
         let plain = b"plain text, and nothing that looks like a tree".to_vec();
         let why = write_out(&cache, plain, &dir.path().join("in"), &Mutex::new(()), |_, _| Ok(()));
-        assert_eq!(why, Err("it is no tree: it does not begin as one".into()));
+        assert_eq!(why, Err("not a tree: the magic number is wrong".into()));
     }
 }
