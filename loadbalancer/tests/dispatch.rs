@@ -296,7 +296,7 @@ fn chunks_that_fill_only_the_slots_are_not_retracted() {
 }
 
 #[test]
-fn a_job_with_dependencies_starts_only_what_the_masters_release() {
+fn a_job_with_dependencies_starts_only_released_chunks() {
     let mut scenario = a_load_balancer();
     let mut one = Worker::number(1);
     scenario.join(&mut one);
@@ -309,7 +309,7 @@ fn a_job_with_dependencies_starts_only_what_the_masters_release() {
 }
 
 #[test]
-fn a_held_job_starts_nothing_and_takes_back_what_is_queued() {
+fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
     let mut scenario = a_load_balancer();
     let mut one = Worker::number(1);
     scenario.join(&mut one);
@@ -333,8 +333,8 @@ fn a_held_job_starts_nothing_and_takes_back_what_is_queued() {
     assert!(assigns(&scenario.sent()));
 }
 
-/// A worker holds two chunks, and the first fails. `waits` are the attempts that follow it in the log, and how long each
-/// waits, in milliseconds.
+/// A worker holds two chunks, and the first fails. `waits` lists the following attempts in the log, each with its delay
+/// in milliseconds.
 fn after_a_failure(waits: &[(u32, u64)]) -> (Scenario, Worker) {
     let mut scenario = a_load_balancer();
     let mut one = Worker::number(1);
@@ -372,7 +372,7 @@ fn a_chunk_that_another_primary_started_again_has_the_latest_attempt() {
 }
 
 #[test]
-fn a_placed_job_runs_only_on_its_nodes_also_if_they_serve_another_account() {
+fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
     let mut scenario = a_load_balancer();
     let (mut one, mut two) = (Worker::number(1), Worker::number(2));
     (one.credit, two.credit) = (0, 0);
@@ -394,7 +394,7 @@ fn a_placed_job_runs_only_on_its_nodes_also_if_they_serve_another_account() {
 }
 
 #[test]
-fn an_exclusive_job_has_its_node_for_itself_until_it_ends() {
+fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
     let mut scenario = a_load_balancer();
     let mut one = Worker::number(1);
     scenario.join(&mut one);
@@ -405,7 +405,7 @@ fn an_exclusive_job_has_its_node_for_itself_until_it_ends() {
     scenario.submit(j(2), 1);
     scenario.log(&[LogEvent::JobPlaced { job: j(2), nodes: vec![w(1)], is_exclusive: true }]);
     let sent = scenario.sent();
-    // What has not started of the other job is taken back.
+    // The other job's unstarted chunks are retracted.
     assert!(matches!(sent[..], [.., Output::Retract { job, .. }] if job == j(1)), "{sent:?}");
     // A load balancer that starts now learns the same from a snapshot.
     let (first, second) = (submit(j(1), 8, &JobSpec::default()), submit(j(2), 1, &JobSpec::default()));

@@ -108,7 +108,7 @@ fn a_worker_that_was_stopped_and_started_again_has_not_crashed() {
     scenario.submit(j(1), 2);
     scenario.accept(&mut one, 1, 0, j(1), r(0, 2));
     scenario.sent();
-    // The message of the new boot is faster than the last one of the old boot.
+    // The new boot's message arrives before the old boot's last one.
     let new = Inventory { boot: BootNonce(2), epoch: scenario.epoch, ..Inventory::DEFAULT };
     scenario.receives(one.peer, &new.frame(w(1), &[]));
     let stopped = Inventory { boot: BootNonce(1), flags: INVENTORY_STOPPED, ..Inventory::DEFAULT };
@@ -121,10 +121,10 @@ fn a_worker_that_was_stopped_and_started_again_has_not_crashed() {
 }
 
 #[test]
-fn a_worker_gets_and_holds_only_chunks_of_those_whom_it_serves() {
+fn a_worker_gets_and_holds_only_chunks_of_accounts_that_it_serves() {
     let mut scenario = a_load_balancer();
     scenario.submit(j(1), 2);
-    // One has not registered, and the other serves somebody else.
+    // One worker has not registered, and the other serves another account.
     let (mut one, mut two) = (Worker::number(1), Worker { account: 7, ..Worker::number(2) });
     (one.epoch, one.credit) = (scenario.epoch, 2);
     two.credit = 2;
@@ -368,7 +368,7 @@ fn unexpected_and_malformed_messages_are_refused() {
 }
 
 #[test]
-fn a_worker_that_was_thought_lost_is_asked_what_it_still_runs() {
+fn a_worker_that_was_considered_lost_is_asked_for_an_inventory() {
     let mut scenario = a_load_balancer();
     let mut one = Worker::number(1);
     scenario.join(&mut one);

@@ -5,7 +5,7 @@
 //! name = "m1"                              # shown to users
 //! # node = "6e4cd0a6-…"                    # uuid for a new data directory; random by default
 //! certificate = "keys/m1.key_secret"       # this master's certificate with its secret key (ZeroMQ format)
-//! # certificates_dir = "keys"              # public certificates (*.key) of the first nodes and operators; others are invited
+//! # certificates_dir = "keys"              # public certificates (*.key) of the first nodes and operators
 //! bind = "tcp://0.0.0.0:7001"              # address of the control socket
 //! # endpoint = "tcp://10.0.0.1:7001"       # address at which others reach it, if it differs from `bind`
 //! # raft_bind = "tcp://0.0.0.0:7002"       # address for other masters; required in a group of several
@@ -13,7 +13,7 @@
 //! # metrics = "127.0.0.1:9100"             # serves metrics at http://…/metrics in OpenMetrics format; off by default
 //! receipt_key = "receipt.key"              # 64 hexadecimal digits, the same for all storage nodes and masters
 //! # copies = 2                             # storage nodes that keep each file; the same for all masters
-//! # free_bytes_min = 67108864              # below this free space no new jobs, below a quarter of it nothing
+//! # free_bytes_min = 67108864              # below this, new jobs are refused; below a quarter of it, all writes
 //!
 //! # [[masters]]                            # the other founders; masters added later are found automatically
 //! # node = "00112233-4455-6677-8899-aabbccddeeff"
@@ -48,7 +48,7 @@
 //!
 //! # [retention]                            # in seconds
 //! # jobs_s = 2592000                       # delete ended jobs and their outputs after this time
-//! # remains_s = 259200                     # delete what failed attempts and canceled chunks left after this time
+//! # remains_s = 259200                     # delete outputs of failed attempts and canceled chunks after this time
 //! # idle_files_s = 86400                   # delete unused files after this time, unless pinned
 //! ```
 //!

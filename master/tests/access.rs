@@ -1,4 +1,4 @@
-//! Who may do what: each request as owner, as another account, as an operator, and with an invitation or a revoked key.
+//! Access control: each request as the owner, another account and an operator, and with an invitation or a revoked key.
 
 use crate::support::frames::*;
 use crate::support::*;
@@ -72,7 +72,7 @@ fn an_invitation_admits_one_key_until_it_expires() {
     master.receives_from(OPERATOR, change(ACCESS_INVITE, INVITATION, "ann"));
     assert_eq!(master.admitted, [INVITATION]);
     let refused = master.receives_from(INVITATION, submit(1, J1, &a_spec(1)));
-    assert!(refused[0].contains("an invitation only admits a new key"), "{refused:?}");
+    assert!(refused[0].contains("an invitation can only register a new key"), "{refused:?}");
     for changed in [1, 0] {
         let joined = master.receives_from(INVITATION, change(ACCESS_JOIN, ANN, ""));
         assert_eq!(joined, [format!("1: committed #1 changed {changed}")], "a repetition is harmless");
@@ -86,7 +86,7 @@ fn an_invitation_admits_one_key_until_it_expires() {
     master.wait(Duration::from_secs(61));
     let refused = master.receives_from(late, change(ACCESS_JOIN, BOB, ""));
     assert!(refused[0].contains("has expired"), "{refused:?}");
-    assert!(master.receives_from(OPERATOR, change(ACCESS_JOIN, BOB, ""))[0].contains("no invitation"));
+    assert!(master.receives_from(OPERATOR, change(ACCESS_JOIN, BOB, ""))[0].contains("not an invitation"));
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn the_job_of_another_account_does_not_exist() {
 }
 
 #[test]
-fn nobody_can_take_the_idempotency_key_of_another_account() {
+fn an_account_cannot_take_the_idempotency_key_of_another() {
     let mut master = ann_and_bob();
     let keyed = |account| JobId::keyed(wire::Hash([3; 32]), account);
     for id in [keyed(0), keyed(name("ann")), keyed(name("ann")).part(wire::Hash([4; 32]))] {
@@ -133,7 +133,7 @@ fn nobody_can_take_the_idempotency_key_of_another_account() {
 }
 
 #[test]
-fn lists_have_ones_own_jobs_and_hide_what_others_run() {
+fn job_lists_show_own_jobs_and_hide_the_commands_of_others() {
     let mut master = ann_and_bob();
     let list = |flags| query(Subject::Jobs, [0; 16], QUERY_ALL | flags, "");
     assert_eq!([ANN, BOB, OPERATOR].map(|key| asks(&mut master, key, list(0))), [Ok(1), Ok(0), Ok(0)]);
@@ -150,7 +150,7 @@ fn lists_have_ones_own_jobs_and_hide_what_others_run() {
 }
 
 #[test]
-fn only_operators_change_nodes_accounts_and_who_pays() {
+fn only_operators_change_nodes_accounts_and_payers() {
     let mut master = ann_and_bob();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     let drain = ChangeNode { request: 2, subject: W1, change: NODE_DRAIN, ..ChangeNode::DEFAULT }.frame(CLIENT, b"");
@@ -198,7 +198,7 @@ fn a_revoked_key_has_no_rights_and_a_removed_account_no_jobs() {
     assert_eq!(master.crash_and_restart().admitted.len(), 3, "both keys, to answer them, and the invitation of bob");
 }
 
-/// A request for an access token of an account that ends after a minute.
+/// A request for an account's access token that expires after a minute.
 fn a_token(key: ClientKey, account: &str, scope: Scope) -> Vec<u8> {
     let fixed =
         ChangeAccess { request: 1, change: ACCESS_TOKEN, public_key: key, seconds: 60, ..ChangeAccess::DEFAULT };
@@ -206,7 +206,7 @@ fn a_token(key: ClientKey, account: &str, scope: Scope) -> Vec<u8> {
 }
 
 #[test]
-fn keys_that_were_withdrawn_take_no_room() {
+fn withdrawn_keys_do_not_count_against_the_limit() {
     let mut master = ann_and_bob();
     let before = master.core.state().directory.admitted(Role::Master).len();
     for number in 0..150 {
@@ -231,7 +231,7 @@ fn the_accounts_of_operators_and_gateways_cannot_be_taken() {
 }
 
 #[test]
-fn an_access_token_ends_although_nothing_happens() {
+fn an_access_token_expires_even_if_the_log_is_idle() {
     let mut master = ann_and_bob();
     let token = ClientKey([50; 32]);
     let refused = master.receives_from(ANN, a_token(token, "ann", Scope::Admin));
@@ -245,7 +245,7 @@ fn an_access_token_ends_although_nothing_happens() {
     assert!(asks(&mut master, token, list()).is_err());
 }
 
-/// Whether the holder of the key may store files, and read this one, as storage nodes ask.
+/// Sends a storage node's query: may the holder of the key store files, and read this one?
 fn rights(master: &mut MasterUnderTest, key: ClientKey, file: FileId) -> u8 {
     let body = [&key.0[..], &FileId::NIL.0, &file.0].concat();
     let question = Query { request: 1, subject: Subject::Readable as u16, ..Query::DEFAULT }.frame(CLIENT, &body);
@@ -291,7 +291,7 @@ fn input_of(file: &StoredFile) -> JobSpec {
 }
 
 #[test]
-fn a_file_belongs_to_all_who_stored_it() {
+fn a_file_belongs_to_every_account_that_stored_it() {
     let mut master = ann_and_bob();
     let file = a_file(b"data");
     let delete = PinFile { request: 3, file_uuid: file.file, flags: PIN_DELETE, ..PinFile::DEFAULT }.frame(CLIENT, b"");

@@ -215,7 +215,7 @@ fn a_lost_attempt_is_retried_until_the_crash_limit() {
 }
 
 #[test]
-fn the_loss_of_a_stopped_worker_is_no_crash() {
+fn the_loss_of_a_stopped_worker_is_not_a_crash() {
     let mut replica = a_replica(JobSpec { crash_limit: 1, retries: 1, ..a_spec(1) });
     for attempt in 1..=3 {
         let stopped = Lost {
@@ -230,7 +230,7 @@ fn the_loss_of_a_stopped_worker_is_no_crash() {
         replica.one(stopped.frame(BALANCER, wire::record::records_bytes(&[an_item(J1, 0, 1, attempt)])));
         assert_eq!(replica.state_of(0), (None, attempt + 1, 0));
     }
-    // It is no failure of the chunk either, which still has its retry.
+    // Nor does it count as a failure of the chunk, which still has its retry.
     replica.one(failed(W1, J1, 4, &[a_run(0, &[exit(1)])]).frame());
     assert_eq!(replica.state_of(0), (None, 5, 0));
     replica.one(failed(W1, J1, 5, &[a_run(0, &[exit(1)])]).frame());
@@ -359,11 +359,11 @@ fn a_follower(count: u32, after: &[(DependencyKind, JobId)]) -> JobSpec {
 }
 
 #[test]
-fn chunks_are_released_when_those_that_they_follow_have_finished() {
+fn chunks_are_released_when_their_dependencies_have_finished() {
     let mut replica = a_replica(a_spec(4));
     replica.apply(&[succeeded(W1, J1, &[a_run(3, &[a_result()])]).frame()]);
     let each = a_follower(4, &[(DependencyKind::Each, J1)]);
-    // Chunks that follow a finished one are released at once.
+    // Chunks whose dependency has already finished are released at once.
     assert_eq!(replica.one(submit(1, J2, &each)).1, ["accepted 2", "released 3+1"]);
     assert_eq!(replica.one(submit(1, J3, &a_follower(2, &[(DependencyKind::Ok, J2)]))).1, ["accepted 3"]);
     let (_, events) = replica.one(succeeded(W1, J1, &[a_run(0, &[a_result(), a_result()])]).frame());
@@ -379,7 +379,7 @@ fn chunks_are_released_when_those_that_they_follow_have_finished() {
 }
 
 #[test]
-fn a_job_after_one_that_has_ended_starts_or_ends_at_once() {
+fn a_job_that_depends_on_an_ended_job_starts_or_ends_at_once() {
     let mut replica = a_replica(a_spec(1));
     replica.apply(&[failed(W1, J1, 1, &[a_run(0, &[exit(1)])]).frame()]);
     let cases = [

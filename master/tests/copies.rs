@@ -1,4 +1,4 @@
-//! Copies of a job: who runs them, and what becomes of a chunk when they differ.
+//! Copies of a job: their placement, and the outcome of a chunk when they differ.
 
 use master::core::entry::EpochGrant;
 use master::core::state::{AcceptedJob, RequestOutcome};
@@ -64,7 +64,10 @@ fn copies_run_on_workers_of_different_owners_instead_of_the_job() {
     let mut replica = Replica::default();
     replica.apply(&[hello(1, &a_node(W1, Role::Worker, 1)), submit(1, J1, &JobSpec { redundancy: 2, ..a_spec(1) })]);
     let refusal = format!("{:?}", replica.outcomes[1]);
-    assert!(refusal.contains("--redundancy 2 needs workers of 2 different owners, but here it can be 1"), "{refusal}");
+    assert!(
+        refusal.contains("--redundancy 2 needs workers of 2 different owners, but the maximum here is 1"),
+        "{refusal}"
+    );
     let copy = JobSpec { copy_of: J2, ..a_spec(1) };
     assert!(matches!(replica.one(submit(1, J1, &copy)).0, RequestOutcome::Refused(_)));
 }
@@ -85,7 +88,7 @@ fn a_chunk_ends_when_all_copies_have_run_it_and_equal_copies_are_deleted() {
 }
 
 #[test]
-fn the_majority_decides_and_who_differs_can_be_seen() {
+fn the_majority_decides_and_a_differing_copy_stays_visible() {
     let (mut replica, copies) = three_copies(2);
     reports(&mut replica, 0, &copies, 0, &[7, 8]);
     reports(&mut replica, 1, &copies, 0, &[9, 8]);
@@ -94,11 +97,11 @@ fn the_majority_decides_and_who_differs_can_be_seen() {
     assert_eq!(job.counts().job_state(), JobState::Finished);
     let results = job.results.read(job.range());
     assert_eq!(results[0].result.bundle.expect("an output").file, a_file(&[7]).file);
-    // What the second worker made stays, and can be read now.
+    // The second worker's copy is kept, and is now readable.
     assert!(replica.state.jobs.keys().all(|job| [J1, copies[1]].contains(job)));
     assert!(!replica.state.jobs[&copies[1]].is_hidden);
     let event = replica.state.admin_events.iter().next_back().expect("an event");
-    assert!(event.text.contains("differ from what the other copies of job 1 made, in 1 chunks"), "{}", event.text);
+    assert!(event.text.contains("differ from those of the other copies of job 1 in 1 chunks"), "{}", event.text);
 }
 
 #[test]
@@ -136,7 +139,7 @@ fn failures_and_lost_workers_are_outputs_too() {
 }
 
 #[test]
-fn a_canceled_job_takes_its_copies_with_it() {
+fn canceling_a_job_ends_its_copies() {
     let (mut replica, copies) = three_copies(4);
     reports(&mut replica, 0, &copies, 0, &[7]);
     replica.apply(&[cancel(1, J1, 0, 2)]);
@@ -158,7 +161,7 @@ fn a_new_worker_helps_with_one_of_the_copies() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// In any order, each chunk ends once, and with what most copies made. `Replica` checks the state after each entry.
+    /// In any order, each chunk ends once, with the majority's output. `Replica` checks the state after each entry.
     #[test]
     fn every_chunk_gets_the_output_of_the_majority(
         steps in prop::collection::vec((0..3usize, 0..4u32, 0..3u8), 1..40),

@@ -51,13 +51,13 @@ fn the_jobs_of_a_graph_get_the_numbers_after_its_own() {
 }
 
 #[test]
-fn one_wrong_job_refuses_the_whole_graph() {
+fn a_graph_with_one_invalid_job_is_refused() {
     let mut state = State::default();
     let (first, last) = (JobId([0xD1; 16]), JobId([0xD2; 16]));
     let unlike = JobSpec { after: after(DependencyKind::Each, first).after, ..a_spec(3) };
     let wrong = [
         vec![(first, a_spec(1)), (last, after(DependencyKind::Ok, J1))],
-        // Only earlier jobs can be followed, so there are no circles.
+        // A job can depend only on earlier jobs, so there are no cycles.
         vec![(first, after(DependencyKind::Ok, last)), (last, a_spec(1))],
         vec![(first, a_spec(1)), (last, unlike)],
         vec![(first, a_spec(1)), (first, a_spec(1))],

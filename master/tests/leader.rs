@@ -18,7 +18,7 @@ fn a_repeated_submit_gets_the_same_answer_without_an_entry() {
     let index = master.core.state().index;
     assert_eq!(master.receives(W1_PEER, submit(2, J1, &a_spec(4))), ["3: job_accepted #2 number 1"]);
     let other = master.receives(CLIENT_PEER, submit(3, J1, &a_spec(5)));
-    assert_eq!(other, [format!("1: error exists_different #3: job {J1} is job 1 already, with other content")]);
+    assert_eq!(other, [format!("1: error exists_different #3: job {J1} already exists as job 1, with other content")]);
     assert_eq!(master.core.state().index, index);
 }
 
@@ -126,7 +126,7 @@ fn frequent_results_share_an_entry_and_delay_no_other_requests() {
 }
 
 #[test]
-fn what_runs_left_is_deleted_first_when_storage_is_full() {
+fn remains_are_deleted_first_when_storage_is_full() {
     let mut master = a_master().build();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1)).registers(W2_PEER, &a_node(STORAGE, Role::Storage, 1));
     for (number, job) in [(1, J1), (2, J2)] {

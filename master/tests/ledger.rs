@@ -277,7 +277,7 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
             .expect("a contribution")
             .total_time
     };
-    // Nobody is paid for more time than has passed.
+    // A worker is never paid for more time than has passed.
     master.wait(Duration::from_secs(1));
     let first = succeeded(W1, J1, &[a_run(0, &[used(100), used(0)])]).number(1);
     master.receives(W1_PEER, first.frame());
@@ -436,7 +436,7 @@ fn a_shard_with_too_many_rows_is_archived_permanently() {
 }
 
 #[test]
-fn an_offer_binds_the_worker_that_its_owner_has_brought() {
+fn an_offer_binds_the_sellers_own_worker() {
     let mut master = a_master_with_money();
     let (invitation, key) = (ClientKey([120; 32]), ClientKey([20; 32]));
     let (account, role) = (name("bob").0, Role::Worker as u8);
@@ -494,7 +494,7 @@ fn the_journal_is_read_in_parts() {
 }
 
 #[test]
-fn the_uptime_of_workers_for_sale_is_what_the_masters_hear() {
+fn the_uptime_of_market_workers_comes_from_their_heartbeats() {
     let mut master = a_master_with_money();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     does(&mut master, 2, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
@@ -515,7 +515,7 @@ fn the_uptime_of_workers_for_sale_is_what_the_masters_hear() {
 }
 
 #[test]
-fn rows_move_only_to_a_file_that_has_them() {
+fn rows_are_archived_only_in_a_file_that_contains_them() {
     let mut master = a_master_with_a_long_shard();
     let content = ledger_of(&master).shard_content(SHARD);
     let digest = ledger::action::text::hex(&ledger::StoredShard::new(SHARD, [0; 16], &content).digest);
@@ -529,7 +529,7 @@ fn rows_move_only_to_a_file_that_has_them() {
         master.receives(CLIENT_PEER, record_file(10, file));
     }
     let refused = master.receives(CLIENT_PEER, command(&master, 11, 9, Kind::PushCold, &push(&other)));
-    assert!(refused[0].contains("is not what shard"), "{refused:?}");
+    assert!(refused[0].contains("does not match shard"), "{refused:?}");
     assert_eq!(ledger_of(&master).rows().count(), 3);
     assert_eq!(
         master.receives(CLIENT_PEER, command(&master, 12, 9, Kind::PushCold, &push(&right))),
@@ -571,7 +571,7 @@ fn rows_loaded_from_a_file_stay_in_memory_for_a_while() {
 }
 
 #[test]
-fn an_answer_that_is_too_long_is_an_error_for_the_one_who_asked() {
+fn an_oversized_answer_is_reported_to_the_client_as_an_error() {
     let mut master = a_master_with_money();
     asks(&mut master, 3, Kind::StartPackage, &json!({ "name": "workloadmanager" }));
     let node = offer_node(&mut master);
@@ -599,7 +599,7 @@ fn offer_node(master: &mut MasterUnderTest) -> String {
     for (cpus, memory) in [(5, 1_024), (4, 1_025)] {
         let body = packed(Kind::RegisterNode, &offer(cpus, memory));
         let refusal = master.receives(CLIENT_PEER, command(master, 6, 6, Kind::RegisterNode, &body));
-        assert!(refusal[0].contains("has 4 CPUs and 1024 MiB of memory: offer no more"), "{refusal:?}");
+        assert!(refusal[0].contains("has 4 CPUs and 1024 MiB of memory: offer at most that"), "{refusal:?}");
     }
     does(master, 6, Kind::RegisterNode, offer(4, 1_024));
     ledger::node_id(&ledger::action::public_key(&OPERATOR))

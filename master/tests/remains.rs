@@ -1,4 +1,4 @@
-//! What runs leave besides the results of their chunks: it is kept, and never changes a state.
+//! Remains: outputs that are not a chunk's result are kept, and never change its state.
 
 use crate::support::frames::*;
 use master::core::entry::{ArchivedSegment, EpochGrant, Expiry};
@@ -37,7 +37,7 @@ impl Log {
         self.writes(worker, attempt, cause, content, 1_000)
     }
 
-    /// The same after this time.
+    /// Like `ends`, with the given run time.
     fn writes(&mut self, worker: NodeId, attempt: u32, cause: Cause, content: &[u8], duration_us: u64) -> u64 {
         let file = a_file(content);
         let bundle = Bundle { file: file.file, stdout_length: 1, ..Bundle::default() };
@@ -145,7 +145,7 @@ fn remains_are_deleted_before_their_job_or_with_it() {
     assert_eq!(log.needed_by(b"b"), 0);
 }
 
-/// What a running program has written so far.
+/// Marks the partial output of a running program.
 const SO_FAR: Cause = Cause::WorkerLost;
 
 #[test]
@@ -163,7 +163,7 @@ fn a_later_save_replaces_an_earlier_one_and_frees_its_file() {
 }
 
 #[test]
-fn a_result_replaces_what_was_saved_of_its_run() {
+fn a_result_replaces_the_partial_output_of_its_run() {
     for cause in [Cause::None, Cause::Exit] {
         let mut log = Log::new(a_spec(1));
         log.writes(W1, 1, SO_FAR, b"a", 30);
@@ -174,7 +174,7 @@ fn a_result_replaces_what_was_saved_of_its_run() {
 }
 
 #[test]
-fn a_chunk_that_failed_with_its_worker_keeps_what_the_worker_finds_later() {
+fn a_chunk_lost_with_its_worker_keeps_output_that_is_recovered_later() {
     let mut log = Log::new(JobSpec { crash_limit: 1, ..a_spec(1) });
     log.apply(EpochGrant { load_balancer: BALANCER, boot: boot(1), epoch: 1 }.frame());
     log.apply(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, 1)]));

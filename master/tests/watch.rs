@@ -66,7 +66,7 @@ fn a_watcher_of_a_job_gets_only_its_events() {
     let mut master = a_master().build();
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(1)));
     master.receives(CLIENT_PEER, submit(2, J2, &a_spec(1)));
-    // They know the job, and may not see its environment.
+    // Watchers of a single job do not need its definition, and may not see its environment.
     assert_eq!(master.receives(W2_PEER, watch(1, 2, Some(J1), 0)), [""; 0]);
     assert_eq!(master.receives(W2_PEER, watch(2, 4, Some(J1), 0)), [""; 0]);
     assert_eq!(master.receives(CLIENT_PEER, cancel(3, J2, 0, 1)), ["1: committed #3 changed 1"]);

@@ -1,4 +1,4 @@
-//! Clients of accounts read only what the masters allow.
+//! Accounts can read only the files that the masters allow.
 
 use content::hash_bytes;
 use wire::limit::WHOLE_FILE_SIZE_MAX;
@@ -19,7 +19,7 @@ fn read() -> Vec<u8> {
     FileRequest { file_uuid: file(), request: 5, ..FileRequest::DEFAULT }.frame(CLIENT, &[])
 }
 
-/// The masters answer their n-th question.
+/// The masters answer the n-th query.
 fn answer(node: &mut Scenario, request: u64, bits: &[u8]) -> Vec<String> {
     let fixed = Answer { request, subject: Subject::Readable as u16, num_records: 1, ..Answer::DEFAULT };
     node.receives(M1, &fixed.frame(MASTER, bits))
@@ -49,7 +49,7 @@ fn a_file_is_read_after_the_masters_have_agreed() {
         assert!(served.len() == 1 && served[0].contains(" read "), "{served:?}");
         assert!(answer(&mut node, number, &[1]).is_empty(), "answered twice");
     }
-    // Operators and nodes are not asked about.
+    // Requests of operators and nodes need no query.
     assert!(node.receives(wire::PeerId(9), &read())[0].contains(" read "));
 }
 

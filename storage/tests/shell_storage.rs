@@ -231,7 +231,7 @@ fn a_short_request_for_a_large_file_is_refused_with_advice() {
     assert_eq!(fetch(&mut holder, &stored, Some((65 * MIB as u64 - 2, 2))), Ok(vec![0, 0]));
 }
 
-/// Flips a bit of a stored file behind the back of the storage node.
+/// Flips a bit of a stored file directly on disk.
 fn flip(site: &Site, file: FileId, at: u64) -> std::path::PathBuf {
     use std::os::unix::fs::{FileExt, PermissionsExt};
     let name = file.to_string();

@@ -141,7 +141,8 @@ pub fn most_of_three_copies_decide_and_the_other_one_can_be_seen(dev: &Dev) {
     let differing: Vec<String> = copies.map(|copy| copy["number"].to_string()).collect();
     assert_eq!(differing.len(), 1, "equal copies are deleted");
     assert!(dev.zg(&["job", "logs", &differing[0]]).text().contains('4'));
-    dev.zg(&["submit", "--redundancy", "5", "--", "true"]).expect_error(2, &["5 different owners", "4 at most"]);
+    dev.zg(&["submit", "--redundancy", "5", "--", "true"])
+        .expect_error(2, &["5 different owners", "the maximum here is 4"]);
 }
 
 /// The senders of the letters to an account.

@@ -46,7 +46,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     let offer = |cpus| {
         [&["reservation", "add-node", "worker1", "--account", "node", "--as", "farmer"][..], &size(cpus)].concat()
     };
-    dev.zg(&offer("4000")).expect_error(2, &["worker1 has", "offer no more"]);
+    dev.zg(&offer("4000")).expect_error(2, &["worker1 has", "offer at most that"]);
     dev.json(&offer("1"));
 
     let root = dev.folder().join("page/root");

@@ -45,7 +45,7 @@ type Rank = (Reverse<i64>, u64, u64, JobId);
 impl LoadBalancer {
     /// Assigns as many chunks as there is room for.
     pub(super) fn dispatch(&mut self) {
-        // Assignments need the key of the seals, which the welcome brings.
+        // Assignments need the sealing key, which arrives in `node_welcome`.
         if self.primary.is_none() || !self.masters.is_registered() {
             return;
         }
@@ -122,7 +122,7 @@ impl LoadBalancer {
             && worker.unanswered.len() < UNANSWERED_MAX
     }
 
-    /// Takes back the chunks that workers have not started and will not start soon.
+    /// Retracts the chunks that workers have not started and will not start soon.
     fn retract_from_leaving(&mut self) {
         let leaving = self
             .workers
@@ -136,7 +136,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Lets failed chunks start again whose time has come.
+    /// Releases failed chunks whose retry delay has passed.
     fn end_delays(&mut self) {
         while let Some((until, job)) = self.log.delays.first().copied() {
             if until > self.now {
@@ -147,7 +147,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Takes back the chunks of held jobs that have not started, and those that a reserved worker should not start.
+    /// Retracts unstarted chunks of held jobs, and chunks that a reserved worker should not start.
     fn retract_held(&mut self) {
         let is_reserved = |worker: &WorkerView| worker.is_reserved || !worker.services.is_empty();
         if !self.log.jobs.values().any(JobView::is_held) && !self.workers.values().any(is_reserved) {
@@ -166,7 +166,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Takes back half of a long queue if another job is starved by it.
+    /// Retracts half of a long queue if it starves another job.
     ///
     /// Workers offer room for a tenth of a second of work, estimated from earlier chunks. After many short chunks, the
     /// long chunks of another job can fill their queues for a long time.
@@ -198,7 +198,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Takes back chunks for workers that have a free slot when no unheld chunks are left.
+    /// Retracts chunks for workers that have a free slot when no unheld chunks are left.
     fn retract_for_idle(&mut self, usable: &[NodeId]) {
         let is_idle = |worker: &WorkerView| worker.room() > 0 && worker.held.count() < worker.slots(ONE_CPU);
         let idle: Vec<NodeId> = usable.iter().filter(|node| is_idle(&self.workers[node])).copied().collect();

@@ -143,7 +143,7 @@ impl LoadBalancer {
         self.release(job, &freed);
     }
 
-    /// Marks the workers on which jobs have been placed that tolerate no others, and lists their reserved containers.
+    /// Marks the workers that exclusive jobs are placed on, and lists each worker's reserved containers.
     fn reserve_workers(&mut self) {
         let exclusive = self.log.jobs.values().filter(|view| view.is_exclusive);
         let reserved: BTreeSet<NodeId> = exclusive.flat_map(|view| view.nodes.iter().flatten()).copied().collect();

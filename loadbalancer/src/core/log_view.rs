@@ -44,16 +44,16 @@ pub struct JobView {
     pub num_input_files: u64,
     pub chunk_count: u32,
     pub cpus_milli: u32,
-    /// It runs in a container image.
+    /// True if the job runs in a container image.
     pub has_image: bool,
     pub control: JobControl,
-    /// The only nodes that may run it; `None` = all that serve its owner.
+    /// The only nodes that may run the job; `None` = all nodes that serve its owner.
     pub nodes: Option<BTreeSet<NodeId>>,
-    /// These nodes start nothing else meanwhile.
+    /// True if `nodes` start no other job while this one is live.
     pub is_exclusive: bool,
-    /// It is a reserved container: its nodes keep its resources free for it.
+    /// True for a reserved container, whose nodes keep resources free for it.
     pub is_service: bool,
-    /// As in the spec, which workers know: in milliseconds, 0 = no limit.
+    /// The time limit in the spec that workers have, in milliseconds; 0 = no limit.
     pub submitted_time_limit_ms: u64,
     /// Chunks that have not ended and wait for nothing but a worker.
     pub pending: ChunkSet,
@@ -110,7 +110,7 @@ impl JobView {
         &self.frame[self.body_start..]
     }
 
-    /// The time limit of chunks as `worker_request` has it, in milliseconds.
+    /// The time limit to send in `worker_request`, in milliseconds.
     pub fn time_limit_ms(&self) -> u64 {
         if self.control.time_limit_ms == 0 { u64::MAX } else { self.control.time_limit_ms }
     }
@@ -123,12 +123,12 @@ impl JobView {
         })
     }
 
-    /// True if nothing of the job may be started now.
+    /// True if no chunk of the job may start now.
     pub fn is_held(&self) -> bool {
         self.control.is_held || self.control.begin_at != WallTime(0)
     }
 
-    /// These chunks have failed, and start no earlier than at this time.
+    /// Delays the retry of these failed chunks until the given time.
     pub fn delay(&mut self, range: ChunkRange, until: Instant) {
         let free: ChunkSet = self.unheld.ranges_in(range).collect();
         for range in free.ranges() {
@@ -138,14 +138,14 @@ impl JobView {
         self.delayed.entry(until).or_default().union_with(&free);
     }
 
-    /// Chunks whose time has come may start.
+    /// Releases the chunks whose retry delay has passed.
     pub fn end_delays(&mut self, now: Instant) {
         while let Some(due) = self.delayed.first_entry().filter(|due| *due.key() <= now) {
             due.remove().ranges().for_each(|range| self.release(range));
         }
     }
 
-    /// These chunks no longer wait for other jobs, or after a failure.
+    /// Makes these chunks pending: their dependencies are met, or their retry delay has passed.
     pub fn release(&mut self, range: ChunkRange) {
         self.pending.insert(range);
         self.unheld.insert(range);

@@ -39,7 +39,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Sends a heartbeat to every master, since each may lead next and should have heard from this boot by then.
+    /// Sends a heartbeat to every master, since any of them may lead next and should know this boot by then.
     pub(super) fn send_heartbeat(&mut self) {
         let is_up = |last_heard: Instant| self.now.since(last_heard) < QUIET_AFTER;
         let up = self.workers.values().filter(|worker| worker.peer.is_some() && is_up(worker.last_heard));
@@ -58,8 +58,8 @@ impl LoadBalancer {
         self.timers.set(Timer::Heartbeat, self.now + self.config.timings.heartbeat_interval);
     }
 
-    /// The chunks that workers reported as running. Some have ended since: then the worker runs the next ones by now, so
-    /// masters count these instead. A worker is believed only for jobs that it serves.
+    /// The chunks that workers reported as running. If one has ended since, its worker runs the next by now, so masters
+    /// still count it. A worker's report is trusted only for jobs that it serves.
     fn running_items(&self) -> Vec<RunningItem> {
         let serves = |worker: &WorkerView, job| self.log.jobs.get(&job).is_some_and(|view| worker.serves(view));
         let heard = self.workers.iter().filter(|(_, worker)| self.now.since(worker.last_heard) < QUIET_AFTER);

@@ -17,7 +17,7 @@ impl LoadBalancer {
     pub(super) fn register_boot(&mut self, node: NodeId, boot: BootNonce) -> bool {
         let resend_wait = self.config.timings.resend_wait;
         let worker = self.workers.entry(node).or_insert_with(|| WorkerView::new(node, self.now, resend_wait));
-        // A peer that knows only the seed's structs sends no boot.
+        // A peer that implements only the original (seed) protocol sends no boot.
         if boot == worker.boot || boot == BootNonce::NONE {
             return true;
         }
@@ -66,8 +66,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Requests inventories as long as the worker counts as holding chunks at an attempt that is over: their results
-    /// may be confirmed and forgotten already.
+    /// Requests inventories while the worker is recorded as holding chunks at a finished attempt: it may already have
+    /// discarded their confirmed results.
     fn request_inventory_if_stale(&mut self, node: NodeId) {
         let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else { return };
         // This includes our own assignments: a snapshot may have skipped the entry that released them.

@@ -34,7 +34,8 @@ impl LoadBalancer {
                 let items = &items[..items.len().min(RUNNING_ITEMS_MAX)];
                 let worker = self.worker(node);
                 worker.running = items.to_vec();
-                // It was thought lost, and its chunks have ended or run elsewhere. Its inventory shows what to kill.
+                // The worker was considered lost, and its chunks have ended or run elsewhere. Its inventory shows which
+                // to kill.
                 let is_held = |item: &ChunkItem| worker.held.pieces(item.job(), item.range()).next().is_some();
                 if let (false, Some(epoch)) = (items.iter().all(is_held), self.epoch()) {
                     self.request_inventory(node, epoch);
@@ -101,7 +102,7 @@ impl LoadBalancer {
             && let Some(worker) = self.workers.get_mut(&node)
             && worker.former.contains_key(&inventory.boot)
         {
-            // The next boot was faster than this message.
+            // The worker's next boot registered before this message arrived.
             worker.stopped.insert(inventory.boot);
         }
         if !self.on_message_from(from, node, inventory.boot) {
@@ -188,8 +189,8 @@ impl LoadBalancer {
         let sender = &self.workers[&node];
         for item in items {
             let (job, range) = (item.job(), item.range());
-            // A job that is not in our view has ended: the view includes all jobs of earlier epochs. Others' jobs are none
-            // of the worker's business.
+            // A job that is not in our view has ended: the view includes all jobs of earlier epochs. Jobs that the
+            // worker does not serve are treated the same way.
             let view = self.log.jobs.get(&job).filter(|view| sender.serves(view));
             let pending: Vec<ChunkRange> = view.map(|view| view.pending.ranges_in(range).collect()).unwrap_or_default();
             if item.state == holding::QUEUED || item.state == holding::RUNNING {
@@ -295,7 +296,7 @@ impl LoadBalancer {
             worker.unanswered.get(&sequence),
             Some(NumberedCommand::Assign { job: assigned, .. }) if *assigned == job
         );
-        // Once for each number. If that message is lost too, the ordinary resend repeats it.
+        // Resend once per sequence number. If that message is lost too, the ordinary resend repeats it.
         if is_assignment && worker.bodies.get(&job) != Some(&sequence) {
             worker.bodies.insert(job, sequence);
             self.resend(node);
@@ -354,7 +355,7 @@ fn unlisted(
     known.flat_map(|(range, _)| listed.gaps(range)).collect()
 }
 
-/// The parts of `range` without an assignment of ours, which is more reliable than a list.
+/// The parts of `range` that we have not assigned. Our own assignments are more reliable than a worker's list.
 fn unassigned(held: &HeldChunks, job: JobId, range: ChunkRange) -> Vec<ChunkRange> {
     let is_assigned = |held: &HeldState| match held.claim {
         Claim::Reported => false,

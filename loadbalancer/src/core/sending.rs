@@ -36,7 +36,7 @@ impl LoadBalancer {
         Sealer { node: self.config.node, worker, key: self.masters.seal_key() }
     }
 
-    /// Takes back the chunks of `range` that have not started.
+    /// Retracts the chunks of `range` that have not started.
     pub(super) fn retract(&mut self, node: NodeId, job: JobId, range: ChunkRange) {
         let epoch = self.epoch().expect("only a primary retracts");
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
@@ -115,11 +115,11 @@ impl LoadBalancer {
         }
     }
 
-    /// Sends a worker the time limit of a job, which also holds for running chunks.
+    /// Sends a worker the time limit of a job. The limit also applies to running chunks.
     pub(super) fn send_time_limit_to(&mut self, node: NodeId, job: JobId) {
         let (epoch, us) = (self.epoch(), self.config.node);
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
-        // A worker gets it after its first inventory of this epoch.
+        // The worker receives the limit after its first inventory of this epoch.
         let Some(epoch) = epoch.filter(|epoch| worker.inventory_epoch == *epoch) else { return };
         let sequence = worker.number(NumberedCommand::Limit { job });
         if let Some(to) = worker.peer {
@@ -162,7 +162,7 @@ impl LoadBalancer {
     }
 }
 
-/// The load balancer and a worker, with the key that seals what the worker gets.
+/// The load balancer and a worker, with the key that seals the worker's assignments.
 #[derive(Clone, Copy)]
 struct Sealer {
     node: NodeId,
@@ -209,7 +209,7 @@ fn request_frame(
     WorkerRequest { program_length, num_input_files, flags: 0, ..known }.frame(us, view.body())
 }
 
-/// A `worker_request` without chunks that sets the time limit of a job. Without a view of the job, it has none.
+/// A `worker_request` without chunks that sets the time limit of a job. Without a view of the job, it sets none.
 fn limit_frame(
     us: NodeId,
     worker: &WorkerView,

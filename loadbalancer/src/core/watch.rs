@@ -12,7 +12,7 @@ use super::{LoadBalancer, Timer};
 
 /// A watch without an answer is sent again after this time.
 const WATCH_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Parts of one answer. A longer one is ignored, and requested again.
+/// Maximum number of parts in one answer. A longer answer is ignored and requested again.
 const PARTS_MAX: usize = 4096;
 
 /// The open `watch`, and the parts of its answer so far.
@@ -20,7 +20,7 @@ const PARTS_MAX: usize = 4096;
 pub(super) struct LogWatch {
     /// Number of the open request; 0 = none.
     request: u64,
-    /// The master that it went to.
+    /// The master to which the request was sent.
     pub to: Option<PeerId>,
     /// In order.
     parts: Vec<Vec<u8>>,

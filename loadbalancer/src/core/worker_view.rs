@@ -190,21 +190,21 @@ pub struct WorkerView {
     /// Bytes.
     pub memory: u64,
     pub lacks_containers: bool,
-    /// The only account whose jobs it runs; 0 = all.
+    /// The only account whose jobs the worker runs; 0 = all.
     pub account: u64,
-    /// It only starts jobs that were placed on it.
+    /// True if the worker starts only jobs that were placed on it.
     pub is_reserved: bool,
-    /// The reserved containers that were placed on it.
+    /// The reserved containers that were placed on the worker.
     pub services: Vec<Reserved>,
-    /// An operator is stopping it.
+    /// True if an operator is draining the worker.
     pub is_draining: bool,
-    /// It starts nothing, because its disk is almost full.
+    /// True if the worker starts no chunks because its disk is almost full.
     pub is_full: bool,
     /// Time of the last message, or of registration if there was none.
     pub last_heard: Instant,
     /// The epoch of the last applied inventory; 0 = none from this boot in our epoch.
     pub inventory_epoch: u64,
-    /// It may hold chunks from earlier epochs that no inventory has listed yet.
+    /// True if the worker may hold chunks from earlier epochs that no inventory has listed yet.
     pub may_hold: bool,
     /// The next sequence number.
     pub next: u64,
@@ -214,7 +214,7 @@ pub struct WorkerView {
     pub unanswered: BTreeMap<u64, NumberedCommand>,
     /// Chunks in `unanswered`: they use up `credit` when the worker processes them.
     unanswered_chunks: u64,
-    /// Chunks that it could take when it had processed `acked`.
+    /// Number of chunks that the worker had room for after it processed `acked`.
     pub credit: u32,
     pub held: HeldChunks,
     /// Chunks of its earlier boots, until the log shows that they are lost.
@@ -237,7 +237,7 @@ pub struct WorkerView {
     pub resend_at: Option<Instant>,
     /// Time between the last two resends.
     pub resend_wait: Duration,
-    /// Boots that were stopped, and whose chunks are not all known to be lost.
+    /// Boots that were stopped, and whose chunks are not all recorded as lost yet.
     pub stopped: BTreeSet<BootNonce>,
     /// When its loss may be proposed (again).
     pub next_loss_at: Instant,
@@ -250,7 +250,7 @@ impl WorkerView {
         Self { node, last_heard: now, next: 1, resend_wait, ..Self::default() }
     }
 
-    /// True if it gets no new chunks, and those that it has not started go to others.
+    /// True if the worker gets no new chunks, and its unstarted chunks are reassigned.
     pub fn is_leaving(&self) -> bool {
         self.is_draining || self.is_full
     }
@@ -260,7 +260,7 @@ impl WorkerView {
         u64::from(self.credit).saturating_sub(self.unanswered_chunks)
     }
 
-    /// Chunks of the job that may still be sent. Reserved containers do not wait for the chunks of others.
+    /// Chunks of the job that may still be sent. Reserved containers do not wait for other jobs' chunks.
     pub fn room_for(&self, job: &JobView) -> u64 {
         if job.is_service { self.room().max(1) } else { self.room() }
     }
@@ -270,18 +270,18 @@ impl WorkerView {
         std::iter::once(&self.held).chain(self.former.values())
     }
 
-    /// Chunks of `cpus_milli` each that it runs at once.
+    /// Number of chunks of `cpus_milli` each that the worker runs at once.
     pub fn slots(&self, cpus_milli: u32) -> u64 {
         u64::from((self.cpus_milli / cpus_milli.max(1)).max(1))
     }
 
-    /// True if it can run chunks of the job.
+    /// True if the worker can run chunks of the job.
     pub fn fits(&self, job: &JobView) -> bool {
         self.has_size(job) && !(job.has_image && self.lacks_containers)
     }
 
-    /// True if it may run the job: because it serves its owner, or because the job was placed on it. Only its registration says
-    /// whom it serves.
+    /// True if the worker may run the job: it serves the job's owner, or the job was placed on it. The account that it
+    /// serves is taken only from its registration.
     pub fn serves(&self, job: &JobView) -> bool {
         let is_allowed = match &job.nodes {
             Some(nodes) => nodes.contains(&self.node),
@@ -290,8 +290,8 @@ impl WorkerView {
         self.registered != BootNonce::NONE && is_allowed
     }
 
-    /// True if it may start the job now. A worker that has just started gets its reserved containers before other jobs, or it
-    /// would have no room for them.
+    /// True if the worker may start the job now. A worker that has just started gets its reserved containers first,
+    /// because other jobs would leave no room for them.
     pub fn takes(&self, job: &JobView) -> bool {
         let has_got = |service: &Reserved| {
             let is_too_large = service.cpus_milli > self.cpus_milli || service.memory > self.memory;
@@ -305,7 +305,7 @@ impl WorkerView {
             && (job.is_service || self.services.iter().all(has_got))
     }
 
-    /// True if it has the CPUs and the memory that a chunk of the job needs, and may start it.
+    /// True if the worker has the CPUs and memory for a chunk of the job, and may start it.
     pub fn has_size(&self, job: &JobView) -> bool {
         let of_others = if job.is_service { &[][..] } else { &self.services };
         let cpus_milli: u32 = of_others.iter().map(|service| service.cpus_milli).sum();

@@ -23,8 +23,8 @@ use super::raft::raft_id;
 use super::state::{Caller, Membership, RequestOutcome};
 use super::{Core, access, task};
 
-/// What to do with a request. An outcome is the answer to a request that needs no entry: it was applied before, or has
-/// no effect.
+/// The result of checking a request. `Ok(None)` means that it needs a log entry. An outcome answers a request that
+/// needs none, because it was applied before or has no effect.
 type Check = Result<Option<RequestOutcome>, ErrorReply>;
 
 const PROPOSE: Check = Ok(None);
@@ -50,7 +50,7 @@ impl Core {
         };
         let check = match &parsed {
             _ if let Err(refused) = access::check(&self.state, sender, &parsed) => {
-                // An answer that is not confirmed yet is checked again.
+                // An unconfirmed answer is checked again later, so record only confirmed refusals.
                 if let (RequestOutcome::Refused(why), Caller::Account(account), true) = (&refused, by, is_current) {
                     self.refused.push(turn.wall, account, format!("refused: {why}"));
                 }
@@ -148,7 +148,7 @@ impl Core {
             | LogRequest::RunTask(..) => refuse(ErrorCode::NotAllowed, "only the leader makes this request"),
         };
         match check {
-            // If another master leads now, it may know better. A proposal needs no confirmation: it would fail.
+            // Another master may lead by now and have newer state. A proposal needs no confirmation: it would fail.
             Ok(Some(_)) | Err(_) if !is_current => self.answer_when_confirmed(received, turn),
             Ok(Some(outcome)) => self.answer(&reply, &outcome, self.state.index, turn),
             Err(error) => {
@@ -259,7 +259,7 @@ impl Core {
         self.check_fit(&submit.spec, owner, now)
     }
 
-    /// Refuses what no connected worker can run.
+    /// Refuses a job that no connected worker can run.
     fn check_fit(&self, spec: &JobSpec, owner: u64, now: Instant) -> Check {
         let is_alive = |node: NodeId| self.presence.is_alive(node, now, self.config.timings.grace_ms);
         let serves = |node: &NodeRecord| node.account == 0 || node.account == owner;
@@ -321,7 +321,7 @@ impl Core {
         Err(ErrorReply::new(ErrorCode::ReceiptInvalid, detail))
     }
 
-    /// True if load balancers have assigned all chunks of these results to the worker, at some time.
+    /// True if the seals prove that a load balancer assigned all chunks of these results to the worker.
     fn is_sealed(&self, results: &ResultBatch) -> bool {
         let ResultBatch { job, attempt, epoch, worker, ref seals, ref runs, .. } = *results;
         let key = content::seal_key(&self.config.receipt_key);
@@ -373,7 +373,7 @@ impl Core {
         PROPOSE
     }
 
-    /// Answers commands that have no effect without an entry.
+    /// Answers ledger commands that need no log entry.
     fn check_command(&mut self, command: &[u8]) -> Check {
         match &self.state.ledger {
             // After the leadership is confirmed, the command is checked again and gets the same answer.
@@ -395,7 +395,7 @@ impl Core {
     fn check_registration(&self, record: &NodeRecord) -> Check {
         let record = &self.state.as_known(record.clone());
         match self.state.nodes.get(&record.node) {
-            // If a newer boot is registered, the answer says so.
+            // If a newer boot is registered, the reply reports it.
             Some(known) if known.boot > record.boot || known == record => UNCHANGED,
             None if self.state.nodes.len() >= self.config.limits.nodes_max => {
                 refuse(ErrorCode::Busy, format!("{} nodes are registered, which is the limit", self.state.nodes.len()))
@@ -437,7 +437,7 @@ impl Core {
     fn check_removal(&mut self, node: NodeId) -> Check {
         if node == self.config.node {
             self.raft.transfer_leader();
-            return refuse(ErrorCode::NotReady, "this master leads and transfers leadership first: try again");
+            return refuse(ErrorCode::NotReady, "this master must transfer leadership first: try again");
         }
         let is_remaining =
             |(member, membership): &(&NodeId, &Membership)| **membership == Membership::Voter && **member != node;
@@ -447,7 +447,7 @@ impl Core {
         let up = remaining.iter().filter(is_up).count();
         if up * 2 <= remaining.len() {
             let detail = format!(
-                "only {up} of the {} remaining masters are up, which is no majority: start another one first",
+                "only {up} of the {} remaining masters are up, which is not a majority: start another one first",
                 remaining.len()
             );
             return refuse(ErrorCode::InvalidRequest, detail);
@@ -467,7 +467,7 @@ impl Core {
         }
         let grace = self.config.timings.grace_ms;
         let leading_since = self.leading_since.expect("only a leader checks requests");
-        // Otherwise a load balancer without connection to the workers would make all running jobs fail.
+        // Otherwise a load balancer that cannot reach the workers would make all running jobs fail.
         let contact = self.presence.last_contact(worker).filter(|_| newest == lost.worker_boot);
         let silence = now.since(contact.unwrap_or(leading_since).max(leading_since));
         if silence < grace {

@@ -1,7 +1,7 @@
-//! What each account may do. Operators and nodes may do what the role in their certificate allows.
+//! Access control for accounts. The rights of operators and nodes come from the role in their certificates.
 //!
-//! Requests that change the log are checked when the leader receives them, and again when they are applied, with the
-//! accounts and owners of that moment. What an account may not see does not exist for it.
+//! Requests that change the log are checked when the leader receives them, and again when they are applied, against the
+//! accounts and owners at that moment. A job or file that an account may not see is reported as nonexistent.
 
 use ledger::{Kind, Name, SignedCommand};
 use wire::record::NodeRecord;
@@ -29,7 +29,7 @@ pub fn check(state: &State, key: ClientKey, request: &LogRequest<'_>) -> Result<
         && state.jobs.get(job).is_some_and(|job| job.settings.port != 0)
     {
         return Err(RequestOutcome::not_allowed(
-            "a reserved container ends with its reservation: zg reservation sign-delete",
+            "to stop a reserved container, delete its reservation: zg reservation sign-delete",
         ));
     }
     match request {
@@ -64,7 +64,7 @@ pub fn check(state: &State, key: ClientKey, request: &LogRequest<'_>) -> Result<
         }
         LogRequest::ChangeAccess(change) => {
             let is_own = match change {
-                // For another machine of the same person, or workers that run only this person's jobs.
+                // An account may invite its own other machines, and workers that run only its jobs.
                 AccessChange::Invite(invited) => {
                     invited.account == account && matches!(invited.role, Role::Client | Role::Worker)
                 }
@@ -91,7 +91,7 @@ pub fn check(state: &State, key: ClientKey, request: &LogRequest<'_>) -> Result<
     }
 }
 
-/// Refuses what an access token does not allow.
+/// Refuses a request that is outside the scope of an access token.
 fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     let is_own = matches!(
         request,
@@ -115,7 +115,7 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
 fn check_worker(state: &State, account: u64, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     let is_own =
         |job: &JobId| state.jobs.get(job).is_none_or(|job| job.owner == account) || state.is_lent(account, *job);
-    // The key in its record says whom it serves.
+    // The key in the worker's record determines which account it serves.
     let has_own_key = |record: &NodeRecord| state.directory.account_of(record.public_key) == Some(account);
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
         || matches!(request, LogRequest::Results(results) if is_own(&results.job))
@@ -126,16 +126,16 @@ fn check_worker(state: &State, account: u64, request: &LogRequest<'_>) -> Result
     Err(RequestOutcome::not_allowed(format!("this worker serves only account {}", Name(account))))
 }
 
-/// Why this caller may not ask for anything.
+/// The reason to refuse all requests of this caller, if any.
 pub fn refusal(by: Caller) -> Option<&'static str> {
     match by {
         Caller::Operator | Caller::Account(_) | Caller::Worker(_) => None,
-        Caller::Invited(_) => Some("an invitation only admits a new key: run zg login"),
+        Caller::Invited(_) => Some("an invitation can only register a new key: run zg login"),
         Caller::Revoked => Some("this key was revoked: ask an operator for an invitation"),
     }
 }
 
-/// True if the account may see the command and results of a job: its owner, and those with whom the owner shares it.
+/// True if the caller may see the command and results of a job, because it owns the job or the job is shared with it.
 pub fn may_see(by: Caller, job: &AcceptedJob) -> bool {
     owns(by, job) || matches!(by, Caller::Account(account) | Caller::Worker(account) if job.is_shared_with(account))
 }
@@ -149,7 +149,7 @@ pub fn owns(by: Caller, job: &AcceptedJob) -> bool {
     }
 }
 
-/// True if the command registers another name than the account's own.
+/// True if the command registers a name other than the account's own.
 fn takes_name(command: &[u8], account: u64) -> bool {
     let takes =
         |command: &SignedCommand<'_>| command.kind == Kind::RegisterAccount as u16 && command.account.0 != account;
@@ -162,7 +162,7 @@ fn needs_operator(account: u64, what: &str) -> RequestOutcome {
 
 fn check_owner(state: &State, account: u64, job: JobId) -> Result<(), RequestOutcome> {
     match state.jobs.get(&job) {
-        // What an account can see but not change is refused with the reason.
+        // If the account can see the job but not change it, the error explains why.
         Some(known) if known.owner != account && known.is_shared_with(account) => {
             let (own, owner) = (Name(account), name_of(known.owner));
             let detail = format!("account {own} may read job {}, but only {owner} may change it", known.number);
@@ -174,7 +174,7 @@ fn check_owner(state: &State, account: u64, job: JobId) -> Result<(), RequestOut
     }
 }
 
-/// The name of an account for texts.
+/// The name of an account in messages.
 pub fn name_of(account: u64) -> String {
     if account == 0 { "an operator".into() } else { Name(account).to_string() }
 }
@@ -193,7 +193,7 @@ fn check_submit(state: &State, account: u64, submit: &Submit<'_>) -> Result<(), 
     let for_operators = [
         ("--no-sandbox", spec.no_sandbox),
         ("--priority above 0", spec.priority > 0),
-        // Only a user of the machine can have files there.
+        // Only an account with a Unix user can have files on the host.
         ("--host-tmp", spec.host_tmp && !has_unix_user),
         ("--cwd", !spec.cwd.is_empty() && !has_unix_user),
         ("--stdout", !spec.stdout.is_empty() && !has_unix_user),
@@ -213,7 +213,7 @@ fn check_submit(state: &State, account: u64, submit: &Submit<'_>) -> Result<(), 
         let detail = format!("account {own} may not submit jobs that {other} pays for: leave out --researcher {other}");
         return Err(RequestOutcome::not_allowed(detail));
     }
-    // The inputs are checked where unknown files are, so that the errors are equal.
+    // Inputs are checked together with unknown files, so that forbidden and missing files give the same error.
     let may_use = |job: &JobId| state.jobs.get(job).is_none_or(|known| may_see(Caller::Account(account), known));
     let after = submit.spec.after.iter().map(|dependency| &dependency.job);
     match submit.spec.uses.iter().chain(after).find(|job| !may_use(job)) {

@@ -52,7 +52,7 @@ struct PendingUpload {
 pub(super) struct Archiver {
     /// Segments whose chunks have all ended. Some may be archived already.
     ready: BTreeSet<(JobId, ChunkRange)>,
-    /// Jobs whose records a client wants to be stored now.
+    /// Jobs whose records a client has asked to archive now.
     wanted: BTreeSet<JobId>,
     /// Ended jobs that are smaller than a segment, largest first.
     small: BTreeSet<(Reverse<u64>, JobId)>,
@@ -110,7 +110,7 @@ impl Archiver {
         }
     }
 
-    /// Stores the records of a job before others.
+    /// Archives the records of this job before all others.
     pub(super) fn want(&mut self, job: JobId) {
         self.wanted.insert(job);
     }

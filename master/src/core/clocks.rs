@@ -1,7 +1,7 @@
 //! The time that the masters agree on: the median of their clocks.
 //!
-//! Entries are stamped with this time, and old jobs and files are deleted by it, so a single wrong clock changes nothing.
-//! Every Raft message contains the time of its sender. A new leader has just heard from a majority, which elected it.
+//! Entries are stamped with this time, and old jobs and files expire by it, so a single wrong clock changes nothing.
+//! Every Raft message contains its sender's time, so a new leader knows the clocks of the majority that elected it.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) struct MasterClocks {
 }
 
 impl MasterClocks {
-    /// Notes the clock of a master.
+    /// Records the clock of a master.
     pub(super) fn read(&mut self, master: NodeId, wall: WallTime, now: Instant) {
         // Masters of earlier versions do not send their time.
         if wall != WallTime(0) {
@@ -34,14 +34,14 @@ impl MasterClocks {
         self.offsets.iter().filter(move |(node, _)| is_voter(node)).map(|(node, offset)| (*node, *offset))
     }
 
-    /// The lower median: of two clocks, the one that is behind. If in doubt, nothing is old enough to be deleted.
+    /// The lower median: of two clocks, the earlier one. This errs on the side of deleting data late.
     fn median(&self, state: &State) -> Option<i64> {
         let mut offsets: Vec<i64> = self.of_voters(state).map(|(_, offset)| offset).collect();
         offsets.sort_unstable();
         offsets.get(offsets.len().saturating_sub(1) / 2).copied()
     }
 
-    /// The time that the voters agree on. `own` is the clock of this master, which a master that cannot vote yet uses.
+    /// The time that the voters agree on. Falls back to `own`, this master's clock, if no voter's clock is known.
     pub(super) fn agreed(&self, state: &State, own: WallTime, now: Instant) -> WallTime {
         self.median(state).map_or(own, |offset| WallTime(now.0.saturating_add_signed(offset)))
     }

@@ -74,7 +74,7 @@ impl Core {
         }
     }
 
-    /// Lets jobs start whose time has come.
+    /// Releases jobs whose start time has been reached.
     pub(super) fn consider_begins(&mut self, wall: WallTime) {
         let due = self.state.begins.first().filter(|(at, _)| *at <= wall);
         if let Some((_, job)) = due.copied().filter(|_| self.is_ready() && !self.is_disk_full) {
@@ -83,7 +83,7 @@ impl Core {
         }
     }
 
-    /// Creates the ledger, or adds a block at each interval. Missed blocks are not made up for.
+    /// Creates the ledger, or adds a block at each interval. Missed blocks are skipped.
     pub(super) fn consider_ledger(&mut self, now: Instant) {
         if !self.is_ready() || self.is_disk_full || self.is_disk_low {
             return;
@@ -101,7 +101,7 @@ impl Core {
         self.propose_own(RequestKey::Ledger, Kind::LedgerCommand, frame);
     }
 
-    /// The reserved containers that run, according to their nodes.
+    /// The reserved containers that their nodes report as running.
     fn running_services(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<JobId> {
         let runs = |job: &&AcceptedJob| {
             let mut nodes = job.placement.iter().flat_map(|placement| &placement.nodes);

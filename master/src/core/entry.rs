@@ -36,7 +36,7 @@ const ARCHIVED_SEGMENT: u8 = INTERNAL_KIND_MIN + 2;
 const EXPIRE: u8 = INTERNAL_KIND_MIN + 3;
 /// `ledger::Genesis`.
 const FOUND_LEDGER: u8 = INTERNAL_KIND_MIN + 4;
-/// `TickLedger`: the jobs of reserved containers that run, and the names of the market's workers that are up.
+/// `TickLedger`: the jobs of running reserved containers, and the names of the market's workers that are up.
 const TICK_LEDGER: u8 = INTERNAL_KIND_MIN + 5;
 /// `RunTask`: the signed command and the `submit_job` message, each with its length.
 const RUN_TASK: u8 = INTERNAL_KIND_MIN + 6;
@@ -48,11 +48,11 @@ const FROM_ACCOUNT: u8 = INTERNAL_KIND_MIN + 8;
 const IMPORT_KEYS: u8 = INTERNAL_KIND_MIN + 9;
 /// `ArchivedDefinition`: job (16 bytes), the stored file.
 const ARCHIVED_DEFINITION: u8 = INTERNAL_KIND_MIN + 10;
-/// Running ranges in a `Cancel`. Chunks of further ranges are recorded as if they had been waiting.
+/// Maximum number of running ranges in a `Cancel`. Further chunks are recorded as if they had been waiting.
 pub const CANCEL_RUNNING_MAX: usize = 1024;
 
-/// The requests in an entry. For a change of the members they are in its context: the data of such an entry is protobuf
-/// from raft-rs, which is never parsed.
+/// The requests in an entry. A membership change keeps them in its context, because its data is protobuf from raft-rs,
+/// which is never parsed.
 pub fn payload(entry: &Entry) -> &[u8] {
     match entry.entry_type {
         EntryType::EntryNormal => &entry.data,
@@ -243,7 +243,7 @@ impl<'a> LogRequest<'a> {
                     NODE_UNDRAIN => NodeStep::Undrain,
                     NODE_FORGET => NodeStep::Forget { are_lost: fixed.flags & FORGET_FILES != 0 },
                     NODE_LEAVE => NodeStep::Leave,
-                    other => return Err(RequestError::Rule(format!("unknown change {other} of a node"))),
+                    other => return Err(RequestError::Rule(format!("unknown node change {other}"))),
                 };
                 Ok(Self::ChangeNode(NodeChange { node: fixed.subject, step }))
             }
@@ -262,7 +262,7 @@ impl<'a> LogRequest<'a> {
                     JOB_BEGIN => JobStep::BeginAt(WallTime(fixed.value)),
                     JOB_TIME_LIMIT => JobStep::SetTimeLimit(fixed.value),
                     JOB_MEMORY => JobStep::SetMemory(fixed.value),
-                    other => return Err(RequestError::Rule(format!("unknown change {other} of a job"))),
+                    other => return Err(RequestError::Rule(format!("unknown job change {other}"))),
                 };
                 Ok(Self::ChangeJob(JobChange { job: fixed.job_uuid, step }))
             }
@@ -312,9 +312,9 @@ impl Cancel {
     }
 }
 
-/// Keys that one invitation admits, at most.
+/// Maximum number of keys that one invitation can register.
 const USES_MAX: u32 = 10_000;
-/// Size of the note of an access token, in bytes.
+/// Maximum size of an access token's note, in bytes.
 const NOTE_SIZE_MAX: usize = 100;
 /// Unix users with smaller ids belong to the system.
 const USER_ID_MIN: u32 = 1_000;
@@ -327,10 +327,10 @@ impl AccessChange {
         let step = match fixed.change {
             ACCESS_INVITE => {
                 let Some(role) = role.filter(|role| *role != Role::Gateway) else {
-                    return rule(format!("nobody can be invited with role {}", fixed.role));
+                    return rule(format!("cannot create an invitation with role {}", fixed.role));
                 };
                 if !(1..=USES_MAX).contains(&uses) {
-                    return rule(format!("an invitation for {uses} uses: it must admit 1 to {USES_MAX}"));
+                    return rule(format!("an invitation must allow 1 to {USES_MAX} uses, not {uses}"));
                 }
                 Self::Invite(Invitation { account, key, role, uses, seconds })
             }
@@ -363,7 +363,7 @@ impl AccessChange {
                 }
                 Self::SetUnixUser { account, id, name }
             }
-            other => return rule(format!("unknown change {other} of access")),
+            other => return rule(format!("unknown access change {other}")),
         };
         let needs_account = matches!(step, Self::Remove { .. } | Self::SetUnixUser { .. });
         if needs_account && account == 0 {
@@ -405,7 +405,7 @@ impl MasterChange {
             }
             PROMOTE => MasterStep::Promote,
             REMOVE => MasterStep::Remove,
-            other => return Err(RequestError::Rule(format!("unknown change {other} of a master"))),
+            other => return Err(RequestError::Rule(format!("unknown master change {other}"))),
         };
         from.end()?;
         Ok(Self { node, step })
@@ -480,7 +480,7 @@ pub(super) fn submit_of(frame: &[u8]) -> Result<Submit<'_>, RequestError> {
 }
 
 impl ResultBatch {
-    /// False if the batch only contains what programs wrote that were canceled or have not ended.
+    /// False if the batch only contains the output of canceled or still running programs.
     pub fn changes_chunks(&self) -> bool {
         matches!(self.state, StatusState::Succeeded | StatusState::Failed)
     }

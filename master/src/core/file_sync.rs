@@ -83,7 +83,7 @@ impl FileSync {
         files
     }
 
-    /// A page with the files that users have deleted. Every other page is one of these, if there are any.
+    /// A page of the files that users have deleted. While there are any, these pages alternate with normal ones.
     fn removed_page(&mut self, master: NodeId, node: NodeId, state: &State) -> Option<Vec<u8>> {
         let is_there = |file: &&FileId| state.files.is_at(**file, node);
         let files: Vec<FileId> = state.files.removed.iter().filter(is_there).take(FILES_MAX).copied().collect();

@@ -232,7 +232,7 @@ impl Core {
         leader.and_then(MasterAddress::of).map_or(String::new(), |address| address.to_string())
     }
 
-    /// Lets another master lead, because this one has no disk space.
+    /// Transfers leadership, because this master has no disk space.
     pub(super) fn step_down(&mut self, turn: &mut Turn<'_>) {
         if self.is_ready() && !self.is_lone() {
             turn.log(LogLevel::Info, "the disk is full or almost full: transferring leadership".into());

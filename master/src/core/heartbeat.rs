@@ -1,4 +1,4 @@
-//! Handles heartbeats, and tells their senders who leads and what has changed.
+//! Handles heartbeats. The replies identify the leader and announce changes.
 
 use wire::running::decode_running;
 use wire::{
@@ -58,8 +58,8 @@ impl Core {
         self.send_heartbeat(to, turn);
     }
 
-    /// Tells all known workers and storage nodes that the list of nodes has changed. All masters that a node knows may be
-    /// replaced before its next heartbeat.
+    /// Notifies all known workers and storage nodes that the node list has changed. This cannot wait for their next
+    /// heartbeats: all masters that a node knows may have been replaced by then.
     pub(super) fn announce_nodes(&self, turn: &mut Turn<'_>) {
         self.outputs.peers().into_iter().for_each(|peer| self.send_heartbeat(peer, turn));
     }

@@ -116,7 +116,7 @@ pub struct Core {
     mailbox: Mailbox,
     /// Time at which the last block of the ledger was proposed.
     ledger_tick_at: Option<Instant>,
-    /// Requests that this leader has refused to accounts.
+    /// Requests from accounts that this leader has refused.
     refused: AdminEvents,
     /// Version of the directory whose keys are admitted.
     admitted: u64,
@@ -417,7 +417,7 @@ impl Core {
             }
             return self.redirect(received, turn);
         }
-        // The newest entry may be old.
+        // The stamp of the newest entry may be far in the past.
         let refusal = access::refusal(self.state.directory.caller(key, self.state.stamp.max(turn.wall)));
         if let Some(why) = refusal.filter(|_| !matches!(message, ToMaster::ChangeAccess(..))) {
             return turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
@@ -458,7 +458,7 @@ impl Core {
                 }
             }
             ToMaster::OutputRead(fixed, body) => self.outputs.on_answer(from, &fixed, body, turn),
-            // A master sends no message to which it expects an answer or error.
+            // A master expects no replies on this socket, so it ignores errors.
             ToMaster::Error(..) => {}
             ToMaster::FileRequest(fixed, _) => {
                 let error = ErrorReply::new(ErrorCode::FileUnknown, "masters store no files: ask a storage node");

@@ -1,8 +1,8 @@
-//! Forwards requests to read the output of running chunks to their workers, and the answers to the clients. Commands
-//! that users run beside a chunk, and requests to requeue it, take the same way.
+//! Forwards requests for the output of running chunks to their workers, and the answers to the clients. Commands that
+//! users run beside a chunk, and requests to requeue it, take the same path.
 //!
 //! The leader stores no output. If a request or answer is lost, for example because the leader changed, the client asks
-//! again. The leader's view of what runs where may be slightly old, so requests name the attempt.
+//! again. The leader's view of the running chunks may be slightly stale, so requests name the attempt.
 
 use std::collections::BTreeMap;
 

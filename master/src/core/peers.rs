@@ -1,4 +1,4 @@
-//! The masters of the group, as one of them knows them.
+//! One master's view of the other masters in its group.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use wire::{BootNonce, ClientKey, Instant, NodeId};
 
 use super::raft::raft_id;
 
-/// What a master knows about the others.
+/// This master's view of the other masters.
 #[derive(Debug)]
 pub(super) struct MasterPeers {
     /// By raft id: all masters that were ever members or sent a message.
     names: BTreeMap<u64, NodeId>,
     /// The newest boot from which each master sent a message.
     pub boots: BTreeMap<NodeId, BootNonce>,
-    /// Until this time, or until a leader contacts it, this master takes no part in elections. If it lost data, the
-    /// leader's first message shows it.
+    /// Until this time, or until a leader contacts it, this master takes no part in elections. The leader's first
+    /// message reveals whether this master has lost data.
     pub no_vote_until: Instant,
     /// Address and key of the masters that the shell is connected to.
     pub connected: BTreeMap<NodeId, (String, ClientKey)>,

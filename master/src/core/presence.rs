@@ -29,7 +29,7 @@ pub(super) struct Presence {
     starts: BTreeMap<NodeId, Starts>,
     /// Statistics of workers about inputs.
     inputs: BTreeMap<NodeId, InputCounts>,
-    /// Workers and storage nodes whose disks have no room.
+    /// Workers and storage nodes whose disks are full.
     full: BTreeSet<NodeId>,
 }
 
@@ -73,7 +73,7 @@ impl Presence {
         }
     }
 
-    /// Records whether the disk of a node has no room.
+    /// Records whether the disk of a node is full.
     pub(super) fn set_full(&mut self, node: NodeId, is_full: bool) {
         let _ = if is_full { self.full.insert(node) } else { self.full.remove(&node) };
     }

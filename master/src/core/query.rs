@@ -26,7 +26,7 @@ use super::state::{AcceptedJob, AcceptedResult, Caller, JobGraph, Membership, Tr
 
 /// Records per answer.
 const RECORDS_MAX: u32 = 10_000;
-/// One record may be longer than a page, but not than a message.
+/// A single record may exceed the page size, but must fit into a message.
 const ANSWER_SIZE_MAX: usize = FRAME_SIZE_MAX - KIB;
 /// After this time, a new leader answers even if the primary is silent.
 const BLIND_MAX: Duration = Duration::from_secs(2);
@@ -96,8 +96,10 @@ impl Core {
             Some(Subject::Jobs | Subject::Job | Subject::Chunks | Subject::States | Subject::Running | Subject::Status)
         );
         if is_about_runs && self.is_blind(turn.now) {
-            let error =
-                ErrorReply::new(ErrorCode::NotReady, "this master has just become leader, and learns what runs");
+            let error = ErrorReply::new(
+                ErrorCode::NotReady,
+                "this master has just become leader and is waiting for status reports",
+            );
             return turn.refuse(from, Kind::Query, fixed.request, JobId(fixed.uuid), &error);
         }
         let page = match self.page((by, received.role), fixed, body, (turn.now, self.state.stamp.max(turn.wall))) {
@@ -194,7 +196,7 @@ impl Core {
             }
             Subject::Nodes => page.fill(by_position(self.state.nodes.values(), after), |record, to| {
                 let mut record = self.with_bulk_token(fixed.header.sender(), self.node_record(record, now));
-                // On a local socket or with a token, a storage node would not know the account.
+                // Over a local socket or with a token, a storage node could not identify the account.
                 if by != Caller::Operator && !record.bulk_endpoint.starts_with("tcp://") {
                     record.bulk_endpoint.clear();
                 }
@@ -260,7 +262,7 @@ impl Core {
                 });
             }
             Subject::Journal => unreachable!("the shell reads it"),
-            Subject::Readable => return Err(ErrorReply::new(ErrorCode::NotAllowed, "only nodes ask this")),
+            Subject::Readable => return Err(ErrorReply::new(ErrorCode::NotAllowed, "only nodes may send this query")),
             Subject::Accounts if by == Caller::Operator => {
                 let records = self.state.directory.record(0).into_iter().chain(self.state.directory.records());
                 page.fill(by_position(records, after), |record, to| record.encode(to));
@@ -284,7 +286,9 @@ impl Core {
                     page.push(|to| record.encode(to));
                 }
             }
-            Subject::TokenOwner => return Err(ErrorReply::new(ErrorCode::NotAllowed, "only gateways ask this")),
+            Subject::TokenOwner => {
+                return Err(ErrorReply::new(ErrorCode::NotAllowed, "only gateways may send this query"));
+            }
             Subject::ReceiptKey if matches!(role, Some(Role::Master | Role::Storage)) => {
                 page.push(|to| {
                     to.raw(&self.config.receipt_key);
@@ -362,7 +366,7 @@ impl Core {
             let job = self.state.jobs.get(id).filter(|job| is_own(job.owner) && (all || job.is_live()));
             let is_live = |graph: &&JobGraph| all || self.state.jobs_of(graph).any(AcceptedJob::is_live);
             let graph = || self.state.graphs.get(id).filter(|graph| is_own(graph.owner)).filter(is_live);
-            // Others see the job, but neither its name nor its command.
+            // Other accounts see the job, but neither its name nor its command.
             let (record, is_seen) = match job {
                 Some(job) => (self.job_record(job), may_see(by, job)),
                 None => graph().map(|graph| (self.graph_record(graph), self.may_see_graph(by, graph)))?,
@@ -450,7 +454,7 @@ impl Core {
     /// Number of chunks in each state, including running ones.
     fn counts(&self, job: &AcceptedJob) -> ChunkCounts {
         let mut counts = job.counts();
-        // The primary's report may be slightly old. Where a chunk has ended since, the next one runs by now.
+        // The primary's report may be slightly stale. If a reported chunk has ended, assume that the next one runs.
         let running = |job| {
             let reported = self.presence.reported_runs(&self.state.epoch, job);
             reported.map(|(range, ..)| u64::from(range.count)).sum::<u64>()
@@ -555,7 +559,7 @@ impl Core {
         let is_leader = record.node == self.config.node;
         let is_learner = self.state.members.get(&record.node) == Some(&Membership::Learner);
         let grace = self.config.timings.grace_ms;
-        // A new leader waits for the first message of a node before it calls it lost.
+        // A new leader gives a node time to send its first message before it reports the node as lost.
         let is_unheard = self.presence.last_contact(record.node).is_none()
             && self.leading_since.is_some_and(|since| now.since(since) < grace);
         let is_up = is_leader || is_unheard || self.presence.is_alive(record.node, now, grace);
@@ -634,7 +638,7 @@ fn remains(job: &AcceptedJob, after: u64, page: &mut AnswerPage) {
     });
 }
 
-/// Replaces the number of each item by that of the previous one, after which a page starts with this item.
+/// Gives each item the number of its predecessor, which is the key of a page that starts with the item.
 fn after_previous<T>(items: impl Iterator<Item = (u64, T)>, after: u64) -> impl Iterator<Item = (u64, T)> {
     items.scan(after, |previous, (number, item)| Some((std::mem::replace(previous, number), item)))
 }

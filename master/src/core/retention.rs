@@ -11,13 +11,14 @@ use crate::config::Retention;
 /// The clock that determines the age of jobs and files.
 #[derive(Debug, Default)]
 pub(super) struct RetentionClock {
-    /// The newest stamp in the log when this master became leader, and the time then.
+    /// The newest stamp in the log when this master became leader, and the monotonic time at that moment.
     start: Option<(WallTime, Instant)>,
     /// Time from which remains may be deleted because storage is full.
     spare_at: Instant,
 }
 
-/// Time between two jobs whose remains are deleted because storage is full. Storage nodes need it to free the space.
+/// While storage is full, the interval between deleting the remains of two jobs. Storage nodes need this time to free
+/// the space.
 const SPARE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl RetentionClock {
@@ -26,8 +27,8 @@ impl RetentionClock {
         Self { start: (stamp != WallTime(0)).then_some((stamp, now)), spare_at: now }
     }
 
-    /// The request to delete what is older than `retention` allows, if there is anything. If storage is full, what the
-    /// runs of the oldest job left besides its results is deleted too.
+    /// The request to delete data that is older than `retention` allows, if there is any. If storage is full, the
+    /// request also deletes the remains of the oldest job.
     pub(super) fn expiry(
         &mut self,
         state: &State,

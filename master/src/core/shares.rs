@@ -1,22 +1,22 @@
-//! Divides limited room between accounts, so that one of them cannot take it from all others.
+//! Divides a limited capacity between accounts, so that no account can starve the others.
 
 use std::collections::BTreeMap;
 
 use super::state::Caller;
 
-/// An account can take this part of the room, but always at least one thing.
+/// An account may use 1/`PER_ACCOUNT` of the capacity, but always at least one item.
 const PER_ACCOUNT: usize = 8;
-/// This part of the room is kept for nodes and operators.
+/// 1/`KEPT` of the capacity is reserved for nodes and operators.
 const KEPT: usize = 10;
 
-/// What the callers use of something limited, such as requests or bytes.
+/// Each caller's usage of a limited resource, such as requests or bytes.
 #[derive(Debug, Default)]
 pub(super) struct Shares {
     total: usize,
     by_owner: BTreeMap<Owner, usize>,
 }
 
-/// Those who share a limit.
+/// A group of callers that share a limit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Owner {
     /// All nodes and operators.
@@ -37,7 +37,7 @@ impl From<Caller> for Owner {
 }
 
 impl Shares {
-    /// True if the owner may take this much, of at most `max` for all together.
+    /// True if the owner may take `amount`, given a total capacity of `max`.
     pub(super) fn has_room(&self, owner: Owner, amount: usize, max: usize) -> bool {
         let total = self.total + amount;
         let own = self.by_owner.get(&owner).copied().unwrap_or(0);
@@ -54,7 +54,7 @@ impl Shares {
         *self.by_owner.entry(owner).or_default() += amount;
     }
 
-    /// Gives back what `take` took.
+    /// Releases an amount that was acquired with `take`.
     pub(super) fn give_back(&mut self, owner: Owner, amount: usize) {
         self.total -= amount;
         let own = self.by_owner.get_mut(&owner).expect("the owner has taken it");
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_cannot_take_the_room_of_others() {
+    fn an_account_cannot_starve_the_others() {
         let mut shares = Shares::default();
         let take_all = |shares: &mut Shares, owner| {
             let mut taken = 0;
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(take_all(&mut shares, Owner::Operators), 8);
         shares.give_back(Owner::Operators, 8);
         shares.give_back(Owner::Account(1), 10);
-        assert!(shares.has_room(Owner::Account(1), 10, 80), "a single large thing is accepted");
+        assert!(shares.has_room(Owner::Account(1), 10, 80), "a single large item is accepted");
         assert!(!shares.has_room(Owner::Account(1), 11, 80));
         assert_eq!(shares.total(), 62);
     }

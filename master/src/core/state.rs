@@ -63,7 +63,7 @@ pub use tries::Tries;
 
 /// Epochs whose load balancer is remembered. Late results are credited to the load balancer that assigned them.
 const DISPATCHERS_MAX: usize = 64;
-/// Accounts with which a job is shared.
+/// Maximum number of accounts with which a job can be shared.
 const SHARES_MAX: usize = 100;
 
 /// Everything that all masters agree on.
@@ -104,13 +104,13 @@ pub struct State {
     pub(crate) forgotten: DeletedJobs,
     /// For each live job, the jobs that wait for its end.
     pub(crate) dependents: BTreeMap<JobId, BTreeSet<JobId>>,
-    /// Live jobs that start later, by that time.
+    /// Live jobs with a delayed start, ordered by start time.
     pub(crate) begins: BTreeSet<(WallTime, JobId)>,
     /// Live jobs that protocols pay for, by owner and researcher of the protocol, and ordered by number.
     pub(crate) paid: BTreeMap<(Name, Name), BTreeSet<(u64, JobId)>>,
     /// Ended jobs that can be submitted again.
     pub(crate) definitions: Definitions,
-    /// The files of jobs that are shared with other accounts, with these jobs.
+    /// For each file of a shared job, the shared jobs that give access to it.
     pub(crate) shared_files: BTreeMap<FileId, BTreeSet<JobId>>,
     pub totals: Totals,
     /// Sum of `AcceptedJob::record_bytes`.
@@ -238,7 +238,7 @@ impl State {
         self.directory.caller(key, self.stamp)
     }
 
-    /// Tells a job that chunks of another one, which it waits for, have ended. Returns what this aborts, if anything.
+    /// Updates a job's dependencies after chunks of another job have ended. Returns the changes if this aborts chunks.
     fn settle(
         &mut self,
         job: JobId,
@@ -291,7 +291,7 @@ impl State {
         Ok(true)
     }
 
-    /// For whom a job runs.
+    /// The owner of a job, with the Unix user that runs it.
     pub fn owner_of(&self, job: &AcceptedJob) -> JobOwner {
         self.directory.owner(job.owner).of_job(job.settings.uses_machine)
     }
@@ -315,7 +315,7 @@ impl State {
             (AccessChange::Join { key, node }, Caller::Invited(invitation)) => {
                 self.directory.join(invitation, key, node, stamp)?
             }
-            (AccessChange::Join { .. }, _) => return Err(RequestOutcome::refused("this key is no invitation")),
+            (AccessChange::Join { .. }, _) => return Err(RequestOutcome::refused("this key is not an invitation")),
             (AccessChange::SetUnixUser { account, id, name }, _) => self.directory.set_unix_user(account, id, &name)?,
             (AccessChange::Revoke { key }, _) => self.directory.revoke(key)?,
             (AccessChange::AddToken(token), _) => self.directory.add_token(token, stamp)?,
@@ -335,7 +335,7 @@ impl State {
                 removed
             }
         };
-        // Storage nodes get the new list of keys with that of the nodes.
+        // Storage nodes receive the new list of keys together with the node list.
         self.nodes_version += changed;
         Ok(changed)
     }
@@ -377,7 +377,7 @@ impl State {
             false => job.fail(worker, attempt, runs, memory_max, stamp),
         })?;
         changes.holder = (state == StatusState::Failed).then_some(ChunkHolder { worker, boot, attempt_max: attempt });
-        // Only results that changed nothing or led to another attempt can leave remains, and all results replace them.
+        // Only results that changed nothing or led to a retry can leave remains, but any result can replace them.
         let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
         let may_remain = !is_success || changes.changed < all;
         let job = self.jobs.get_mut(&id).filter(|job| may_remain || !job.remains.is_empty());
@@ -396,7 +396,7 @@ impl State {
             if is_stored {
                 self.files.hold(file.file, job.owner);
             }
-            // The files of failures that are retried are not needed as long as the job.
+            // Files that hold only failures which are retried need not be kept as long as the job.
             if is_stored && changes.changed > 0 && job.results.has_file(file.file) && job.files.insert(file.file) {
                 self.files.need(file.file);
                 self.show_files(id, [file.file]);
@@ -492,9 +492,8 @@ impl State {
         Ok(changed)
     }
 
-    /// Reports the changes of a job as events, and releases its inputs if it has ended. Then does the same for the jobs that
-    /// these changes have aborted, because they waited for another end. Returns the number of changed chunks of the first
-    /// job.
+    /// Reports the changes of a job as events, and releases its inputs if it has ended. Then does the same for
+    /// dependent jobs that these changes have aborted. Returns the number of changed chunks of the first job.
     fn finish_changes(&mut self, job: JobId, changes: JobChanges, applied: &mut AppliedEntry<'_>) -> u64 {
         let changed = changes.changed;
         let mut open = VecDeque::from([(job, changes)]);
@@ -528,7 +527,7 @@ impl State {
         changed
     }
 
-    /// Releases what only a live job needs, if this one has ended.
+    /// If the job has ended, releases the resources that only live jobs need.
     fn end_job(&mut self, job: JobId) {
         let known = &self.jobs[&job];
         if known.is_live() || !self.jobs_live.remove(&job) {
@@ -580,7 +579,7 @@ impl State {
         Ok(1)
     }
 
-    /// For each job, those that wait for its end.
+    /// For each job, the jobs that wait for its end.
     pub(super) fn find_dependents(&self) -> BTreeMap<JobId, BTreeSet<JobId>> {
         let mut dependents = BTreeMap::<JobId, BTreeSet<JobId>>::new();
         for (id, job) in self.jobs.iter().filter(|(_, job)| job.is_live()) {

@@ -29,7 +29,7 @@ pub(super) struct StateHashes {
 }
 
 impl StateHashes {
-    /// Sends the hash of the state of `node` to the other masters, if the index is due.
+    /// Sends this master's state hash to the other masters, if one is due at this index.
     pub(super) fn on_applied(&mut self, state: &State, turn: &mut Turn<'_>) {
         if !state.index.is_multiple_of(INTERVAL) || state.is_lone(turn.node) {
             return;

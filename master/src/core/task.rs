@@ -7,10 +7,10 @@ use wire::{ArraySpec, FileId, FixedPart, Hash, JobId, NodeId, SubmitJob};
 use super::entry::run_task_frame;
 use super::state::IMAGE_PATH;
 
-/// Time limit of a run that somebody pays for, in milliseconds: an hour.
+/// Time limit of a paid run, in milliseconds: one hour.
 const PAID_TIME_MAX_MS: u64 = 3_600_000;
 
-/// Adds the job to a signed command that starts a task. `None` if the command is another one, or invalid.
+/// Adds the job to a signed command that starts a task. `None` if the command is invalid or of another kind.
 pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Option<Vec<u8>> {
     let parsed = SignedCommand::decode(command).ok().filter(|parsed| parsed.kind == Kind::RunTask as u16)?;
     let run = ledger.check_run(parsed.account, &parsed.digest(), parsed.body).ok()?;
@@ -39,7 +39,7 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
         program_input: position.filter(|_| task.is_program),
         image_input: position.filter(|_| !task.is_program),
         researcher: run.researcher.map_or(0, |name| name.0),
-        // Otherwise nobody would know what it may cost.
+        // A paid run needs a time limit to bound its cost.
         time_limit_ms: if run.researcher.is_some() { PAID_TIME_MAX_MS } else { 0 },
         ..JobSpec::default()
     };

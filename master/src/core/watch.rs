@@ -256,7 +256,7 @@ impl EncodedEvent {
     fn new(event: &LogEvent<'_>) -> Self {
         let mut to = Writer::new();
         event.encode(&mut to);
-        // Those who watch a single job know it, and may not see its environment.
+        // Watchers of a single job do not need its definition, and may not see its environment.
         let job = event.job().filter(|_| !matches!(event, LogEvent::JobAccepted { .. }));
         Self { job, bytes: to.bytes.into() }
     }
@@ -269,8 +269,7 @@ impl EncodedEvent {
     }
 }
 
-/// True if a leader that was replaced must not answer this watch: it does not know the job, or the watcher has read
-/// more of the log.
+/// True if the watch names an unknown job or an index beyond this state. A deposed leader must not answer it.
 pub(super) fn is_ahead(fixed: &Watch, state: &State) -> bool {
     let is_unknown = fixed.subject == WatchSubject::Job as u16 && !state.jobs.contains_key(&JobId(fixed.uuid));
     is_unknown || fixed.after > state.index

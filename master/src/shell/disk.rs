@@ -53,7 +53,7 @@ const READS_MAX: usize = 64;
 const WRITE_SIZE_MAX: usize = 16 * wire::limit::MIB;
 /// How often the free space of a full disk is checked.
 const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// This fraction of `free_bytes_min` is never used, because a write that fails halfway would abort the master.
+/// 1/`UNTOUCHED_PART` of `free_bytes_min` is never used, because a write that fails halfway would abort the master.
 const UNTOUCHED_PART: u64 = 4;
 
 /// Reports that the data of a master cannot be read.

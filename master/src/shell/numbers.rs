@@ -21,7 +21,7 @@ pub(super) fn tell(core: &Core, log_writes: &Histogram, to: &mut Metrics) {
     let jobs = jobs.map(|(state, jobs)| (labels(&[("state", &state)]), jobs));
     to.gauges("master_jobs", "Jobs that are not deleted.", jobs);
     if is_leader {
-        // Only the leader receives what is running.
+        // Only the leader receives reports of running chunks.
         let chunks = [("waiting", status.chunks_waiting), ("running", status.chunks_running)];
         let chunks = chunks.map(|(state, chunks)| (labels(&[("state", &state)]), chunks));
         to.gauges("master_chunks", "Chunks of live jobs.", chunks);

@@ -1,4 +1,4 @@
-//! Builders for messages to masters and for what they contain. The crate `fuzz` uses them too.
+//! Builders for messages to masters and their contents. The crate `fuzz` uses them too.
 
 use wire::graph::GraphBody;
 use wire::job::{JobBody, JobSpec};

@@ -21,8 +21,7 @@ pub struct Sealed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiskOrder {
     /// Begin an upload with this number, unless the store has a file with this hash. With `is_checked`, a stored copy
-    /// counts only after it has been checked. Only results of chunks (`is_result`) may use the disk space that is kept
-    /// free otherwise.
+    /// counts only after it has been checked. Only results of chunks (`is_result`) may use the reserved disk space.
     Begin { upload: u64, length: Option<u64>, hash: Hash, is_result: bool, is_checked: bool },
     /// Write the second frame of the current message, which has this length.
     Write { upload: u64, offset: u64, length: u64 },
@@ -75,8 +74,7 @@ pub enum DiskOutput {
     Compared { missing: Vec<FileId>, unlisted: Vec<FileId> },
     /// The files are in the trash.
     Discarded,
-    /// Old files in the trash are deleted.
-    /// `is_full` = the disk still has no room for new input files.
+    /// Old files in the trash are deleted. `is_full` is true if the disk still has no room for new input files.
     TrashEmptied { is_full: bool },
     /// The checked file; nil if there was no further one.
     Scrubbed { file: FileId, length: u64, is_right: bool },

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use wire::{Duration, FileId, Instant};
 
-/// More leases are replaced by one for all files, to limit the memory to some hundred megabytes.
+/// Beyond this number, one lease for all files replaces the individual ones. This limits memory to a few hundred MB.
 const LEASES_MAX: usize = 4_000_000;
 
 /// Leased files. Each lease lasts for one to two lease times.

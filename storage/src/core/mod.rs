@@ -183,7 +183,7 @@ struct DropRequest {
 #[derive(Debug, Default)]
 struct Reconciler {
     leases: Leases,
-    /// Keep files that users delete.
+    /// Short leases, which protect files that users delete.
     short_leases: Leases,
     dropping: Option<DropRequest>,
     /// The disk compares a page of the masters' list.

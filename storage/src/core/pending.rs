@@ -1,4 +1,4 @@
-//! What the core waits for: each order to the disk, and the reply that depends on it.
+//! Pending orders to the disk, and the replies that depend on them.
 
 use content::Ask;
 use wire::{FileId, NodeId, PeerId};

@@ -1,7 +1,7 @@
-//! Which files the clients of an account may read. The masters know, and their answers are remembered for a short time.
+//! Checks which files an account may read. The masters decide, and their answers are cached for a short time.
 //!
-//! A file that an account may not read does not exist for it: neither its content nor the fact that it is stored. If it
-//! uploads the same content, it has to send all bytes.
+//! An account learns nothing about a file that it may not read, not even that it is stored. If it uploads the same
+//! content, it has to send all bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,11 @@ use wire::{Answer, ClientKey, Duration, ErrorCode, FileId, Instant, PeerId, Quer
 
 use super::{Action, Storage};
 
-/// How long an answer is used.
+/// How long an answer stays in the cache.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 /// Messages that wait for an answer.
 const WAITING_MAX: usize = 4_096;
-/// Files that an account can ask for at once: all have to fit into one question.
+/// Maximum number of files in one request of an account. All must fit into one query to the masters.
 const FILES_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
@@ -29,12 +29,12 @@ struct WaitingMessage {
     from: PeerId,
     key: ClientKey,
     frame: Vec<u8>,
-    /// The files that the masters were asked for.
+    /// The files in the query to the masters.
     files: Vec<FileId>,
     since: Instant,
 }
 
-/// The masters answer for this file whether the account may store files. No file has this uuid.
+/// A placeholder uuid that no file has. A query for it returns whether the account may store files.
 pub(super) const MAY_WRITE: FileId = FileId::NIL;
 
 /// The files that a message reads.
@@ -107,7 +107,7 @@ impl Storage {
             self.readers.known.insert((waiting.key, file), (bit(bits, position), self.now));
         }
         self.on_frame(waiting.from, waiting.key, &waiting.frame, 0);
-        // The account may get the file at any time.
+        // Do not cache refusals: the account may gain access at any time.
         self.readers.known.retain(|_, (may_read, _)| *may_read);
     }
 }

@@ -19,7 +19,7 @@ const DROPPED_FILES_MAX: usize = 1_024;
 const SHORT_LEASE: Duration = Duration::from_secs(20);
 /// Time between cleanups of the trash.
 pub(super) const TRASH_INTERVAL: Duration = Duration::from_secs(60);
-/// The same while the disk is full.
+/// Time between cleanups of the trash while the disk is full.
 const FULL_TRASH_INTERVAL: Duration = Duration::from_secs(5);
 /// Average bytes per second that are read to find damaged files.
 const SCRUB_RATE: u64 = 16 << 20;
@@ -164,7 +164,7 @@ impl Storage {
         self.timers.set(Timer::Trash, self.now + TRASH_INTERVAL);
     }
 
-    /// Notes whether the disk is full. The masters then delete first what can be spared.
+    /// Records whether the disk is full. If so, the masters delete expendable files early.
     pub(super) fn set_full(&mut self, is_full: bool) {
         self.is_full = is_full;
         if is_full {

@@ -31,7 +31,7 @@ pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
 }
 
 impl Storage {
-    /// The leader, if it knows this node.
+    /// The leader, if this node is registered with it.
     pub(super) fn leader(&self) -> Option<PeerId> {
         self.masters.leader().filter(|_| self.is_registered())
     }

@@ -22,7 +22,7 @@ const DELETING: &str = "the stored copy is being deleted";
 const COMMITTING: &str = "the commit is in progress";
 
 impl Storage {
-    /// `may_read` = the sender may know that this file is stored. Otherwise it has to send all bytes.
+    /// `may_read` is true if the sender may learn that this file is stored. Otherwise it has to send all bytes.
     pub(super) fn on_put_begin(
         &mut self,
         (from, account): (PeerId, ClientKey),
@@ -40,7 +40,7 @@ impl Storage {
             }
             return match (upload.state, is_same) {
                 // The grant follows when the disk is ready. `busy` tells the sender that this node is alive.
-                (UploadState::Beginning, true) => Err(busy("the disk reserves space")),
+                (UploadState::Beginning, true) => Err(busy("disk space is being reserved")),
                 (UploadState::Checking { .. }, true) => Err(busy("the stored copy is being checked")),
                 (UploadState::Open | UploadState::Committing, true) => {
                     upload.active_at = self.now;
@@ -63,7 +63,7 @@ impl Storage {
             return Err(refusal(ErrorCode::TooLarge, detail));
         }
         let of_account = self.uploads.open.values().filter(|upload| upload.account == account).count();
-        // An account cannot take all places.
+        // One account must not take all upload slots.
         let is_crowded = account != ClientKey::default() && of_account >= (limits.uploads_max / 8).max(1);
         if is_crowded || self.uploads.open.len() >= limits.uploads_max {
             let detail = format!("the limit of {} simultaneous uploads is reached", limits.uploads_max);
@@ -131,7 +131,7 @@ impl Storage {
             }
             Err(DiskError::Refused(refusal)) => {
                 if refusal.code == ErrorCode::DiskFull {
-                    // The file may only be too large. This finds out whether the disk is full.
+                    // The file may simply be too large, so check whether the disk is really full.
                     self.timers.set_earlier(Timer::Trash, self.now);
                 }
                 self.uploads.open.remove(&key);

@@ -9,7 +9,7 @@ use super::pending::UploadKey;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UploadState {
-    /// The disk reserves space.
+    /// Disk space is being reserved.
     Beginning,
     /// The disk checks the copy that is already stored.
     Checking { request: u64 },

@@ -12,8 +12,8 @@ use crate::core::{DiskOutput, Sealed};
 
 /// A copy without progress is given up after this time.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The other node verifies the content and makes it durable without sending messages: one more second for this many
-/// bytes.
+/// The other node sends no messages while it verifies and syncs a file, so the timeout grows by one second for this
+/// many bytes.
 const BYTES_PER_SECOND: u64 = 128 << 20;
 /// Time after which a list of files is interrupted, so that the masters learn of the copies made so far.
 const LIST_TIME: Duration = Duration::from_secs(2);

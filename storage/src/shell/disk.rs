@@ -299,8 +299,8 @@ fn find_copy(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> 
 }
 
 fn begin(store: &Store, upload: u64, length: Option<u64>, is_result: bool) -> DiskResult {
-    // Workers start nothing without free space on storage nodes, and masters record no files then. So only results may
-    // use the last free space.
+    // When storage nodes run out of space, workers start no chunks and masters record no files. So only results may use
+    // the last free space.
     let needed = node::disk::STORAGE_FREE_BYTES_MIN.saturating_add(length.unwrap_or(0));
     let mut free = node::disk::free_bytes(store.dir());
     if free < needed {

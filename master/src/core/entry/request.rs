@@ -50,7 +50,7 @@ pub enum LogRequest<'a> {
     TickLedger {
         /// The workers of the market that are up.
         heard: Vec<ledger::Name>,
-        /// The jobs of reserved containers that run.
+        /// The jobs of running reserved containers.
         running: BTreeSet<JobId>,
     },
 }
@@ -106,7 +106,7 @@ pub struct ResultBatch {
     /// Epoch of the load balancer that assigned the chunks.
     pub epoch: u64,
     pub attempt: u32,
-    /// Prove that the worker got the chunks. Only the leader checks them.
+    /// Proof that the chunks were assigned to the worker. Only the leader checks them.
     pub seals: Vec<Seal>,
     pub files: Vec<StoredFile>,
     pub runs: Vec<Run>,
@@ -175,7 +175,7 @@ pub enum AccessChange {
         key: ClientKey,
         node: NodeId,
     },
-    /// Removes an account. Its jobs are canceled, and another account gets its files; 0 = only operators can use them.
+    /// Removes an account and cancels its jobs. Its files go to `heir`; if that is 0, only operators can use them.
     Remove {
         account: u64,
         heir: u64,
@@ -192,7 +192,7 @@ pub enum AccessChange {
     },
 }
 
-/// Lets an account read the command, logs and files of a job, or ends that.
+/// Grants or withdraws an account's read access to the command, logs and files of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobShare {
     pub job: JobId,
@@ -245,7 +245,7 @@ pub enum NodeStep {
     Undrain,
     /// Removes the node. Refused if it has the only copy of a file, unless `are_lost`.
     Forget { are_lost: bool },
-    /// A worker has ended and holds nothing. It may come back.
+    /// A worker has shut down and holds no chunks. It may come back.
     Leave,
 }
 

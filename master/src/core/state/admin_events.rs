@@ -1,6 +1,6 @@
 //! The administrative events that `zg events` shows: who changed masters, nodes and access, and when.
 //!
-//! Refused requests are never in the log, so the leader keeps those that it has refused itself.
+//! Refused requests never enter the log, so each leader keeps its own list of the requests that it refused.
 
 use std::collections::VecDeque;
 
@@ -11,10 +11,10 @@ use super::super::access::name_of;
 use super::super::entry::{AccessChange, LogRequest, MasterStep, NodeStep};
 use super::State;
 
-/// Events that are kept.
+/// Maximum number of events to keep.
 const EVENTS_MAX: usize = 1_000;
 
-/// The newest events, the oldest first.
+/// The most recent events, oldest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AdminEvents(VecDeque<EventRecord>);
 

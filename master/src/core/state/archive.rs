@@ -20,14 +20,14 @@ impl AcceptedJob {
     pub fn segment(&self, range: ChunkRange) -> Result<Segment, String> {
         let number = self.number;
         if range.count == 0 || range.count > SEGMENT_CHUNKS_MAX || !range.is_within(self.settings.chunk_count) {
-            return Err(format!("{range:?} is no segment of job {number}"));
+            return Err(format!("{range:?} is not a valid segment of job {number}"));
         }
         let open = self.open.count_in(range);
         if open > 0 {
             return Err(format!("{open} chunks of {range:?} of job {number} have not ended"));
         }
         if self.segments.gaps(range) != [range] {
-            return Err(format!("{range:?} of job {number} is in segments already"));
+            return Err(format!("{range:?} of job {number} is already archived"));
         }
         let accepted = self.results.read(range);
         let mut accepted = accepted.iter().peekable();
@@ -81,8 +81,8 @@ impl AcceptedJob {
     }
 
     /// Approximate memory of the records in bytes. Attempts are not included: they also exist for open chunks, which
-    /// cannot be archived, so they would block results without a way to free memory. The same holds for copies that are not
-    /// compared yet.
+    /// cannot be archived, so they would block results without a way to free memory. The same holds for copies that
+    /// have not been compared yet.
     pub fn record_bytes(&self) -> u64 {
         if self.is_hidden { 0 } else { self.results.bytes() + self.canceled.bytes() }
     }

@@ -1,8 +1,8 @@
 //! Copies of a job: different nodes run the same chunks, and their outputs are compared.
 //!
-//! A job has copies if it asks for them with `redundancy`, or while an agreement of the market serves it. The job itself then
-//! runs nothing. A chunk ends as soon as it has ended in all copies, with the output that more than half of them have made.
-//! Outputs of copies are hidden until the job has ended. Otherwise a worker could repeat what others have made.
+//! A job has copies if it requests `redundancy`, or while a market agreement serves it. The original job then runs
+//! nothing itself. A chunk ends once it has ended in all copies, and takes the output that more than half of them
+//! produced. The outputs of copies are hidden until the job has ended, so that a worker cannot plagiarize another.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,25 +22,25 @@ use super::super::entry::submit_of;
 use super::job::JobChanges;
 use super::{AcceptedJob, AcceptedResult, AppliedEntry, RequestOutcome, State};
 
-/// Chunks of a job that testers run again.
+/// Maximum number of a job's chunks that testers run again.
 const SAMPLE_MAX: u64 = 8;
-/// Copies of a job.
+/// Maximum number of copies of a job.
 const REDUNDANCY_MAX: u32 = 100;
-/// Chunks of a job that is compared. The results of its copies stay in memory until then.
+/// Maximum number of chunks in a job with copies. Their results stay in memory until they are compared.
 pub(super) const COMPARED_MAX: u64 = 1_000_000;
 
-/// Blocks after which the others decide without a worker.
+/// Ledger blocks without a heartbeat after which chunks are decided without that worker.
 const SILENCE_MAX: u64 = 10;
 
-/// Where a job runs.
+/// The nodes on which a job may run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placement {
     pub nodes: BTreeSet<NodeId>,
-    /// These nodes start nothing else meanwhile.
+    /// True if these nodes start no other job while this one is live.
     pub is_exclusive: bool,
 }
 
-/// What a copy made of a chunk.
+/// The outcome of a chunk in one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Output {
     Made {
@@ -49,7 +49,7 @@ enum Output {
         cause: Cause,
         digest: Hash,
     },
-    /// Its workers were lost too often.
+    /// The chunk's workers were lost too often.
     Lost,
 }
 
@@ -64,7 +64,7 @@ enum Verdict {
     Canceled(u32),
 }
 
-/// Who may not see each other's copies: the nodes of an account, or a single node without one.
+/// The owner of workers: an account, or a single node without one. Owners may not see each other's copies.
 type NodeOwner = (u64, NodeId);
 
 impl AcceptedJob {
@@ -124,7 +124,7 @@ impl AcceptedJob {
 }
 
 impl State {
-    /// The job of which this one is a copy, while its outputs are compared.
+    /// The original job of a copy, as long as their outputs are being compared.
     fn original(&self, copy: JobId) -> Option<&AcceptedJob> {
         let original = self.jobs.get(&self.jobs[&copy].settings.copy_of)?;
         original.copies.contains(&copy).then_some(original)
@@ -135,20 +135,20 @@ impl State {
         self.jobs.get(&job.settings.copy_of).unwrap_or(job).number
     }
 
-    /// Refuses a job that is too long to be compared, or needs more copies than there are owners of workers.
+    /// Refuses a job that has too many chunks to compare, or needs more copies than there are owners of workers.
     pub(super) fn check_redundancy(&self, spec: &JobSpec, owner: u64) -> Result<(), RequestOutcome> {
         if !spec.copy_of.is_nil() || spec.service.is_some() {
-            return Err(RequestOutcome::refused("only masters make copies of jobs, and reserved containers"));
+            return Err(RequestOutcome::refused("only masters may create job copies and reserved containers"));
         }
         if spec.redundancy > 1 && spec.array.count() > COMPARED_MAX {
-            let detail = format!("with --redundancy, a job can have {COMPARED_MAX} chunks: submit several jobs");
+            let detail = format!("with --redundancy, a job is limited to {COMPARED_MAX} chunks: submit several jobs");
             return Err(RequestOutcome::refused(detail));
         }
         let owners = if spec.redundancy > 1 { self.worker_owners(owner).len() } else { usize::MAX };
         if spec.redundancy > REDUNDANCY_MAX || spec.redundancy as usize > owners {
             let (copies, most) = (spec.redundancy, owners.min(REDUNDANCY_MAX as usize));
             let detail = format!(
-                "--redundancy {copies} needs workers of {copies} different owners, but here it can be {most} at most"
+                "--redundancy {copies} needs workers of {copies} different owners, but the maximum here is {most}"
             );
             return Err(RequestOutcome::refused(detail));
         }
@@ -173,11 +173,11 @@ impl State {
         }
     }
 
-    /// Makes the copies of a new job that wants to be compared. Each gets the workers of other owners.
+    /// Creates the copies of a new job that requests redundancy. No two copies run on workers of the same owner.
     pub(super) fn add_redundant_copies(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         let known = &self.jobs[&job];
         let (count, owner) = (known.settings.redundancy as usize, known.owner);
-        // The jobs that it waits for may have failed already.
+        // Its dependencies may have failed already.
         if count < 2 || !known.is_live() {
             return;
         }
@@ -191,7 +191,7 @@ impl State {
         self.report_control(job, applied);
     }
 
-    /// Lets a new worker run one of the copies of each job that has some.
+    /// Adds a new worker to the placement of one copy of each redundant job.
     pub(super) fn share_new_worker(&mut self, node: &NodeRecord, applied: &mut AppliedEntry<'_>) {
         let owner = self.node_owner(node);
         let originals = self.jobs_live.iter().map(|id| &self.jobs[id]).filter(|job| job.settings.redundancy > 1);
@@ -255,13 +255,13 @@ impl State {
         }
     }
 
-    /// True if the masters have not heard the node of a seller for a while.
+    /// True if the masters have received no heartbeat from a seller's node for a while.
     fn is_silent(&self, account: Name) -> bool {
         self.ledger.as_ref().is_some_and(|ledger| ledger.silence(account) > SILENCE_MAX)
     }
 
-    /// Ends the chunks of a silent worker that more than half of all who should run them have run. Otherwise the work of the
-    /// others would be lost when their agreement ends.
+    /// Ends a silent worker's chunks that more than half of the expected workers have already run. Otherwise the work
+    /// of those workers would be lost when their agreement ends.
     fn decide_without(&mut self, job: JobId, silent: JobId, applied: &mut AppliedEntry<'_>) {
         let copies: Vec<&AcceptedJob> = self.jobs[&job].copies.iter().map(|copy| &self.jobs[copy]).collect();
         let is_decided = |chunk: &u32| {
@@ -279,7 +279,7 @@ impl State {
         }
     }
 
-    /// The worker that runs what an account has sold.
+    /// The worker that provides the capacity which an account has sold.
     fn node_of(&self, account: Name) -> Option<NodeId> {
         let bound = self.ledger.as_ref()?.account(account)?.node.map(NodeId);
         let mut own = self.nodes.values().filter(|node| node.role == Role::Worker && node.account == account.0);
@@ -294,7 +294,7 @@ impl State {
         for number in 0..SAMPLE_MAX * 8 {
             let hash = content::hash_bytes(&[&self.chain.0[..], &job.0, &number.to_le_bytes()].concat()).0;
             let random = u64::from_le_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
-            // If most chunks have ended, the next open one follows.
+            // If the random chunk has ended, take the next open one.
             let chunk = open.iter_from((random % count) as u32).next().or_else(|| open.first());
             sample.insert(ChunkRange::one(chunk.expect("a live job has open chunks")));
             if sample.len() == SAMPLE_MAX.min(open.len()) {
@@ -304,7 +304,7 @@ impl State {
         sample
     }
 
-    /// Adds a copy, unless it exists. Of a sample, it runs only these chunks.
+    /// Adds a copy, unless it exists. If a sample is given, the copy runs only those chunks.
     fn add_copy(
         &mut self,
         job: JobId,
@@ -349,7 +349,7 @@ impl State {
         applied.events.push(LogEvent::JobChanged { job, control: self.jobs[&job].dispatch_control() });
     }
 
-    /// Cancels the copies of a job that goes on without them. Its open chunks wait again.
+    /// Cancels the copies of a job that continues without them. Its open chunks return to waiting.
     fn end_copies(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         let copies = std::mem::take(&mut self.jobs.get_mut(&job).expect("the job exists").copies);
         for copy in &copies {
@@ -361,7 +361,7 @@ impl State {
         self.report_control(job, applied);
     }
 
-    /// Deletes copies whose job has ended. Those with other outputs than the majority stay, so that people can see them.
+    /// Deletes the copies of an ended job. Copies that disagreed with the majority are kept for inspection.
     pub(super) fn forget_copies(&mut self, copies: &BTreeSet<JobId>, applied: &mut AppliedEntry<'_>) {
         for copy in copies {
             self.change(*copy, |copy| copy.is_hidden = false).expect("the copy exists");
@@ -375,8 +375,8 @@ impl State {
         }
     }
 
-    /// Chunks of a job have ended. Compares them if it is a copy. Cancels them in its own copies if they were canceled or
-    /// aborted. Returns the other jobs that this changes.
+    /// Propagates ended chunks between a job and its copies. If the job is a copy, compares the chunks. If they were
+    /// canceled or aborted, cancels them in the job's copies. Returns the other jobs that changed.
     pub(super) fn follow_copies(
         &mut self,
         job: JobId,
@@ -436,7 +436,7 @@ impl State {
             if chunks.differed > 0 {
                 known.has_differed = true;
                 let detail = format!(
-                    "outputs of job {} differ from what the other copies of job {number} made, in {} chunks",
+                    "outputs of job {} differ from those of the other copies of job {number} in {} chunks",
                     known.number, chunks.differed
                 );
                 self.admin_events.push(stamp, known.owner, detail);
@@ -449,7 +449,7 @@ impl State {
         Some(changes)
     }
 
-    /// Tells the ledger whose outputs were right, if an agreement serves the job.
+    /// Reports to the ledger which workers agreed with the majority, if an agreement serves the job.
     fn report_comparison(&mut self, job: JobId, tally: &[ComparedChunks], journal: &mut Vec<u8>) {
         let Some(ledger) = &mut self.ledger else { return };
         let found = ledger.served_agreements().find(|(_, served, _)| *served == job.0).map(|(address, ..)| address);
@@ -464,7 +464,7 @@ impl State {
         found.map(|address| ledger.end_agreement(address, stamp.0).record).unwrap_or_default()
     }
 
-    /// The jobs that workers of an account run although these are not its own, and the jobs whose results they use.
+    /// The jobs of other accounts that this account's workers run, and the jobs whose results those use.
     fn lent_jobs(&self, account: u64) -> impl Iterator<Item = &AcceptedJob> {
         let is_of = move |node: &NodeId| self.nodes.get(node).is_some_and(|known| known.account == account);
         let is_placed =
@@ -474,26 +474,26 @@ impl State {
             .flat_map(|job| std::iter::once(job).chain(job.settings.uses.iter().filter_map(|used| self.jobs.get(used))))
     }
 
-    /// True if workers of this account need to see a job of somebody else, because they run it or one that uses it.
+    /// True if this account's workers need access to another account's job, because they run it or use its results.
     pub fn is_lent(&self, account: u64, job: JobId) -> bool {
         self.lent_jobs(account).any(|lent| lent.job == job)
     }
 
-    /// True if workers of this account need a file of somebody else.
+    /// True if this account's workers need a file of another account.
     pub fn is_file_lent(&self, account: u64, file: FileId) -> bool {
         let files = |job: &AcceptedJob| self.files.with_trees(file).iter().any(|file| job.references().contains(file));
         self.lent_jobs(account).any(files)
     }
 }
 
-/// The event that says where a job runs. `None` = everywhere.
+/// The event that announces a job's placement. `None` if the job may run anywhere.
 pub fn placed_event(job: &AcceptedJob) -> Option<LogEvent<'static>> {
     let Placement { nodes, is_exclusive } = job.placement.as_ref()?;
     Some(LogEvent::JobPlaced { job: job.job, nodes: nodes.iter().copied().collect(), is_exclusive: *is_exclusive })
 }
 
-/// Compares chunks that have ended in all copies. Adds to `tally` who agreed with the majority, and to `used` the CPU time for
-/// which workers are paid: the smallest that anybody needed for the same output.
+/// Compares chunks that have ended in all copies. Records in `tally` which copies agreed with the majority. Adds the
+/// billable CPU time to `used`: the least time that any copy needed for the same output.
 fn compare_range(
     copies: &[&AcceptedJob],
     range: ChunkRange,

@@ -1,6 +1,6 @@
-//! Ended jobs whose whole definition is in memory. It is kept so that they can be submitted again.
+//! Tracks ended jobs whose full definition is kept in memory, so that they can be submitted again.
 //!
-//! The leader moves the oldest definitions to files when all together take much memory (`archive.rs`).
+//! The leader moves the oldest definitions to files when their total size is too large (`archive.rs`).
 
 use std::collections::BTreeSet;
 
@@ -8,12 +8,12 @@ use wire::{JobId, WallTime};
 
 use super::job::AcceptedJob;
 
-/// Bytes of one definition that are sent at once. Larger ones are moved to files as soon as their jobs have ended.
+/// Maximum size of a definition in one reply, in bytes. Larger ones move to files as soon as their jobs have ended.
 const SIZE_MAX: usize = 256 << 10;
-/// Bytes of all definitions. If they cannot be stored, the oldest are lost.
+/// Maximum total size of definitions, in bytes. Beyond it, the oldest are dropped even if they are not archived.
 const BYTES_MAX: usize = 256 << 20;
 
-/// These jobs, ordered by the time of their end.
+/// The ended jobs with a definition in memory, ordered by end time.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Definitions {
     jobs: BTreeSet<(WallTime, JobId, usize)>,
@@ -49,13 +49,13 @@ impl Definitions {
         }
     }
 
-    /// The job whose definition should move to a file next, if all together may take `bytes_max`.
+    /// The job whose definition should move to a file next, given a total limit of `bytes_max`.
     pub fn surplus(&self, bytes_max: usize) -> Option<JobId> {
         let oldest = self.jobs.first().filter(|_| self.bytes > bytes_max).map(|(_, job, _)| *job);
         self.large.first().copied().or(oldest)
     }
 
-    /// The oldest job, if there is no memory left.
+    /// The oldest job, if the memory limit is exceeded and its definition must be dropped.
     pub fn lost(&self) -> Option<JobId> {
         self.jobs.first().filter(|_| self.bytes > BYTES_MAX).map(|(_, job, _)| *job)
     }

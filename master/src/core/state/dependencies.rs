@@ -1,4 +1,4 @@
-//! What the chunks of a job wait for: the ends of other jobs, or of single chunks of them.
+//! Dependencies of a job's chunks on other jobs, or on single chunks of other jobs.
 //!
 //! Load balancers learn only which chunks may start now. The cost of a change depends on the number of ranges, not of
 //! chunks.
@@ -15,11 +15,11 @@ pub struct Dependencies(Vec<OpenDependency>);
 #[derive(Clone, PartialEq, Debug)]
 struct OpenDependency {
     on: Dependency,
-    /// Chunks that still wait for it.
+    /// Chunks that still wait for this dependency.
     waiting: ChunkSet,
 }
 
-/// Chunks of a job that have ended, and the state of the whole job if it has.
+/// The ended chunks of a job, and its final state if the whole job has ended.
 #[derive(Default, Debug)]
 pub struct EndedChunks {
     finished: Vec<ChunkRange>,
@@ -31,21 +31,21 @@ pub struct EndedChunks {
 /// Chunks for which dependencies are settled.
 #[derive(Default, PartialEq, Debug)]
 pub struct Settled {
-    /// They wait for nothing any more.
+    /// Chunks whose dependencies are all met.
     pub released: Vec<ChunkRange>,
-    /// A dependency can never be met.
+    /// Chunks with a dependency that can never be met.
     pub unmet: Vec<ChunkRange>,
 }
 
 impl EndedChunks {
-    /// All that has ended so far.
+    /// All chunks of the job that have ended so far.
     pub fn of(job: &AcceptedJob) -> Self {
         let mut ended = Self { job: (!job.is_live()).then(|| job.counts().job_state()), ..Self::default() };
         job.ended_sets().for_each(|(state, set)| ended.add(state, set.ranges()));
         ended
     }
 
-    /// What ended in one change.
+    /// The chunks that ended in one change.
     pub fn in_change(changes: &JobChanges) -> Self {
         let mut ended = Self { job: changes.end_state(), ..Self::default() };
         for (state, ranges) in TERMINAL.into_iter().zip(changes.ended()) {
@@ -59,7 +59,7 @@ impl EndedChunks {
     }
 }
 
-/// True if a job that ended in this state is what the dependency waits for.
+/// True if a job that ended in this state satisfies the dependency.
 fn is_met(kind: DependencyKind, state: JobState) -> bool {
     match kind {
         DependencyKind::Ok | DependencyKind::Each => state == JobState::Finished,
@@ -94,7 +94,7 @@ impl Dependencies {
         self.0.iter().any(|open| open.waiting.contains(chunk))
     }
 
-    /// Chunks of another job have ended.
+    /// Updates the dependencies after chunks of another job have ended.
     pub fn settle(&mut self, job: JobId, ended: &EndedChunks) -> Settled {
         let mut settled = Settled::default();
         let whole = ChunkRange::new(0, u32::MAX);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_waits_for_its_ends() {
+    fn each_dependency_kind_is_met_by_its_end_states() {
         use JobState::{Aborted, Canceled, Failed, Finished};
         let cases = [
             (DependencyKind::Ok, vec![Finished]),
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(waits.settle(job(3), &end(JobState::Canceled)).released, []);
         assert_eq!(waits.settle(job(2), &finished(&[r(2, 8)])).released, [r(2, 2)]);
         assert!(waits.blocks(0) && !waits.blocks(2) && waits.blocks(4));
-        // The same news again changes nothing.
+        // Repeating the notification changes nothing.
         assert_eq!(waits.settle(job(2), &finished(&[r(2, 8)])).released, []);
         let others = EndedChunks { others: vec![r(5, 1)], finished: vec![r(4, 1), r(6, 4)], job: None };
         assert_eq!(waits.settle(job(1), &others), Settled { released: vec![r(4, 1), r(6, 4)], unmet: vec![r(5, 1)] });

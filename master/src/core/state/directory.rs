@@ -1,7 +1,8 @@
 //! The people and nodes that may connect, with the public keys of their connections.
 //!
-//! The log has the only list. The leader imports the certificates of the first nodes and operators from its own directory.
-//! Everybody else is invited. An invitation is a key too: its holder may only use it to register a key of their own.
+//! The log holds the only list. The leader imports the certificates of the first nodes and operators from its own
+//! directory. All others join by invitation. An invitation is itself a key, which its holder can use only to register a
+//! permanent key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use super::outcome::{Changed, RequestOutcome};
 
 const ACCOUNTS_MAX: u32 = 29_999;
 const KEYS_PER_ACCOUNT_MAX: usize = 100;
-/// Load balancers and storage nodes get all keys in one message.
+/// Maximum number of keys. Load balancers and storage nodes receive all of them in one message.
 const KEYS_MAX: usize = 18_000;
 const _: () =
     assert!(KEYS_MAX * size_of::<AdmittedKey>() + wire::limit::BLOCK_SIZE <= wire::limit::FRAME_SIZE_MAX - 1024);
@@ -22,12 +23,12 @@ const _: () =
 /// The ledger's accounts of the operators and the gateways.
 const RESERVED: [&str; 2] = [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT];
 
-/// Who sends a request.
+/// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Caller {
     /// An operator, or a node. The rights of a node depend on its role.
     Operator,
-    /// The number of the account's name.
+    /// An account, identified by its name encoded as a number.
     Account(u64),
     /// A worker that runs only the jobs of this account.
     Worker(u64),
@@ -38,7 +39,7 @@ pub enum Caller {
 }
 
 impl Caller {
-    /// The account that owns what this caller makes; 0 = the operators.
+    /// The account that owns the jobs and files which this caller creates; 0 = the operators.
     pub fn account(self) -> u64 {
         match self {
             Self::Account(account) | Self::Worker(account) => account,
@@ -47,10 +48,10 @@ impl Caller {
     }
 }
 
-/// What a key is for.
+/// The purpose of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum KeyUse {
-    /// It belongs to this node, or with role `Client` to a person.
+    /// The key belongs to this node, or to a person if its role is `Client`.
     Holder {
         node: NodeId,
     },
@@ -58,10 +59,10 @@ enum KeyUse {
         ends_at: WallTime,
         uses_left: u32,
     },
-    /// An access token is the secret key of this public key. Connections with it act for the account.
+    /// The public key of an access token; the token is the secret key. Connections with it act for the account.
     Token {
         scope: Scope,
-        /// Zero = never.
+        /// Expiry time; zero = never.
         ends_at: WallTime,
         note: String,
     },
@@ -70,12 +71,12 @@ enum KeyUse {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct ListedKey {
-    /// The account that it acts or works for; 0 = the operators, and all accounts.
+    /// The account that the key acts for; 0 = the operators, or a node that serves all accounts.
     account: u64,
-    /// Of its holder, or of those whom the invitation admits.
+    /// The role of the key's holder, or of the nodes or people that an invitation admits.
     role: Role,
     usage: KeyUse,
-    /// The invitation with which it was registered, or zero.
+    /// The invitation with which the key was registered, or zero.
     invitation: ClientKey,
     added_at: WallTime,
 }
@@ -112,7 +113,7 @@ pub struct NewToken {
     pub note: String,
 }
 
-/// The account of the gateways. It has no more rights than others, but may ask for the owner of a token.
+/// The account of the gateways. Its only extra right is to look up the owner of a token.
 pub fn gateway_account() -> u64 {
     ledger::GATEWAY_ACCOUNT.parse::<Name>().expect("it is a valid name").0
 }
@@ -120,7 +121,7 @@ pub fn gateway_account() -> u64 {
 /// All accounts and keys. Names of accounts are never used again.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directory {
-    /// Rises with each change.
+    /// Incremented with each change.
     pub version: u64,
     accounts: BTreeMap<u64, Account>,
     removed: BTreeSet<u64>,
@@ -146,7 +147,7 @@ impl Directory {
         }
     }
 
-    /// What a key allows, as far as its account may do it.
+    /// The scope of a key. The rights of its account still apply.
     pub fn scope(&self, key: ClientKey) -> Scope {
         match self.keys.get(&key) {
             Some(ListedKey { usage: KeyUse::Token { scope, .. }, .. }) => *scope,
@@ -154,11 +155,11 @@ impl Directory {
         }
     }
 
-    /// The keys that may connect to a node of this role, and those that it must refuse even if it has their certificates.
+    /// The keys that a node of this role admits, and the keys that it must refuse even if it has their certificates.
     pub fn admitted(&self, to: Role) -> Vec<AdmittedKey> {
         let listed = |(key, listed): (&ClientKey, &ListedKey)| {
             let of_person = listed.role == Role::Client;
-            // An account that is not 0 makes the others ask for the rights of the key.
+            // A nonzero account makes the receiving node ask the masters for the key's rights.
             let (node, role, account) = match listed.usage {
                 KeyUse::Holder { node } => (node, listed.role as u8, listed.account),
                 KeyUse::Token { .. } => (NodeId::NIL, Role::Client as u8, u64::MAX),
@@ -183,7 +184,7 @@ impl Directory {
         self.accounts.contains_key(&account)
     }
 
-    /// True if a key that is to be imported is unknown.
+    /// True if any of the keys to import is unknown.
     pub fn lacks(&self, seeds: &[AdmittedKey]) -> bool {
         self.keys.len() < KEYS_MAX && seeds.iter().any(|seed| !self.keys.contains_key(&seed.key))
     }
@@ -246,32 +247,32 @@ impl Directory {
         (self.accounts.len() + self.removed.len()) as u32 + 1
     }
 
-    /// Creates an account if there is none of this name.
+    /// Creates an account if none has this name.
     fn open(&mut self, account: u64, stamp: WallTime) -> Changed<()> {
         if RESERVED.iter().any(|name| name.parse() == Ok(Name(account))) {
             return refuse(format!("'{}' is reserved for the cluster: choose another name", Name(account)));
         }
         if self.removed.contains(&account) {
-            return refuse("an account of this name was removed: choose another name");
+            return refuse("this name belonged to a removed account: choose another name");
         }
         if account != 0 && !self.has(account) {
             let number = self.next_number();
             if number > ACCOUNTS_MAX {
-                return refuse(format!("the cluster has had {ACCOUNTS_MAX} accounts, which is the limit"));
+                return refuse(format!("the limit of {ACCOUNTS_MAX} accounts, including removed ones, is reached"));
             }
             self.accounts.insert(account, Account { number, created_at: stamp, unix_user: None });
         }
         Ok(())
     }
 
-    /// Fails if the account cannot have one more key. Forgets keys that are of no use any more.
+    /// Fails if the account cannot have another key. Drops keys that are no longer usable.
     fn make_room(&mut self, account: u64, stamp: WallTime) -> Changed<()> {
         self.keys.retain(|_, key| match key.usage {
             KeyUse::Token { ends_at, .. } | KeyUse::Invitation { ends_at, .. } => !has_ended(ends_at, stamp),
             KeyUse::Holder { .. } | KeyUse::Revoked => true,
         });
         if self.keys.len() >= KEYS_MAX {
-            // Those of the first nodes and operators stay, because their certificates would admit them again.
+            // Revoked keys of the first nodes and operators stay listed, or their certificates would admit them again.
             let is_seed = |key: &ListedKey| key.usage == KeyUse::Revoked && key.invitation == ClientKey::default();
             self.keys.retain(|id, key| is_seed(key) || key.record(*id).is_some());
         }
@@ -288,8 +289,10 @@ impl Directory {
 
     /// Registers the key of an invited person, or of an invited node. A repeated request changes nothing.
     pub(super) fn join(&mut self, invitation: ClientKey, key: ClientKey, node: NodeId, stamp: WallTime) -> Changed {
-        let Some(known) = self.keys.get(&invitation).cloned() else { return refuse("this key is no invitation") };
-        let KeyUse::Invitation { ends_at, uses_left } = known.usage else { return refuse("this key is no invitation") };
+        let Some(known) = self.keys.get(&invitation).cloned() else { return refuse("this key is not an invitation") };
+        let KeyUse::Invitation { ends_at, uses_left } = known.usage else {
+            return refuse("this key is not an invitation");
+        };
         if let Some(other) = self.keys.get(&key) {
             let is_repeated = other.invitation == invitation && matches!(other.usage, KeyUse::Holder { .. });
             return if is_repeated { Ok(0) } else { refuse("this key is in use") };
@@ -325,7 +328,7 @@ impl Directory {
         Ok(self.changed(1))
     }
 
-    /// Refuses these keys from now on. Those of people and nodes stay in the list, so that their holders learn why.
+    /// Revokes the matching keys. Keys of people and nodes stay listed, so that their holders get a clear error.
     fn withdraw(&mut self, is_withdrawn: impl Fn(&ClientKey, &ListedKey) -> bool) {
         self.keys.retain(|id, key| {
             let is_withdrawn = is_withdrawn(id, key);
@@ -337,7 +340,7 @@ impl Directory {
         });
     }
 
-    /// Revokes a key. The last key of an operator stays.
+    /// Revokes a key, unless it is the last operator key.
     pub(super) fn revoke(&mut self, key: ClientKey) -> Changed {
         let is_operator = |key: &ListedKey| {
             key.account == 0 && key.role == Role::Client && matches!(key.usage, KeyUse::Holder { .. })
@@ -469,7 +472,7 @@ impl Directory {
 }
 
 impl ListedKey {
-    /// `None` if the key is of no use any more.
+    /// `None` if the key is no longer usable.
     fn record(&self, key: ClientKey) -> Option<KeyRecord> {
         let common = KeyRecord {
             key,
@@ -499,7 +502,7 @@ fn after(stamp: WallTime, seconds: u64) -> WallTime {
     WallTime(stamp.0.saturating_add(seconds.saturating_mul(1_000_000)))
 }
 
-/// True if a token with this end is not valid any more.
+/// True if a token with this expiry time has expired.
 fn has_ended(ends_at: WallTime, now: WallTime) -> bool {
     ends_at != WallTime(0) && ends_at <= now
 }

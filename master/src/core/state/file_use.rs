@@ -6,7 +6,7 @@ use super::super::entry::RecordedFile;
 use super::{Changed, RequestOutcome, State};
 
 impl State {
-    /// Others may read these files of a job, if it is shared.
+    /// Makes these files readable to the accounts with which the job is shared.
     pub(super) fn show_files(&mut self, id: JobId, files: impl IntoIterator<Item = FileId>) {
         if self.jobs[&id].shared_with.is_empty() {
             return;
@@ -16,7 +16,7 @@ impl State {
         }
     }
 
-    /// Others may no longer read these files because of this job.
+    /// Withdraws the read access that sharing this job gave to these files.
     pub(super) fn hide_files(&mut self, id: JobId, files: impl IntoIterator<Item = FileId>) {
         for file in files {
             if let Some(jobs) = self.shared_files.get_mut(&file) {
@@ -28,7 +28,7 @@ impl State {
         }
     }
 
-    /// True if the account may read the content of a file: because it has the file, or through a job that others share.
+    /// True if the account may read a file: it holds the file, or a job that is shared with it gives access.
     pub fn may_read(&self, file: FileId, account: u64) -> bool {
         let jobs = self.shared_files.get(&file);
         self.files.is_usable(file, account)
@@ -38,7 +38,7 @@ impl State {
 
     pub(super) fn record_file(&mut self, recorded: &RecordedFile<'_>, account: u64) -> Changed<bool> {
         let RecordedFile { file, parts, by } = recorded;
-        // A storage node reports copies. Only clients and workers renew the reason to keep a file.
+        // Storage nodes only report copies. Only clients and workers renew a file's time of last use.
         if self.nodes.get(by).is_some_and(|node| node.role == Role::Storage) {
             return Ok(self.files.add_copies(file));
         }
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// The job no longer needs these files.
+    /// Releases the job's references to these files.
     pub(super) fn release_files(&mut self, id: JobId, files: &[FileId]) {
         files.iter().for_each(|file| self.files.release(*file, self.stamp));
         let job = &self.jobs[&id];

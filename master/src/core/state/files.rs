@@ -16,7 +16,7 @@ use wire::{DecodeError, FileId, Hash, NodeId, Reader, WallTime, Writer};
 
 use super::outcome::{Changed, RequestOutcome};
 
-/// Files that one `Expire` request condemns. The rest follows with the next request.
+/// Maximum number of files that one `Expire` request condemns. The rest follow with the next request.
 const CONDEMNED_AT_ONCE_MAX: usize = 1_000;
 
 /// A file on storage nodes.
@@ -36,13 +36,13 @@ pub struct TrackedFile {
     pub pinned_until: WallTime,
     /// True if the file is being deleted. It cannot be used, but uploading it again restores it.
     pub is_condemned: bool,
-    /// True if a user has deleted the file, and not its age.
+    /// True if the file was deleted on request, rather than by expiry.
     pub is_removed: bool,
     /// The files that a tree contains, sorted.
     pub parts: Vec<FileId>,
     /// Name under which a person stored it; may be empty.
     pub name: Vec<u8>,
-    /// The accounts that stored it, or whose jobs did, sorted; 0 = an operator.
+    /// The accounts that stored the file, directly or through their jobs, sorted; 0 = an operator.
     pub holders: Vec<u64>,
 }
 
@@ -61,7 +61,7 @@ impl TrackedFile {
         self.copies.len() > before
     }
 
-    /// Time since which nothing keeps the file. `None` if something does, or if it is being deleted.
+    /// Time since which the file is neither referenced nor pinned. `None` if it is referenced or being deleted.
     pub fn idle_since(&self) -> Option<WallTime> {
         (self.needed_by == 0 && !self.is_condemned).then(|| self.wanted_at.max(self.pinned_until))
     }
@@ -89,11 +89,11 @@ pub struct FileTable {
     copies_wanted: usize,
     /// Files with fewer copies.
     pub short: BTreeSet<FileId>,
-    /// Files without any copy. They stay until they are stored again, or nothing needs them.
+    /// Files without any copy. They stay until they are stored again or are no longer referenced.
     pub lost: BTreeSet<FileId>,
     /// Files that users have deleted. They stay until every storage node has dropped its copy.
     pub removed: BTreeSet<FileId>,
-    /// Files that nothing keeps, and since when.
+    /// Unreferenced files, by the time at which they became idle.
     pub idle: BTreeSet<(WallTime, FileId)>,
 }
 
@@ -207,7 +207,7 @@ impl FileTable {
         Ok(is_new || copies || !new_parts.is_empty() || is_saved == Some(true))
     }
 
-    /// True if `store` would only renew the time of use, and that is later than `since` already.
+    /// True if `store` would only renew the time of last use, and that time is already later than `since`.
     pub fn is_stored(&self, file: &StoredFile, parts: &[FileId], since: WallTime) -> bool {
         self.get(file.file).is_some_and(|known| {
             known.is_same(file)
@@ -303,7 +303,7 @@ impl FileTable {
         Ok(())
     }
 
-    /// Records that an account has the file. Returns false if it had it already.
+    /// Adds an account to the holders of the file. Returns false if it was a holder already.
     pub fn hold(&mut self, id: FileId, account: u64) -> bool {
         let add = |file: &mut TrackedFile| match file.holders.binary_search(&account) {
             Ok(_) => false,
@@ -334,8 +334,8 @@ impl FileTable {
         }
     }
 
-    /// Removes an account from those that have the file, if there are others. Returns false if there are none, so that
-    /// no account would have it.
+    /// Removes an account from the holders of the file. Returns false, and changes nothing, if it is the only
+    /// holder or not a holder.
     pub fn drop_hold(&mut self, id: FileId, account: u64) -> bool {
         self.change(id, |file| {
             let is_shared = file.holders.len() > 1 && file.holders.contains(&account);

@@ -12,9 +12,9 @@ use super::super::entry::Expiry;
 use super::outcome::Changed;
 use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
 
-/// Uuids of each kind that are remembered. They take about 2 MB.
+/// Maximum number of remembered uuids of each kind. They take about 2 MB.
 const FORGOTTEN_MAX: usize = 100_000;
-/// Jobs that one `Expire` request deletes, and the files that they reference. The rest follows with the next request.
+/// Limits on the jobs that one `Expire` request deletes, and on their files. The rest follow with the next request.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 const RELEASED_AT_ONCE_MAX: usize = 50_000;
 
@@ -111,7 +111,7 @@ impl State {
         Ok(changed)
     }
 
-    /// Deletes those of the files that jobs have made and nothing uses.
+    /// Deletes those of the given files that are unreferenced job outputs.
     fn delete_unused(&mut self, files: impl IntoIterator<Item = FileId>) {
         for file in files {
             let is_unused =

@@ -1,7 +1,7 @@
 //! Graphs: jobs that were submitted in one request.
 //!
-//! A graph is a name for its jobs, which have the numbers after its own. It has no state: clients apply what they do with
-//! a graph to each of its jobs.
+//! A graph is only a name for its jobs, whose numbers follow the graph's own. It has no state: a client applies an
+//! operation on a graph to each of its jobs.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub struct JobGraph {
     pub submitted_at: WallTime,
     /// Index of the entry that accepted it.
     index: u64,
-    /// Of the request, to recognize repetitions.
+    /// Hash of the request, to recognize repetitions.
     hash: Hash,
 }
 
@@ -122,7 +122,7 @@ impl State {
 
     /// The graph that a job belongs to.
     pub fn graph_of(&self, job: &AcceptedJob) -> Option<&JobGraph> {
-        // Graphs and other jobs have numbers of their own, so the last graph before the job is the only candidate.
+        // A graph's jobs directly follow its number, so the last graph before the job is the only candidate.
         let before = self.graph_numbers.range(..job.number).next_back()?;
         self.graphs.get(before.1).filter(|graph| job.number <= graph.last_number())
     }
@@ -143,8 +143,8 @@ impl State {
         self.forgotten.insert(id);
     }
 
-    /// The number of chunks of a graph in each state. The second value leaves out the jobs that were not needed: they
-    /// wait for a failure that did not happen, or for such a job.
+    /// The number of a graph's chunks in each state. The second value excludes unneeded jobs: those that wait for a
+    /// failure that did not happen, or for another unneeded job.
     pub fn graph_counts(
         &self,
         graph: &JobGraph,

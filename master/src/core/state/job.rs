@@ -52,7 +52,7 @@ pub struct AcceptedJob {
     pub frame: Box<[u8]>,
     /// Hash of the original `submit_job`, to recognize repeated requests after `frame` was reduced. Nil before that.
     submit_hash: Hash,
-    /// `frame` is as submitted.
+    /// True if `frame` is still the complete message as submitted.
     has_definition: bool,
     /// The file with the `submit_job` message of an ended job.
     pub definition_file: Option<FileId>,
@@ -74,7 +74,7 @@ pub struct AcceptedJob {
     /// The files with the records of archived chunks. Of these chunks, only the terminal state is kept in memory.
     pub segments: RangeMap<FileId>,
     pub control: JobControl,
-    /// Owner of the protocol that pays; 0 = nobody pays.
+    /// Owner of the protocol that pays; 0 = the job is unpaid.
     pub payer: u64,
     /// Number of chunks that may run because the protocol's fund covers them. `None` = all.
     pub covered: Option<u32>,
@@ -88,15 +88,15 @@ pub struct AcceptedJob {
     pub copies: BTreeSet<JobId>,
     /// Digests of a copy's outputs that are not compared yet.
     pub(super) digests: RangeMap<Hash>,
-    /// It is a copy whose outputs are hidden until the job has ended.
+    /// True for a copy whose outputs are hidden until the original job has ended.
     pub is_hidden: bool,
-    /// It is a copy, and made other outputs than most of the others.
+    /// True for a copy whose outputs differed from the majority.
     pub has_differed: bool,
-    /// Where it runs; `None` = on any worker that serves its owner.
+    /// The nodes that may run the job; `None` = any worker that serves its owner.
     pub placement: Option<Placement>,
 }
 
-/// The worker that held chunks, up to an attempt, and no longer does.
+/// A worker that no longer holds certain chunks, up to a given attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChunkHolder {
     pub worker: NodeId,
@@ -111,7 +111,7 @@ pub struct JobChanges {
     pub holder: Option<ChunkHolder>,
     /// Chunks that this worker no longer holds. Some of them may not have ended.
     freed: Vec<ChunkRange>,
-    /// Chunks that are waiting for another attempt, with its number and the time that it has to wait in milliseconds.
+    /// Chunks that wait for a retry, with the attempt number and the delay in milliseconds.
     waiting: Vec<((u32, u64), ChunkRange)>,
     /// The new settings, if they changed.
     control: Option<JobControl>,
@@ -143,7 +143,7 @@ impl JobChanges {
                 events.push(LogEvent::HolderFreed { job, worker, boot, attempt_max, ranges });
             }
         }
-        // Before the chunks that run again with them.
+        // The new settings must precede the chunks that are retried with them.
         events.extend(self.control.map(|control| LogEvent::JobChanged { job, control }));
         let mut waiting = self.waiting;
         waiting.sort_by_key(|(next, range)| (*next, range.first));
@@ -261,7 +261,7 @@ impl AcceptedJob {
         accepted == Submit::hash(frame)
     }
 
-    /// The job has ended, so it waits for nothing any more.
+    /// Records the submission's hash and clears the dependencies of a job that has ended.
     pub fn close(&mut self) {
         self.submit_hash = Submit::hash(&self.frame);
         self.dependencies = Dependencies::default();
@@ -276,7 +276,7 @@ impl AcceptedJob {
     pub fn drop_definition(&mut self) {
         self.frame = self.displayed_frame();
         self.has_definition = false;
-        // As in a state that is decoded from a snapshot.
+        // Keep the settings equal to those that a snapshot would restore.
         self.settings = JobSettings::of_frame(&self.frame).expect("it was just encoded").1;
     }
 
@@ -297,8 +297,8 @@ impl AcceptedJob {
         fixed.frame(fixed.header.sender(), &kept).into()
     }
 
-    /// What load balancers obey: the job's settings, limited by the fund that pays for it. Nothing starts of a job that has
-    /// copies.
+    /// The settings for load balancers: the job's own, limited by the fund that pays for it. A job with copies starts
+    /// no chunks itself.
     pub fn dispatch_control(&self) -> JobControl {
         if !self.copies.is_empty() {
             return JobControl { is_held: true, ..self.control };
@@ -308,7 +308,7 @@ impl AcceptedJob {
         JobControl { is_held: self.control.is_held || covered == 0, running_max, ..self.control }
     }
 
-    /// CPU time in microseconds that a chunk may use at most. Without a time limit there is no such limit.
+    /// Maximum CPU time of one chunk, in microseconds. Unbounded if the job has no time limit.
     fn chunk_time_max(&self) -> u64 {
         let limit_ms = if self.control.time_limit_ms == 0 { u64::MAX } else { self.control.time_limit_ms };
         limit_ms.saturating_mul(self.settings.cpus_milli.into())
@@ -319,8 +319,8 @@ impl AcceptedJob {
         self.covered.map_or(self.counts().waiting, u64::from)
     }
 
-    /// Covers up to `count` chunks, of which `covered` have their share of the fund already. `left` is the CPU time in
-    /// microseconds that the fund still covers. Returns what is left of it.
+    /// Funds up to `count` chunks, of which `covered` are funded already. `left` is the CPU time in microseconds that
+    /// the fund can still pay for. Returns the remaining CPU time.
     pub fn cover(&mut self, covered: u64, count: u64, left: u64) -> u64 {
         let (open, each) = (self.counts().waiting, self.chunk_time_max().max(1));
         let more = (left / each).min(count.min(open).saturating_sub(covered));
@@ -329,7 +329,7 @@ impl AcceptedJob {
         left - more * each
     }
 
-    /// True if nothing but the fund keeps chunks from starting.
+    /// True if chunks could start as soon as they are funded.
     pub fn is_ready(&self) -> bool {
         !self.control.is_held && self.control.begin_at == WallTime(0) && self.dependencies.is_empty()
     }
@@ -389,7 +389,7 @@ impl AcceptedJob {
         changes
     }
 
-    /// The CPU time of a chunk that is paid for: no more than its CPUs can have used while it ran, and at least 1 µs.
+    /// The billable CPU time of a chunk: at least 1 µs, and at most its CPUs multiplied by its run time.
     pub(super) fn claimed_time(&self, result: &ChunkResult, stamp: WallTime) -> u64 {
         let wall = result.duration_us.min(stamp.0.saturating_sub(self.submitted_at.0));
         let used_max = (u128::from(wall) * u128::from(self.settings.cpus_milli) / 1_000) as u64;
@@ -411,8 +411,8 @@ impl AcceptedJob {
         changes
     }
 
-    /// Gives the chunks of the job more memory if one of these has run out of it and is retried: twice as much as asked for
-    /// after its first failure, four times as much after the second, and so on.
+    /// Raises the job's memory limit if one of these chunks ran out of memory and is retried: to twice the requested
+    /// amount after the first failure, four times after the second, and so on.
     fn grow(&mut self, piece: ChunkRange, tries: Tries, run: &Run, memory_max: u64, changes: &mut JobChanges) {
         let needs_more =
             |result: &ChunkResult| result.cause == Cause::Oom && self.settings.next_tries(result, tries).is_some();
@@ -442,8 +442,8 @@ impl AcceptedJob {
         }
     }
 
-    /// Applies the loss of a worker. Chunks at that attempt are retried, or fail if they reached the crash limit. A worker
-    /// that was stopped has not crashed.
+    /// Applies the loss of a worker. Chunks at that attempt are retried, or fail if they reached the crash limit. An
+    /// orderly stop does not count as a crash.
     pub fn lose(&mut self, range: ChunkRange, attempt: u32, is_crash: bool, stamp: WallTime) -> JobChanges {
         let mut changes = JobChanges::default();
         changes.freed.extend(self.open_in(range));
@@ -481,8 +481,8 @@ impl AcceptedJob {
         changes
     }
 
-    /// Chunks of the job `parent` with this number have ended. Returns the chunks that wait for nothing any more, and aborts
-    /// those that can never start.
+    /// Updates the dependencies after chunks of the job `parent` have ended. Returns the chunks whose dependencies are
+    /// now met, and aborts those that can never start.
     pub fn settle(
         &mut self,
         parent: JobId,

@@ -1,4 +1,4 @@
-//! The settings of a job that decide about its chunks, from its definition.
+//! The settings that control a job's chunks, extracted from its definition.
 
 use wire::job::{Dependency, JobBody, JobControl, JobSpec};
 use wire::result::ChunkResult;
@@ -8,9 +8,9 @@ use super::tries::Tries;
 
 /// Bytes of the command that job lists show.
 const COMMAND_SIZE_MAX: usize = 200;
-/// A chunk waits no longer than this before it is retried.
+/// Maximum delay before a chunk is retried.
 const RETRY_WAIT_MS_MAX: u64 = 3_600_000;
-/// A reserved container is started again after this time at the latest.
+/// Maximum delay before a reserved container is restarted.
 const SERVICE_WAIT_MS_MAX: u64 = 10_000;
 
 /// Settings of the job, decoded once from its `submit_job`.
@@ -26,11 +26,11 @@ pub struct JobSettings {
     pub(super) retry_exit_codes: Vec<u8>,
     pub(super) crash_limit: u32,
     pub(super) max_fails: Option<u32>,
-    /// The researcher: the account that the job is for. 0 = nobody pays for the job.
+    /// The account that the job is billed to; 0 = the job is unpaid.
     pub researcher: u64,
     /// Jobs whose results are inputs.
     pub uses: Vec<JobId>,
-    /// True if its programs use files or directories of the machine.
+    /// True if the job uses files or directories of the worker's host.
     pub uses_machine: bool,
     pub cpus_milli: u32,
     pub memory: u64,
@@ -40,16 +40,16 @@ pub struct JobSettings {
     pub after: Vec<Dependency>,
     /// Number of copies to compare; 0 or 1 = none.
     pub redundancy: u32,
-    /// The job of which this one is a copy; nil = none.
+    /// The original job, if this is a copy; otherwise nil.
     pub copy_of: JobId,
     /// The account that runs the copy, or the copy's number.
     pub copy_for: u64,
-    /// The port of a reserved container; 0 = the job is none.
+    /// The port of a reserved container; 0 for other jobs.
     pub port: u32,
 }
 
 impl JobSettings {
-    /// How long a chunk waits after a failure, before it starts with these tries.
+    /// The delay in milliseconds before a failed chunk starts its `next` attempt.
     pub(super) fn wait_ms(&self, next: Tries) -> u64 {
         let doublings = next.failures().saturating_sub(1);
         let wait_max = if self.port == 0 { RETRY_WAIT_MS_MAX } else { SERVICE_WAIT_MS_MAX };
@@ -92,7 +92,7 @@ impl JobSettings {
         Ok((fixed.job_uuid, Self::new(&JobSpec::decode(body.spec)?, fixed.chunk_count)))
     }
 
-    /// The tries with which a chunk starts again after this failure. `None` = the chunk has failed.
+    /// The attempt counters for the retry after this failure. `None` if the chunk is not retried.
     pub(super) fn next_tries(&self, result: &ChunkResult, tries: Tries) -> Option<Tries> {
         let next = Tries { attempt: tries.attempt.checked_add(1)?, ..tries };
         if result.cause == Cause::Requeued {

@@ -28,7 +28,7 @@ impl State {
         }
         if let Some(seller) = self.bind_own_node(command, journal) {
             return RequestOutcome::refused(format!(
-                "'{seller}' has no computer to offer: it invites one with zg invite worker, or an operator binds one with zg account bind"
+                "'{seller}' has no computer to offer: run zg invite worker, or ask an operator to run zg account bind"
             ));
         }
         if let Some((uuid, cpus, memory)) = self.ledger.as_ref().and_then(|ledger| ledger.registered_node(command))
@@ -41,9 +41,9 @@ impl State {
         }
         // A run needs its job, which only the leader can add. See `run_task`.
         if SignedCommand::decode(command).is_ok_and(|command| command.kind == Kind::RunTask as u16) {
-            return RequestOutcome::refused("a task's run comes with its job");
+            return RequestOutcome::refused("a command that runs a task must include its job");
         }
-        // Tasks and containers are shown to others, so their images may only be files that the sender has.
+        // Tasks and containers are visible to other accounts, so the sender must hold their image files.
         let images = Ledger::images_in(command);
         if let Some(file) =
             images.iter().filter_map(|image| stored_image(image)).find(|file| !self.may_read(*file, account))
@@ -58,7 +58,7 @@ impl State {
         outcome
     }
 
-    /// References the images that tasks have now, and releases the others.
+    /// Keeps references to the current images of tasks, and releases all other images.
     fn keep_images(&mut self) {
         let files = self.ledger.iter().flat_map(Ledger::task_images).map(|digest| FileId::of(Hash(digest)));
         let files: BTreeSet<FileId> = files.filter(|file| self.files.get(*file).is_some()).collect();
@@ -67,7 +67,7 @@ impl State {
         self.image_files = files;
     }
 
-    /// Refuses a job that the nodes of others cannot run for an agreement.
+    /// Refuses a job that cannot run on other accounts' nodes under an agreement.
     fn check_attached(&self, id: JobId, account: u64) -> Result<(), RequestOutcome> {
         let job = self.jobs.get(&id).filter(|job| account == 0 || job.owner == account);
         let job = job.ok_or(RequestOutcome::UnknownJob { job: id })?;
@@ -78,14 +78,14 @@ impl State {
             _ if !job.copies.is_empty() => "has copies already",
             _ if job.open.len() > COMPARED_MAX => "has too many chunks to be compared: submit several jobs",
             _ if job.payer != 0 => "is paid for by a protocol, and an agreement would pay again",
-            _ if job.settings.uses_machine => "uses files of its machine, which the nodes of others do not have",
+            _ if job.settings.uses_machine => "uses host files, which other accounts' nodes do not have",
             _ => return Ok(()),
         };
         Err(RequestOutcome::refused(format!("job {number} {why}")))
     }
 
-    /// Who offers a machine has often brought one into the cluster, and then needs no operator to bind it. Returns the seller if
-    /// it has none.
+    /// Binds a seller's own worker to its ledger account, so that no operator has to. Returns the seller if it has no
+    /// node.
     fn bind_own_node(&mut self, command: &[u8], journal: &mut Vec<u8>) -> Option<Name> {
         let seller = self.ledger.as_ref()?.seller_without_node(command)?;
         let is_own = |node: &&NodeRecord| node.role == Role::Worker && node.account == seller.0;
@@ -95,7 +95,7 @@ impl State {
         None
     }
 
-    /// Refuses to offer a node for reservations with more than it has. `memory` is in MiB.
+    /// Refuses a reservation offer that exceeds the node's capacity. `memory` is in MiB.
     fn check_capacity(&self, id: NodeId, cpus: u32, memory: u32) -> Result<(), RequestOutcome> {
         let node = self.nodes.get(&id).filter(|node| node.role == Role::Worker);
         let Some(node) = node else {
@@ -105,11 +105,12 @@ impl State {
         if cpus <= cpus_max && u64::from(memory) <= memory_max {
             return Ok(());
         }
-        let detail = format!("node {} has {cpus_max} CPUs and {memory_max} MiB of memory: offer no more", node.name);
+        let detail =
+            format!("node {} has {cpus_max} CPUs and {memory_max} MiB of memory: offer at most that", node.name);
         Err(RequestOutcome::refused(detail))
     }
 
-    /// True if the account is that of the gateways, and they have to store this file as the image of a new task.
+    /// True if this is the gateway account and it needs to store this file as the image of a new task.
     pub fn brings_image(&self, account: u64, file: FileId) -> bool {
         let is_image = |ledger: &Ledger| ledger.new_images().any(|image| stored_image(image) == Some(file));
         account == gateway_account() && self.files.get(file).is_some() && self.ledger.as_ref().is_some_and(is_image)
@@ -134,7 +135,7 @@ impl State {
         // The signer of the command can predict the job's uuid, and may have used it for another job.
         let is_run = self.ledger.as_ref().is_some_and(|ledger| ledger.has_run(submit.job.0));
         if !is_run && self.known_job(submit.job, submit.frame).is_some() {
-            return RequestOutcome::refused(format!("job {} is there already, and is no run", submit.job));
+            return RequestOutcome::refused(format!("job {} already exists and is not a task run", submit.job));
         }
         if !is_run && let Err(refused) = self.payer(&submit.spec) {
             return refused;
@@ -142,7 +143,7 @@ impl State {
         let outcome = self.apply_command(command, &mut applied.journal);
         // The run exists unless the ledger refused the command.
         if self.ledger.as_ref().is_some_and(|ledger| ledger.has_run(submit.job.0)) {
-            // Tasks are for everybody, so their users may use the image.
+            // Tasks are public, so the account that runs one may use its image.
             for file in submit.body.inputs {
                 self.files.hold(*file, owner);
             }
@@ -171,25 +172,25 @@ impl State {
         RequestOutcome::Replied { reply: Vec::new(), hash }
     }
 
-    /// The owner of the protocol that pays for a new job. `None` = nobody pays.
+    /// The owner of the protocol that pays for a new job. `None` if the job is unpaid.
     pub fn payer(&self, spec: &JobSpec) -> Result<Option<Name>, RequestOutcome> {
         let researcher = Name(spec.researcher);
         if researcher.0 == 0 {
             return Ok(None);
         }
-        let refused = |why: String| RequestOutcome::refused(format!("nobody pays for this job: {why}"));
+        let refused = |why: String| RequestOutcome::refused(format!("cannot fund this job: {why}"));
         let ledger = self.ledger.as_ref().ok_or_else(|| refused("this cluster has no ledger".into()))?;
         let owner = (spec.payer != 0).then_some(Name(spec.payer));
         let found = ledger.protocol_for(owner, researcher);
         let (owner, _) = found.map_err(|why| refused(format!("{}. See: zg protocol add", why.message)))?;
         if spec.time_limit_ms == 0 {
-            return Err(refused("its cost is not known without a time limit. Add e.g. --time-limit 1h".into()));
+            return Err(refused("its cost is unknown without a time limit. Add one, such as --time-limit 1h".into()));
         }
         Ok(Some(owner))
     }
 
-    /// Lets paid jobs run only as many chunks as the funds cover. Nobody knows here which chunks run, so a job keeps its share
-    /// of the fund, and others get what is left, in the order of their numbers.
+    /// Limits each paid job to the number of chunks that its fund covers. The log does not record which chunks are
+    /// running, so each job keeps its share of the fund, and the remainder goes to the jobs in order of their numbers.
     pub(super) fn cover_jobs(&mut self, events: &mut Vec<LogEvent<'_>>) {
         let Some(ledger) = &self.ledger else { return };
         for ((owner, researcher), jobs) in &self.paid {
@@ -283,7 +284,7 @@ impl State {
         outcome
     }
 
-    /// Moves a shard to a file that somebody has stored.
+    /// Archives a shard in a file that a user has uploaded.
     fn push_shard(&mut self, command: &[u8], stored: &StoredShard, journal: &mut Vec<u8>) -> RequestOutcome {
         let file = FileId(stored.file);
         let Some(known) = self.files.get(file) else { return RequestOutcome::UnknownFile { file } };
@@ -298,7 +299,7 @@ impl State {
         outcome
     }
 
-    /// Keeps a file with rows of a shard for ever.
+    /// Keeps a shard's archive file permanently.
     fn keep_shard(&mut self, file: FileId) {
         self.files.set_class(file, CLASS_SEGMENT);
         if self.shard_files.insert(file) {
@@ -316,12 +317,12 @@ impl State {
     }
 }
 
-/// Refuses a file that does not have the rows of a shard.
+/// Refuses a file whose content differs from the rows of the shard.
 fn expect_content(bytes: &[u8], shard: u16, (file, hash, length): (FileId, Hash, u64)) -> Result<(), RequestOutcome> {
     if (content::hash_bytes(bytes), bytes.len() as u64) == (hash, length) {
         return Ok(());
     }
-    Err(RequestOutcome::refused(format!("file {file} is not what shard {shard} has: see zg contract shards")))
+    Err(RequestOutcome::refused(format!("file {file} does not match shard {shard}: see zg contract shards")))
 }
 
 /// The file in the repository `file:UUID` of a task.

@@ -35,8 +35,8 @@ impl State {
         1
     }
 
-    /// The record that a node sent, with what others decide: a drained node stays drained after a restart, and the
-    /// invitation of a worker says for whom it works.
+    /// The record that a node sent, plus the fields that the masters control: a drained node stays drained after a
+    /// restart, and a worker's invitation determines which account it serves.
     pub(crate) fn as_known(&self, record: NodeRecord) -> NodeRecord {
         let state = self.nodes.get(&record.node).map_or(record.state, |known| known.state);
         let account = self.directory.account_of(record.public_key).filter(|_| record.role == Role::Worker);
@@ -112,7 +112,7 @@ impl State {
                 files => rule(format!("{} has {files} files that no other node has", record.name)),
             },
             (Some(record), NodeStep::Leave) if record.role != Role::Worker => {
-                rule(format!("{} is no worker", record.name))
+                rule(format!("{} is not a worker", record.name))
             }
             (None, NodeStep::Drain | NodeStep::Undrain) => rule(format!("no node {node} is registered")),
             // This may be a repetition of the request that removed the node.

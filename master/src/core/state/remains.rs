@@ -1,8 +1,8 @@
-//! What runs left that is not the result of their chunk: outputs of earlier attempts, of runs that a cancel ended, and of
-//! runs that have not ended.
+//! Remains: outputs that are not the result of their chunk. They come from earlier attempts, from canceled runs, and
+//! from runs that have not ended.
 //!
-//! Remains never change the state of a chunk. They may arrive after the chunk or its job has ended, and after its record
-//! has moved to a segment. They are deleted some time after the end of the job.
+//! Remains never change the state of a chunk. They may arrive after the chunk or its job has ended, and after its
+//! record has moved to a segment. They are deleted some time after the end of the job.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, NodeId, Reader, W
 use super::job::AcceptedJob;
 use super::results::{AcceptedResult, ResultRuns};
 
-/// Memory for the remains of one job, in bytes. Further ones are not kept.
+/// Maximum memory for the remains of one job, in bytes. Further remains are dropped.
 const BYTES_MAX: u64 = 16 << 20;
 
 /// The remains of one job.
@@ -38,7 +38,7 @@ impl Remains {
         Some(self.by_attempt.get(&attempt)?.read(ChunkRange::one(chunk)).first()?.result)
     }
 
-    /// Returns false if there was nothing.
+    /// Removes the remains of one attempt. Returns false if there were none.
     fn drop(&mut self, chunk: u32, attempt: u32) -> bool {
         let Some(runs) = self.by_attempt.get_mut(&attempt).filter(|runs| runs.next(chunk) == Some(chunk)) else {
             return false;
@@ -50,7 +50,7 @@ impl Remains {
         true
     }
 
-    /// Removes and returns the files without outputs.
+    /// Removes and returns the files that no longer contain any remains.
     fn drop_unused_files(&mut self) -> Vec<FileId> {
         let used: BTreeSet<FileId> = self.by_attempt.values().flat_map(ResultRuns::files).collect();
         self.files.extract_if(.., |file| !used.contains(file)).collect()
@@ -80,21 +80,20 @@ impl Remains {
     }
 }
 
-/// True if a record of the same attempt of a chunk takes the place of the known one. A running program is saved several
-/// times, and ends once.
+/// True if `new` replaces the known record of the same attempt. A running program's output is saved several times, but
+/// the program ends only once.
 fn replaces(new: &ChunkResult, known: &ChunkResult) -> bool {
     let end = |result: &ChunkResult| result.started_at.0.saturating_add(result.duration_us);
     known.cause == Cause::WorkerLost && (new.cause != Cause::WorkerLost || end(new) > end(known))
 }
 
 impl AcceptedJob {
-    /// True if the chunk has a result, so that this one is not kept besides it. `is_success` = this run ended without an
-    /// error.
+    /// True if the chunk has a result that makes this record redundant. `is_success` is true if this run succeeded.
     ///
     /// This depends only on the chunk's state, because its record may have moved to a segment.
     fn has_result(&self, chunk: u32, is_success: bool, result: &ChunkResult) -> bool {
         match self.ended_state(chunk) {
-            // This is all that is left of its attempt, even if a later one has succeeded.
+            // This is the only record of its attempt, so keep it even if a later attempt has succeeded.
             _ if result.cause == Cause::WorkerLost => false,
             Some(ChunkState::Canceled | ChunkState::Aborted) => false,
             Some(_) => true,
@@ -107,7 +106,7 @@ impl AcceptedJob {
         !self.has_result(chunk, is_success, result) && known.is_none_or(|known| replaces(result, &known))
     }
 
-    /// True if any of these runs left something that `keep_remains` would keep.
+    /// True if `keep_remains` would keep the output of any of these runs.
     pub fn wants_remains(&self, attempt: u32, is_success: bool, runs: &[Run]) -> bool {
         let mut left = runs.iter().flat_map(|run| run.within(run.range()));
         self.remains.bytes() < BYTES_MAX
@@ -117,8 +116,8 @@ impl AcceptedJob {
             })
     }
 
-    /// Keeps what these runs left, and drops what was saved before their end. To be called after their results were
-    /// applied. Returns the number of chunks, and files that are no longer used.
+    /// Keeps the remains of these runs, and drops the partial outputs that were saved while they ran. Call this after
+    /// applying their results. Returns the number of changed chunks, and the files that are no longer used.
     pub fn keep_remains(&mut self, worker: NodeId, attempt: u32, is_success: bool, runs: &[Run]) -> (u64, Vec<FileId>) {
         let (mut kept, mut has_dropped) = (0, false);
         for (part, result) in runs.iter().flat_map(|run| run.within(run.range())) {

@@ -1,4 +1,4 @@
-//! Reserved containers: each is a job of its node, which starts it again whenever it fails.
+//! Reserved containers. Each runs as a job that is placed on its node and restarted whenever it fails.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -12,19 +12,19 @@ use super::super::entry::submit_of;
 use super::copies::Placement;
 use super::{AppliedEntry, State};
 
-/// The first port that is given to containers. Processes choose higher ones by themselves.
+/// The lowest port for containers. The operating system picks ephemeral ports from a higher range.
 const PORT_FIRST: u32 = 31_000;
 /// Path of the image among the inputs.
 pub const IMAGE_PATH: &[u8] = b".zg/image";
-/// Wait before a container is started again. It doubles up to `SERVICE_WAIT_MS_MAX`.
+/// Delay before a container is restarted. It doubles up to `SERVICE_WAIT_MS_MAX`.
 const SERVICE_WAIT_MS: u64 = 1_000;
-/// Time after which a running container is in the heartbeats of its worker, in microseconds.
+/// Time until a running container is certain to appear in its worker's heartbeats, in microseconds.
 const HEARD_AFTER_US: u64 = 3_000_000;
 const GIB: u64 = 1 << 30;
 
 impl State {
-    /// Starts and ends the containers of reservations, and reports what became of each workload. `running` has the jobs that
-    /// run according to their nodes, if that is known.
+    /// Starts and stops the containers of reservations, and reports the result of each workload. `running` contains the
+    /// jobs that nodes report as running, if known.
     pub(super) fn serve_reservations(&mut self, running: Option<&BTreeSet<JobId>>, applied: &mut AppliedEntry<'_>) {
         let Some(ledger) = &self.ledger else { return };
         let active: Vec<ActiveWorkload> = ledger.active_workloads().collect();
@@ -45,7 +45,9 @@ impl State {
                 (Category::Kubernetes, false) => {
                     Some((ResultState::Error, "nodes cannot run Kubernetes".into(), String::new()))
                 }
-                (Category::Volume, false) => Some((ResultState::Ok, "made for its containers".into(), String::new())),
+                (Category::Volume, false) => {
+                    Some((ResultState::Ok, "created for its containers".into(), String::new()))
+                }
                 (Category::Network | Category::Zdb, false) => {
                     Some((ResultState::Ok, "recorded".into(), r#"{"simulated":true}"#.into()))
                 }
@@ -58,7 +60,7 @@ impl State {
         }
     }
 
-    /// Starts a container that has no job yet, and says how it is.
+    /// Starts a container if it has no job yet, and returns its status.
     fn keep_service(
         &mut self,
         workload: ActiveWorkload,
@@ -111,7 +113,7 @@ impl State {
         Ok(())
     }
 
-    /// A port that no other container has on the machine of the node.
+    /// A port that no other container uses on the node's host.
     fn free_port(&self, node: NodeId) -> u32 {
         let host = self.host_of(node);
         let is_there = |job: &&super::AcceptedJob| {
@@ -142,7 +144,7 @@ impl State {
             self.finish_changes(id, changes, applied);
             return None;
         }
-        // A container that has just started is in no heartbeat yet.
+        // A container that has just started does not appear in heartbeats yet.
         let ended_at = self.jobs.get(&id).map_or(0, |job| job.finished_at.0);
         let is_known = self.stamp.0 >= ended_at.saturating_add(HEARD_AFTER_US);
         (is_running == Some(false) && is_known).then(|| (ResultState::Deleted, String::new(), String::new()))

@@ -1,4 +1,4 @@
-//! New jobs: what is checked before they are accepted, and what they wait for.
+//! Validates new jobs, adds them, and records their dependencies.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,8 +38,8 @@ impl State {
         RequestOutcome::Accepted { job: submit.job, number, index: self.index }
     }
 
-    /// Refuses a job that names unknown files or jobs, or an array that it cannot follow chunk by chunk. `earlier` has the
-    /// jobs of the same request that come before it.
+    /// Refuses a job that names unknown files or jobs, or has a per-chunk dependency on a job with a different array.
+    /// `earlier` contains the preceding jobs of the same request.
     pub(super) fn check_submit(
         &self,
         submit: &Submit<'_>,
@@ -87,7 +87,7 @@ impl State {
         number
     }
 
-    /// Notes what a new job waits for. It may be released or aborted at once.
+    /// Records the dependencies of a new job. It may be released or aborted at once.
     pub(super) fn wait_for_others(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         if self.jobs[&job].payer != 0 {
             // It must not start before its fund covers it.
@@ -119,7 +119,7 @@ impl State {
         if known.is_repeated_by(frame) {
             return Some(RequestOutcome::Accepted { job, number: known.number, index: known.index });
         }
-        let detail = format!("job {job} is job {} already, with other content", known.number);
+        let detail = format!("job {job} already exists as job {}, with other content", known.number);
         Some(RequestOutcome::ExistsDifferent { detail })
     }
 }

@@ -21,7 +21,7 @@ pub struct Tries {
 impl Tries {
     pub const FIRST: Tries = Tries { attempt: 1, crashes: 0, stops: 0 };
 
-    /// Number of earlier attempts that failed by themselves.
+    /// Number of earlier attempts that failed, not counting crashes and stops.
     pub fn failures(self) -> u32 {
         (self.attempt - 1).saturating_sub(self.crashes).saturating_sub(self.stops)
     }
