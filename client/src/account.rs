@@ -28,7 +28,7 @@ pub fn accept(invitation: &Invitation, dir: &Path) -> Result<Cluster, ClientErro
         return Err(ClientError::local("zg login", why));
     }
     if settings.exists() {
-        let why = "it belongs to a cluster already. Choose another directory: zg --cluster DIR login FILE";
+        let why = "already belongs to a cluster. Choose another directory: zg --cluster DIR login FILE";
         return Err(ClientError::local(dir.display(), why));
     }
     DirBuilder::new().recursive(true).mode(0o700).create(&keys).map_err(|error| failed(&keys, &error))?;
@@ -42,7 +42,7 @@ pub fn accept(invitation: &Invitation, dir: &Path) -> Result<Cluster, ClientErro
         certificate
     };
     if certificate.node().is_none() {
-        return Err(ClientError::local(path.display(), "it has no node ID"));
+        return Err(ClientError::local(path.display(), "the certificate has no node ID"));
     }
     invitation.register(&certificate).map_err(|error| ClientError::local("cannot log in", error))?;
     write_new(&settings, &masters_line(&invitation.masters))?;
@@ -65,9 +65,9 @@ fn write_new(path: &Path, text: &str) -> Result<(), ClientError> {
         file.sync_all()
     };
     write().map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => ClientError::local(path.display(), "it exists already: move it away first"),
+        ErrorKind::AlreadyExists => ClientError::local(path.display(), "already exists; move or delete it first"),
         _ => {
-            // A part of the file is of no use.
+            // A partly written file is useless.
             let _ = fs::remove_file(path);
             ClientError::local(path.display(), error)
         }
@@ -75,8 +75,8 @@ fn write_new(path: &Path, text: &str) -> Result<(), ClientError> {
 }
 
 impl Connection {
-    /// Invites a person (role `Client`) or nodes. An account that does not exist is created. Without an account, the
-    /// invited are operators, or nodes that serve everybody. The invitation admits `uses` keys within this time.
+    /// Invites a person (role `Client`) or nodes, and creates the account if it does not exist. Without an account, the
+    /// invitation is for operators, or for nodes that serve all accounts. It admits up to `uses` keys until it expires.
     pub fn invite(
         &mut self,
         role: Role,
@@ -113,21 +113,21 @@ impl Connection {
         Ok(wire::hex(&certificate.secret.expect("it was just made")))
     }
 
-    /// The account of a token, with only this token among its keys. `None` = there is no such token. Only gateways and
-    /// operators may ask.
+    /// Returns the account that owns a token, with only this token among its keys, or `None` if the token is unknown.
+    /// Restricted to gateways and operators.
     pub fn token_owner(&mut self, key: ClientKey) -> Result<Option<AccountRecord>, ClientError> {
         Ok(self.query(Question::of_token(&key), 0, 1, AccountRecord::decode)?.0.pop())
     }
 
-    /// Sets the Unix user that runs the programs of an account on workers that run as root. `None` = the account gets its
-    /// own id back.
+    /// Sets the Unix user that runs an account's programs on workers that run as root. `None` restores the account's
+    /// own user ID.
     pub fn set_unix_user(&mut self, account: Name, user: Option<(&str, u32)>) -> Result<bool, ClientError> {
         let (name, user_id) = user.unwrap_or(("", 0));
         let fixed = ChangeAccess { account: account.0, user_id, ..ChangeAccess::DEFAULT };
         self.change_access(ChangeAccess { change: ACCESS_UNIX_USER, ..fixed }, name)
     }
 
-    /// Lets an account (`None` = all) read the command, logs and files of a job, or ends that.
+    /// Grants or revokes read access to a job's command, logs and files for an account (`None` = all accounts).
     pub fn share_job(&mut self, job: JobId, account: Option<Name>, is_shared: bool) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let (account, is_shared) = (account.map_or(0, |account| account.0), is_shared.into());
@@ -140,14 +140,14 @@ impl Connection {
         self.query_all(Question::about(Subject::Events), EventRecord::decode)
     }
 
-    /// Removes an account and revokes its keys. Its jobs are canceled, and `heir` gets its files. Returns false if it was
-    /// removed before.
+    /// Removes an account, revokes its keys and cancels its jobs. `heir` gets its files. Returns false if it was
+    /// already removed.
     pub fn remove_account(&mut self, account: Name, heir: Option<Name>) -> Result<bool, ClientError> {
         let heir = heir.map(|heir| heir.to_string()).unwrap_or_default();
         self.change_access(ChangeAccess { change: ACCESS_REMOVE, account: account.0, ..ChangeAccess::DEFAULT }, &heir)
     }
 
-    /// Revokes a key of an account. Returns false if it was revoked before.
+    /// Revokes a key of an account. Returns false if it was already revoked.
     pub fn revoke_key(&mut self, key: ClientKey) -> Result<bool, ClientError> {
         self.change_access(ChangeAccess { change: ACCESS_REVOKE, public_key: key, ..ChangeAccess::DEFAULT }, "")
     }
@@ -162,7 +162,7 @@ impl Connection {
         self.query_all(Question::about(Subject::Accounts), AccountRecord::decode)
     }
 
-    /// The account of this client. `None` = it is an operator.
+    /// The account of this client, or `None` for an operator.
     pub fn own_account(&mut self) -> Result<Option<AccountRecord>, ClientError> {
         Ok(self.query(Question::about(Subject::OwnAccount), 0, 1, AccountRecord::decode)?.0.pop())
     }

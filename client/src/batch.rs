@@ -25,7 +25,7 @@ const CLASS_INPUT: u8 = 0;
 const FILES_PER_BATCH_MAX: usize = 256;
 /// Bytes of a batch, unless a single file is larger.
 const BATCH_BYTES_MAX: u64 = 256 << 20;
-/// Uploads in progress. A storage node accepts as many from one client, and syncs uploads that end together at once.
+/// Maximum concurrent uploads. This is a storage node's limit per client; it syncs uploads that end together in one go.
 const PUTS_MAX: usize = 64;
 /// Bytes of the uploads in progress, unless a single file is larger.
 const OPEN_BYTES_MAX: u64 = 16 << 20;
@@ -76,8 +76,8 @@ impl Connection {
         files.iter().zip(records).map(recorded).collect()
     }
 
-    /// Stores the files that are not stored yet, and returns which the masters did not know. `source` opens a file. If a
-    /// file is a tree, `parts` are the files that it lists.
+    /// Stores the files that are not stored yet, and returns which of them were new to the masters. `source` opens a
+    /// file. If a file is a tree, `parts` are the files that it lists.
     pub(crate) fn store_each(
         &mut self,
         files: &[Staged],

@@ -11,7 +11,7 @@ use wire::{ChunkRange, ChunkState, JobId, Subject};
 use crate::query::Question;
 use crate::{ClientError, Connection};
 
-/// Attempts of a chunk that are looked at.
+/// Maximum number of attempts of a chunk to search.
 const ATTEMPTS_MAX: u32 = 1_000;
 
 impl Connection {
@@ -31,15 +31,15 @@ impl Connection {
         self.add_segments(job, ChunkRange::new(0, u32::MAX), chunks)
     }
 
-    /// Returns the runs of a job's chunks from index `first` on that have outputs and are not the chunk's result: earlier
-    /// attempts, and runs that a cancel ended. At most `limit`, by chunk and attempt.
+    /// Returns the runs that have outputs but are not a chunk's result: earlier attempts and canceled runs. Starts at
+    /// chunk index `first`, and returns at most `limit` runs, ordered by chunk and attempt.
     pub fn remains_from(&mut self, job: JobId, first: u32, limit: u32) -> Result<Vec<ChunkRecord>, ClientError> {
         let question = Question::of_job(Subject::Remains, job);
         Ok(self.query(question, u64::from(first) << 32, limit, ChunkRecord::decode)?.0)
     }
 
-    /// Returns what an attempt of a chunk left. Without `attempt`, this is the chunk's result, or else what its last run
-    /// left. `None` if there is nothing.
+    /// Returns the record of an attempt of a chunk, with its outputs. Without `attempt`, returns the chunk's result, or
+    /// else its last run. `None` if there is no such record.
     pub fn attempt_of(
         &mut self,
         job: JobId,

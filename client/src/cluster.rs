@@ -145,7 +145,7 @@ impl Cluster {
     }
 }
 
-/// Writes a new file with the permissions of the one at `like`.
+/// Writes the new file `fresh` with the permissions of the file `like`.
 fn write_like(like: &Path, fresh: &Path, text: &str) -> std::io::Result<()> {
     let permissions = fs::metadata(like)?.permissions();
     let mut file =

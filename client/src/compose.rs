@@ -66,8 +66,8 @@ impl Connection {
         Ok(staged)
     }
 
-    /// Makes an input of all results of an array that has finished, in a time that does not depend on its length. `None` if
-    /// the masters do not move its records to storage soon.
+    /// Makes an input of all results of a finished array, in time independent of the array's length. Returns `None` if
+    /// the masters do not move its records to storage within `SEAL_TIMEOUT`.
     pub fn refer_to_results(&mut self, job: &JobRecord) -> Result<Option<Staged>, ClientError> {
         let deadline = self.clock.now() + SEAL_TIMEOUT;
         loop {
@@ -106,7 +106,7 @@ impl ComposeTree for Composing<'_> {
         if result.entry.length > STORED_AGAIN_SIZE_MAX {
             let (path, gib) = (bytes_text(&result.path), result.entry.length >> 30);
             let what = format!(
-                "'{path}' is damaged or has holes, and with {gib} GiB it is too long to be stored again: leave it out"
+                "'{path}' is damaged or has holes, and is too large ({gib} GiB) to be stored again; exclude it"
             );
             return Err(ClientError::Request(what));
         }

@@ -3,9 +3,9 @@
 //! A request is sent again until it is answered. Requests are numbered and idempotent, so repeating one is safe. Which
 //! master receives it depends on the answers:
 //!
-//! - A follower names the leader, which gets the request next, even if `cluster.toml` does not list it.
+//! - A follower redirects to the leader, which gets the request next, even if `cluster.toml` does not list it.
 //! - A master that is busy or starting gets it again after a pause that grows each time.
-//! - If a master is silent or not connected, the others are asked who leads.
+//! - If a master is silent or not connected, the others are probed for the current leader.
 
 use std::collections::BTreeMap;
 
@@ -31,12 +31,12 @@ const RESEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 /// Longest pause during an election, which takes about half a second.
 const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Time without an answer after which other masters are asked who leads, for a connected master and for any other.
+/// Time without an answer before other masters are probed. `CONNECT_TIMEOUT` applies if the master is not connected.
 const SILENCE_MAX: Duration = Duration::from_millis(400);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 /// Interval between these probes. An election may not be over at the first one.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
-/// Probes for one request. After them it is sent to another master anyway.
+/// Maximum probes for one request. After that, the request is sent to another master anyway.
 const PROBES_MAX: usize = 10;
 const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 const MESSAGES_PER_TURN_MAX: usize = 64;
@@ -69,16 +69,16 @@ pub struct Connection {
     /// For a transfer of several files: bytes of the files that are done, and of all files.
     pub(crate) transfer: Option<(u64, u64)>,
     pub(crate) endpoint: Endpoint,
-    /// The masters of `cluster`, in the same order. Masters that others name are added to both.
+    /// The masters of `cluster`, in the same order. Masters learned from redirects are added to both.
     masters: Masters,
     /// Connections to storage nodes, each with the node's endpoint.
     pub(crate) storages: BTreeMap<NodeId, (String, PeerId)>,
-    /// The storage node that receives uploads, chosen when one is needed first.
+    /// The storage node that receives uploads, chosen on first use.
     pub(crate) storage_node: Option<NodeId>,
     /// The storage nodes to read from, in order of preference, with their names.
     pub(crate) holders: Vec<(PeerId, String)>,
     last_request: u64,
-    /// State of the random numbers that spread the repetitions of many clients.
+    /// Random state for the jitter that spreads out the retries of many clients.
     jitter: u64,
     /// Highest log index in an answer so far. Later answers must include it.
     pub(crate) index: u64,
@@ -94,11 +94,11 @@ struct Resend {
     at: Instant,
     interval: Duration,
     sent_at: Instant,
-    /// Time without an answer after which other masters are asked who leads, if this one is connected.
+    /// Time without an answer from a connected master before the others are probed for the leader.
     silence_max: Duration,
     /// The master has answered, or has just been chosen.
     is_answered: bool,
-    /// The request number of all queries to other masters about who leads, while the current one is silent.
+    /// The request number shared by all leader probes while the current master is silent.
     probe: u64,
     probe_count: usize,
     probe_at: Instant,
@@ -109,7 +109,7 @@ impl Connection {
     pub fn open(cluster: Cluster) -> Result<Self, ClientError> {
         let failed =
             |error: node::EndpointError| ClientError::Cluster { path: cluster.dir.clone(), why: error.to_string() };
-        // Several clients may use one certificate at the same time. Random numbers tell them apart.
+        // Several clients may use one certificate at the same time. Random numbers distinguish them.
         let (upper, lower) = NodeId::random().halves();
         let boot = BootNonce::new(1, upper as u32);
         let config = EndpointConfig::new(cluster.node, boot, cluster.certificate.clone());
@@ -188,7 +188,7 @@ impl Connection {
         Ok(answer.expect("without `end` there is an answer or an error"))
     }
 
-    /// Like `request_within`, but returns `None` at `end`. `interval` is the time until the first repetition.
+    /// Like `request_within`, but returns `None` at `end`. `interval` is the time until the first resend.
     pub(crate) fn request_until(
         &mut self,
         end: Option<Instant>,
@@ -338,7 +338,8 @@ impl Connection {
         answers
     }
 
-    /// Asks another master who leads if the current one is silent or not connected. Returns when to call this again.
+    /// Probes another master for the leader if the current one is silent or not connected. Returns when to call this
+    /// again.
     fn probe_leader(&mut self, resend: &mut Resend, now: Instant) -> Option<Instant> {
         let others: Vec<PeerId> = self.masters.others().collect();
         if resend.is_answered || others.is_empty() || resend.probe_count == PROBES_MAX {
@@ -360,8 +361,8 @@ impl Connection {
         Some(resend.probe_at)
     }
 
-    /// Turns to the leader that another master named, or to that master if it leads itself. If it named the current
-    /// one, that one is slow or the election is not over.
+    /// Switches to the leader that a probed master reports, which may be that master itself. If it reports the current
+    /// target, the target is slow or the election is not over.
     fn on_probe_answer(&mut self, from: PeerId, answer: &ToClient<'_>, resend: &mut Resend) {
         let leader = match answer {
             ToClient::Error(error, detail) if ErrorCode::from_number(error.code) == Some(ErrorCode::NotLeader) => {
@@ -391,12 +392,12 @@ impl Connection {
         Some(peer)
     }
 
-    /// The master that receives requests: the leader, as far as is known.
+    /// The master that receives requests: the presumed leader.
     fn target(&self) -> PeerId {
         self.masters.target().expect("`open` refuses a cluster without masters")
     }
 
-    /// Sets the time of the next repetition: after the interval plus up to a quarter. The interval then grows by half.
+    /// Schedules the next resend after the interval plus up to 25% jitter. The interval then grows by half.
     fn schedule(&mut self, resend: &mut Resend, now: Instant) {
         self.jitter ^= self.jitter << 13;
         self.jitter ^= self.jitter >> 7;

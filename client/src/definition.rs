@@ -1,4 +1,4 @@
-//! The definition of a job as JSON: what `zg job info` shows, and what `POST /api/v1/jobs` and job files take.
+//! The definition of a job as JSON, as shown by `zg job info` and accepted by `POST /api/v1/jobs` and job files.
 
 use ledger::action::text::{base64, from_base64};
 use serde_json::{Map, Value, json};
@@ -118,7 +118,7 @@ fn duration(ms: u64) -> String {
     if ms.is_multiple_of(1_000) { format!("{}s", ms / 1_000) } else { format!("{ms}ms") }
 }
 
-/// Everything that was asked for. Values that were not given are left out. `number_of` returns the number of another job.
+/// The job's definition, without the options that were not set. `number_of` returns the number of another job.
 pub fn definition(draft: &JobDraft, number_of: impl Fn(JobId) -> String) -> Value {
     let JobDraft { spec, program, inputs, .. } = draft;
     let standard = JobSpec::default();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_asked_for_is_shown() {
+    fn only_options_that_were_set_are_shown() {
         let script = "true; ".repeat(100);
         let mut draft = JobDraft::new(vec![b"sh".to_vec(), b"-c".to_vec(), script.clone().into_bytes()]);
         assert_eq!(definition(&draft, |_| String::new()), json!({ "command": ["sh", "-c", script] }));

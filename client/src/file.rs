@@ -106,8 +106,8 @@ impl Connection {
         Ok(staged)
     }
 
-    /// Stores the local files that are not stored yet. Each comes with the result of `describe`. Returns which were new
-    /// to the masters.
+    /// Stores the local files that are not stored yet. Each comes with the result of `describe`. Returns which of them
+    /// were new to the masters.
     pub fn upload_each(&mut self, files: &[(&Path, Staged)]) -> Result<Vec<bool>, ClientError> {
         let staged: Vec<Staged> = files.iter().map(|(_, staged)| *staged).collect();
         self.begin_transfer(staged.iter().map(|staged| staged.length).sum());
@@ -123,8 +123,8 @@ impl Connection {
         self.store_each(&[*staged], &[], Trust::Nothing, content).map(|_| ())
     }
 
-    /// Writes a stored file or a piece of one to `into`. Returns the number of bytes. Of a whole file only verified bytes
-    /// are written; a piece cannot be verified.
+    /// Writes a stored file or a piece of one to `into`, and returns the number of bytes. For a whole file, only
+    /// verified bytes are written; a piece cannot be verified.
     pub fn read_to(&mut self, address: FileAddress, into: &mut dyn Write) -> Result<u64, ReadError> {
         let Some(piece) = address.piece else {
             let record = self.file(address.file)?.ok_or_else(|| file_unknown(address.file))?;
@@ -134,8 +134,8 @@ impl Connection {
         self.finish_download(download, into)
     }
 
-    /// Like `read_to`, for a piece that the caller verifies. If no storage node has a correct copy of the file, a damaged one
-    /// may still contain the right bytes.
+    /// Like `read_to`, for a piece that the caller verifies. If no storage node has a correct copy of the file, a
+    /// damaged one may still contain the right bytes.
     pub(crate) fn read_verified(&mut self, address: FileAddress, into: &mut dyn Write) -> Result<u64, ReadError> {
         match (self.read_to(address, into), address.piece) {
             (Err(ReadError::Client(ClientError::Refused { code: ErrorCode::FileUnknown, .. })), Some(piece)) => {
@@ -153,8 +153,8 @@ impl Connection {
         self.finish_download(download, into)
     }
 
-    /// Completes `part`, an interrupted download, and returns the file's length. Only missing and wrong blocks are read,
-    /// beginning with the first of them.
+    /// Completes `part`, an interrupted download, and returns the file's length. Only missing and wrong blocks are
+    /// read, beginning with the first of them.
     pub fn read_rest(&mut self, file: FileId, part: &mut File) -> Result<u64, ReadError> {
         let record = self.file(file)?.ok_or_else(|| file_unknown(file))?;
         let mut download = Download::of_file(self.cluster.node, self.next_request(), record.hash, record.length);
@@ -173,8 +173,8 @@ impl Connection {
         self.finish_download(download, part)
     }
 
-    /// Lists the outputs of each chunk. A list that cannot be read, for example because its file is lost, does not affect the
-    /// others: the inner `Err` tells why.
+    /// Lists the outputs of each chunk. A list that cannot be read, for example because its file is lost, does not
+    /// affect the others: the inner `Err` has the reason.
     pub fn outputs_of(&mut self, chunks: &[ChunkRecord]) -> Result<Vec<Result<Vec<OutputEntry>, String>>, ClientError> {
         let bundle = |chunk: &ChunkRecord| chunk.result.and_then(|result| result.bundle).filter(Bundle::has_outputs);
         let bundles: Vec<Bundle> = chunks.iter().filter_map(bundle).collect();

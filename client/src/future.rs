@@ -35,7 +35,7 @@ pub struct FutureResults<'a> {
 }
 
 impl<'a> FutureResults<'a> {
-    /// Parses what follows `job:`.
+    /// Parses the text after `job:`.
     pub fn parse(word: &'a str) -> Self {
         let (text, target) = word.rsplit_once(':').map_or((word, None), |(text, target)| (text, Some(target)));
         let (chunks, path) = text.split_once('/').unwrap_or((text, ""));
@@ -45,14 +45,14 @@ impl<'a> FutureResults<'a> {
         Self { word, job, is_same_chunk, is_partial, chunk, path, target }
     }
 
-    /// Adds the results to the inputs of a job, which starts when the other job has made them.
+    /// Adds the results to a job's inputs, and makes the job wait until they exist.
     pub fn add_to(&self, spec: &mut JobSpec, parent: &ParentJob) -> Result<(), ClientError> {
         let input = self.input(parent)?;
         let job = parent.job;
         let same = || parent.array.positions(&spec.array).len();
         if self.is_same_chunk && same() < spec.array.count() {
             return Err(ClientError::Request(format!(
-                "input job:{}: the job has other numbers: {}. Use the same --array",
+                "input job:{}: that job has different chunk numbers: {}. Use the same --array",
                 self.word,
                 array_text(&parent.array)
             )));
@@ -85,7 +85,7 @@ impl<'a> FutureResults<'a> {
             None => None,
             Some(chunk) => match chunk.parse().ok().and_then(|number| parent.array.index(number)) {
                 Some(index) => parent.array.directory(index),
-                None => return wrong("the job has no such chunk. Use one number, or %{CHUNK} for the chunk's own"),
+                None => return wrong("the job has no such chunk. Use a single chunk number, or %{CHUNK}"),
             },
         };
         let parts = directory.as_deref().into_iter().chain(Some(self.path).filter(|path| !path.is_empty()));

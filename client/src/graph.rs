@@ -11,7 +11,7 @@ use wire::{DependencyKind, ErrorCode, FixedPart, JobId, JobState, SubmitGraph, T
 use crate::definition::definition;
 use crate::{ClientError, Connection, JobDraft, Submitted};
 
-/// Jobs that have not been submitted. A job can only follow earlier ones of the graph, or jobs that exist.
+/// Jobs that have not been submitted. Each may depend only on earlier jobs of the graph and on existing jobs.
 #[derive(Debug, Clone)]
 pub struct GraphDraft {
     /// The ID of the graph. Submitting the same draft again does not create a second graph.
@@ -27,8 +27,8 @@ impl GraphDraft {
 }
 
 impl Connection {
-    /// Submits all jobs of a graph, or none. Returns when a majority of the masters has stored them. The jobs get the numbers
-    /// after that of the graph.
+    /// Submits all jobs of a graph, or none. Returns when a majority of the masters has stored them. The jobs are
+    /// numbered consecutively after the graph.
     pub fn submit_graph(&mut self, draft: &GraphDraft) -> Result<Submitted, ClientError> {
         let sender = self.cluster.node;
         let jobs = draft.jobs.iter().map(|job| job.frame(sender, 0)).collect::<Result<Vec<_>, _>>()?;
@@ -55,7 +55,7 @@ impl Connection {
         Ok(Submitted { job: draft.graph, number: accepted.number, index: accepted.index })
     }
 
-    /// The jobs of a graph, in order. For a job: itself.
+    /// Returns the jobs of a graph in order, or just the job if `record` is not a graph.
     pub fn jobs_in(&mut self, record: &JobRecord) -> Result<Vec<JobRecord>, ClientError> {
         if record.num_jobs == 0 {
             return Ok(vec![record.clone()]);
@@ -65,8 +65,8 @@ impl Connection {
         Ok(jobs)
     }
 
-    /// Everything that was asked for when the job was submitted, as `POST /api/v1/jobs` takes it. `None` if the masters have
-    /// not kept it, or if only its owner may see it.
+    /// Returns the job's definition in the format of `POST /api/v1/jobs`. `None` if the masters have not kept it, or if
+    /// only its owner may see it.
     pub fn spec(&mut self, job: &JobRecord) -> Result<Option<Value>, ClientError> {
         let draft = match self.definition(job) {
             Ok(draft) => draft,
@@ -81,8 +81,8 @@ impl Connection {
         Ok(Some(definition(&draft, |job| numbers.get(&job).cloned().unwrap_or_else(|| job.to_string()))))
     }
 
-    /// Jobs that run again: the given one, with these chunks (`None` = all), and with `with_dependents` those that were aborted
-    /// because of it. The new jobs depend on each other like the old ones.
+    /// Builds a graph that reruns the given chunks of `job` (`None` = all). `with_dependents` adds the jobs that were
+    /// aborted because of it. The new jobs have the same dependencies on each other as the old ones.
     pub fn again(
         &mut self,
         job: &JobRecord,
@@ -95,7 +95,7 @@ impl Connection {
         }
         first.start_at_once();
         self.wait_for_results(&mut first, job)?;
-        // The old jobs that run again, each with the new one.
+        // Each old job to rerun, with the draft that replaces it.
         let mut again: Vec<(JobRecord, JobDraft)> = vec![(job.clone(), first)];
         let others = if with_dependents { self.jobs_of(true, true)? } else { Vec::new() };
         for dependent in others {
@@ -138,7 +138,7 @@ impl Connection {
         Ok(GraphDraft::new(job.name.clone(), again.into_iter().map(|(_, draft)| draft).collect()))
     }
 
-    /// Makes a job that runs again wait for the results that it uses. Fails if some of them will never exist.
+    /// Makes a resubmitted job wait for the results that it uses. Fails if some of them will never exist.
     fn wait_for_results(&mut self, draft: &mut JobDraft, old: &JobRecord) -> Result<(), ClientError> {
         for result in draft.spec.results.clone() {
             let parent = self.job(&result.job.to_string())?;
@@ -161,7 +161,7 @@ impl Connection {
     }
 }
 
-/// What an input becomes after some chunks of its job have run again: the results of these, and of the others as they are.
+/// Rewrites an input for a job that is rerun: rerun chunks supply their new results, and the others their old ones.
 fn renewed(result: &ResultInput, old: &JobRecord, new: &JobDraft) -> Result<Vec<ResultInput>, ClientError> {
     let (before, after) = (&old.array, &new.spec.array);
     if result.is_same_chunk || before.directory(0).is_none() || before.parts == after.parts {
@@ -187,7 +187,7 @@ fn renewed(result: &ResultInput, old: &JobRecord, new: &JobDraft) -> Result<Vec<
     if count > limit::INPUTS_MAX as u64 {
         let number = old.number;
         return Err(ClientError::Request(format!(
-            "the results of job {number} are too many to join old and new ones. Run it again completely: zg job resubmit \
+            "job {number} has too many chunks to combine old and new results. Rerun the whole job: zg job resubmit \
              {number} --with-dependents"
         )));
     }

@@ -10,7 +10,7 @@ use wire::{
 use crate::query::{Decode, Question};
 use crate::{ClientError, Connection};
 
-/// How long failed chunks wait before they are retried, unless the user says otherwise.
+/// Default delay before a failed chunk is retried.
 pub const RETRY_WAIT_MS: u64 = 1_000;
 
 /// A job that has not been submitted.
@@ -49,7 +49,7 @@ impl JobDraft {
         })
     }
 
-    /// Removes what can delay the start of the job.
+    /// Clears the job's dependencies, hold and begin time.
     pub fn start_at_once(&mut self) {
         self.spec.after.clear();
         (self.spec.is_held, self.spec.begin_at) = (false, WallTime(0));
@@ -119,7 +119,7 @@ impl JobDraft {
 pub const SINGLETON: &str = "singleton";
 
 impl Connection {
-    /// The job that this account submits with an idempotency key. A key that is a UUID is the job's own.
+    /// Returns the job ID for this account's idempotency key. A key that is a UUID is used as the ID.
     pub fn job_of_key(&mut self, key: &str) -> Result<JobId, ClientError> {
         if let Ok(job) = key.parse() {
             return Ok(job);
@@ -128,8 +128,8 @@ impl Connection {
         Ok(JobId::keyed(content::hash_bytes(key.as_bytes()), account))
     }
 
-    /// If a job with this draft's id exists, takes from it the settings that depend on the time of the request: its begin,
-    /// and with `is_singleton` the jobs that it waits for. A repeated request is then equal to the first one.
+    /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the begin time and,
+    /// with `is_singleton`, the dependencies. A repeated request is then equal to the first one.
     pub fn keep_first_times(&mut self, draft: &mut JobDraft, is_singleton: bool) -> Result<(), ClientError> {
         let has_begin = draft.spec.begin_at != wire::WallTime(0);
         if !has_begin && !is_singleton {
@@ -153,7 +153,7 @@ impl Connection {
     /// Dependencies on the live jobs of this account with this name.
     pub fn after_namesakes(&mut self, name: &[u8]) -> Result<Vec<Dependency>, ClientError> {
         if name.is_empty() {
-            return Err(ClientError::Request("a job needs a name to start after singleton".into()));
+            return Err(ClientError::Request("a singleton dependency requires a job name".into()));
         }
         let same = self.jobs(false)?.into_iter().filter(|other| other.num_jobs == 0 && other.name == name);
         Ok(same.map(|other| Dependency { kind: wire::DependencyKind::Any, job: other.job }).collect())
@@ -180,7 +180,8 @@ impl Connection {
         Ok(Submitted { job: draft.job, number: accepted.number, index: accepted.index })
     }
 
-    /// Holds or releases a job, or changes another setting for the start of its chunks. Returns false if nothing changed.
+    /// Holds or releases a job, or changes another setting for the start of its chunks. Returns false if nothing
+    /// changed.
     pub fn change_job(&mut self, job: JobId, change: u8, value: u64) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let fixed = ChangeJob { job_uuid: job, change, value, ..ChangeJob::DEFAULT };
@@ -201,7 +202,7 @@ impl Connection {
         })
     }
 
-    /// The job as it was submitted, and changed since, as a new one. Only its owner and operators may ask.
+    /// Returns a new draft with the job's definition, including later changes. Restricted to its owner and operators.
     pub fn definition(&mut self, record: &JobRecord) -> Result<JobDraft, ClientError> {
         let (mut draft, control) = (self.as_submitted(record)?, record.control);
         let spec = &mut draft.spec;
@@ -227,7 +228,7 @@ impl Connection {
             })?;
         }
         let Message::SubmitJob(fixed, body) = Message::decode(&frame)? else {
-            return Err(ClientError::Protocol("the definition of a job is another message".into()));
+            return Err(ClientError::Protocol("unexpected message in the definition of a job".into()));
         };
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
         let spec = JobSpec::decode(body.spec)?;

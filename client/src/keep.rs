@@ -35,7 +35,8 @@ impl Connection {
         self.name_file(file, b"", seconds)
     }
 
-    /// Like `pin_file`, and gives the file a name, of which the first 255 bytes are kept. Empty = its name does not change.
+    /// Like `pin_file`, and gives the file a name, of which the first 255 bytes are kept. Empty = its name does not
+    /// change.
     pub fn name_file(&mut self, file: FileId, name: &[u8], seconds: u64) -> Result<(), ClientError> {
         self.change_pin(file, &name[..name.len().min(NAME_SIZE_MAX)], seconds, 0).map(drop)
     }

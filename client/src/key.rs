@@ -1,7 +1,7 @@
 //! The secret keys of ledger accounts: `accounts/NAME.key` in the cluster directory, 64 hex digits.
 //!
-//! A lost key cannot be replaced, and everybody who can read it can use the account. So a key is on disk before it is
-//! registered, and a file that other users can read is refused.
+//! A lost key cannot be replaced, and anyone who can read it can use the account. So a key is written to disk before it
+//! is registered, and a key file that other users can read is refused.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
@@ -19,7 +19,7 @@ pub fn path_of(dir: &Path, account: Name) -> PathBuf {
     dir.join("accounts").join(format!("{account}.key"))
 }
 
-/// Reads a secret key of 64 hex digits, which an access token is too.
+/// Parses a secret key or access token: 64 hex digits.
 pub fn parse(text: &str) -> Option<Secret> {
     from_hex(text.trim())
 }

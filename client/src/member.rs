@@ -8,7 +8,7 @@ use crate::{ClientError, Connection};
 const REMOVE: u8 = 3;
 
 impl Connection {
-    /// Removes a master permanently. Returns false if it was removed before.
+    /// Removes a master permanently. Returns false if it was already removed.
     pub fn remove_master(&mut self, node: NodeId) -> Result<bool, ClientError> {
         self.change_master(ChangeMaster { change: REMOVE, subject: node, ..ChangeMaster::DEFAULT })
     }
@@ -18,7 +18,7 @@ impl Connection {
         self.change_node(node, if is_drained { NODE_DRAIN } else { NODE_UNDRAIN }, 0)
     }
 
-    /// Removes a node that is not a master permanently. `are_files_lost` permits the loss of files.
+    /// Permanently removes a node other than a master. `are_files_lost` permits the loss of files.
     pub fn forget_node(&mut self, node: NodeId, are_files_lost: bool) -> Result<(), ClientError> {
         self.change_node(node, NODE_FORGET, if are_files_lost { FORGET_FILES } else { 0 }).map(drop)
     }

@@ -116,7 +116,7 @@ impl OutputCursor {
         self.begin.saturating_add(self.repeated.as_ref().unwrap_or(&self.delivered).length)
     }
 
-    /// Takes the current length of the stream. Returns false if `offset` has changed.
+    /// Records the current length of the stream. Returns false if `offset` has changed.
     fn set_length(&mut self, written: u64) -> bool {
         self.written = written;
         let before = self.begin;
@@ -126,12 +126,12 @@ impl OutputCursor {
         self.begin == before
     }
 
-    /// True if the stream is now shorter than what was delivered of the same run.
+    /// True if the stream is now shorter than the output already delivered from the same run.
     fn is_truncated(&self) -> bool {
         self.repeated.is_none() && self.delivered.length > 0 && self.written < self.offset()
     }
 
-    /// Takes the run that writes the next bytes. Returns false if `offset` has changed.
+    /// Records which run writes the next bytes. Returns false if `offset` has changed.
     fn set_run(&mut self, run: RunIdentity) -> bool {
         let before = self.run.replace(run);
         if before.is_none_or(|before| before.is_same(&run)) || self.delivered.length == 0 {
@@ -208,7 +208,7 @@ impl Connection {
         Ok(ReadOutcome::Partial)
     }
 
-    /// Writes the output that is there at the start of the call to `to`, or with `follow` until the chunk ends.
+    /// Writes the output so far to `to`. With `follow`, continues until the chunk ends.
     pub fn read_output(
         &mut self,
         cursor: &mut OutputCursor,
@@ -217,7 +217,7 @@ impl Connection {
     ) -> Result<ReadOutcome, ReadError> {
         let mut after = self.index;
         let deadline = self.clock.now() + ANSWER_TIMEOUT;
-        // Without it, a chunk that writes faster than it is read would be read for ever.
+        // Without a fixed end, a chunk that writes faster than it is read would be read forever.
         let mut end = None;
         loop {
             let outcome = self.read_new_output(cursor, to)?;

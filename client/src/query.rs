@@ -135,7 +135,8 @@ impl Connection {
         }
     }
 
-    /// Returns a page of at most `limit` jobs of all users after job number `after`. With `all`, also jobs that have ended.
+    /// Returns a page of at most `limit` jobs of all users after job number `after`. With `all`, also jobs that have
+    /// ended.
     pub fn jobs_after(
         &mut self,
         all: bool,
@@ -232,7 +233,7 @@ impl Connection {
         let nodes = self.query_all(Question::about(Subject::Nodes), NodeRecord::decode)?;
         for address in nodes.iter().filter_map(MasterAddress::of) {
             if self.cluster.masters.iter().all(|known| known.key != address.key) {
-                // The file may belong to another user, who will learn of the master too.
+                // Ignore errors: the file may belong to another user, whose own client will update it.
                 let _ = self.cluster.add_master(&address.endpoint, address.key);
             }
         }

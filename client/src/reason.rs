@@ -9,11 +9,11 @@ use wire::{ChunkState, DependencyKind, JobState, NodeState, Role, WallTime};
 use crate::quantity::{cpus_text, size_text};
 use crate::{ClientError, Connection, shape};
 
-/// Why nothing more of a job starts now.
+/// Why no more chunks of a job can start now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitReason {
-    /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`, `resources`, `priority`, `retry` or
-    /// `unknown`.
+    /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`, `resources`, `priority`,
+    /// `retry` or `unknown`.
     pub code: &'static str,
     pub text: String,
 }
@@ -28,15 +28,15 @@ pub struct FailureGroup {
     pub example: (u64, String),
 }
 
-/// Bytes at the end of standard error in which its last line is looked for.
+/// Number of bytes at the end of standard error that are searched for the last line.
 const LAST_LINE_SIZE_MAX: u64 = 1024;
-/// Groups of failures whose examples are read.
+/// Maximum number of failure groups for which an example is read.
 const EXAMPLES_MAX: usize = 10;
-/// If more chunks wait, they are not searched for failed ones.
+/// If more chunks than this are waiting, they are not checked for pending retries.
 const RETRIES_SHOWN_MAX: u64 = 1_000;
 
 impl Connection {
-    /// Why chunks of the job wait. `None` if all of them run or have ended as they should.
+    /// Returns why chunks of the job are waiting. `None` if all of them are running or have ended normally.
     pub fn wait_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
         if let Some(reason) = logged_reason(job) {
             return Ok(Some(reason));
@@ -56,7 +56,7 @@ impl Connection {
         Ok(Some(reason))
     }
 
-    /// The reason if all waiting chunks have failed before, and wait to be retried.
+    /// Returns a reason if all waiting chunks have failed before and are waiting for a retry.
     fn retry_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
         if job.counts.waiting > RETRIES_SHOWN_MAX || job.counts.running > 0 {
             return Ok(None);
@@ -68,7 +68,7 @@ impl Connection {
         };
         let (count, number) = (chunks.len(), job.array.number(first.chunk));
         let logs = format!("zg job logs {}.{number} --attempt {}", job.number, first.attempt - 1);
-        let text = format!("{count} chunks have failed, and wait before they are retried. See: {logs}");
+        let text = format!("{count} chunks have failed and are waiting to be retried. See: {logs}");
         Ok(Some(WaitReason { code: "retry", text }))
     }
 
@@ -130,7 +130,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
                 "it needs job {unmet}, which did not finish (aborted chunks: {}). See: zg job explain {unmet}",
                 counts.aborted
             ),
-            false => format!("job {unmet} did not end as --after demands (aborted chunks: {})", counts.aborted),
+            false => format!("job {unmet} did not meet the --after condition (aborted chunks: {})", counts.aborted),
         };
         return reason("dependency", text);
     }
@@ -171,7 +171,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         return reason("fund", text);
     }
     if control.running_max != 0 && counts.running >= control.running_max.into() {
-        return reason("cap", format!("{} chunks run, which is its limit", counts.running));
+        return reason("cap", format!("{} chunks are running, which is the job's limit", counts.running));
     }
     None
 }
@@ -205,7 +205,7 @@ fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], 
         let all = up.iter().map(has).collect::<Vec<_>>().join("; ");
         return WaitReason {
             code: "resources",
-            text: format!("a chunk needs {asked}, and no worker has that ({all})"),
+            text: format!("a chunk needs {asked}, but no worker is that large ({all})"),
         };
     }
     let full: Vec<&&NodeRecord> = up.iter().filter(|node| status.full.contains(&node.node)).copied().collect();
@@ -270,7 +270,7 @@ mod tests {
                 JobRecord { counts: running, ..control(JobControl { running_max: 2, ..JobControl::default() }) },
                 std::slice::from_ref(&up),
                 "cap",
-                "2 chunks run",
+                "2 chunks are running",
             ),
             (waiting.clone(), &[], "no_worker", "zg node list"),
             (waiting.clone(), std::slice::from_ref(&draining), "no_worker", "w3"),
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_cluster_lacks_is_named() {
+    fn the_reason_names_the_missing_node_or_resource() {
         let job = a_job(7, ChunkCounts { waiting: 4, ..ChunkCounts::default() });
         let worker = a_worker("w1", NodeState::Up, 4_000);
         let other = |node, role, state| NodeRecord { state, ..NodeRecord::new(NodeId([node; 16]), role) };

@@ -1,7 +1,7 @@
 //! Requeues running chunks: their programs are stopped, and start again as a new attempt.
 //!
-//! The request goes through the leader to the worker and is not logged. If the worker is lost before it has reported the
-//! end of the program, the chunk starts again all the same.
+//! The request goes through the leader to the worker and is not logged. If the worker is lost before it reports the end
+//! of the program, the chunk is restarted anyway.
 
 use wire::record::ChunkRecord;
 use wire::{ChunkState, Duration, FixedPart, JobId, OutputStream, READ_REQUEUE, ReadOutput, ToClient};
@@ -10,16 +10,17 @@ use crate::{ClientError, Connection};
 
 /// Time after which a request is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// The leader learns from heartbeats which chunks run, so a chunk that has just started looks like a waiting one.
+/// How long to wait for chunks to be listed as running. Until its worker's next heartbeat, a started chunk looks
+/// waiting.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 const START_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
 impl Connection {
-    /// Requeues those of these chunks that run, and returns their number. `chunks` are in order.
+    /// Requeues the running chunks among `chunks`, which must be sorted. Returns how many were requeued.
     pub fn requeue(&mut self, job: JobId, chunks: &[ChunkRecord]) -> Result<usize, ClientError> {
         let mut open: Vec<ChunkRecord> = chunks.iter().filter(|chunk| !chunk.state.is_terminal()).cloned().collect();
         let deadline = self.clock.now() + START_TIMEOUT;
-        // Nothing is stopped before it is known what runs: a free slot would start the next chunk.
+        // Find all running chunks before stopping any: a freed slot would start the next chunk.
         while open.iter().any(|chunk| chunk.state == ChunkState::Waiting) && self.clock.now() < deadline {
             std::thread::sleep(START_INTERVAL);
             let (first, last) = (open[0].chunk, open[open.len() - 1].chunk);
@@ -32,7 +33,7 @@ impl Connection {
         running.map(|chunk| self.requeue_attempt(job, chunk).map(usize::from)).sum()
     }
 
-    /// Returns false if the attempt does not run.
+    /// Returns false if the attempt is not running.
     fn requeue_attempt(&mut self, job: JobId, chunk: &ChunkRecord) -> Result<bool, ClientError> {
         let (sender, timeout) = (self.cluster.node, self.query_timeout);
         let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {

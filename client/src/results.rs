@@ -1,8 +1,8 @@
 //! The results of a job as a directory.
 //!
-//! The files of a chunk are in the directory `CHUNK`, whose name has as many digits for each chunk, so that `*/part` is in
-//! order. A job that was not submitted as an array has its files directly in its directory. Nothing is stored in this
-//! form: the directory is composed from the records of the chunks, and from the index of each chunk's outputs.
+//! The files of a chunk are in the directory `CHUNK`, whose name is zero-padded so that `*/part` sorts in chunk order.
+//! A job that was not submitted as an array has its files directly in its directory. Nothing is stored in this form:
+//! the directory is composed from the records of the chunks, and from the index of each chunk's outputs.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -64,8 +64,7 @@ pub fn directory_name(job: &JobRecord) -> Vec<u8> {
     }
 }
 
-/// Text that differs for different names, although they may contain any bytes. Bytes that are not UTF-8 become private
-/// characters.
+/// Converts a name to text without losing information: bytes that are not UTF-8 become private-use characters.
 fn exact_text(name: &OsStr) -> String {
     let part = |part: Utf8Chunk<'_>| {
         let invalid = part.invalid().iter().filter_map(|byte| char::from_u32(0x10_FF00 + u32::from(*byte)));
@@ -129,11 +128,11 @@ pub struct ResultEntry {
     pub is_match: bool,
 }
 
-/// What to list of a chunk that has not finished.
+/// Which files to list for a chunk that has not finished.
 #[derive(Debug, Clone, Copy)]
 pub enum Remains {
     Nothing,
-    /// If one chunk is selected: what this attempt left. `None` = its last attempt.
+    /// If a single chunk is selected, the files of this attempt. `None` = its last attempt.
     Attempt(Option<u32>),
 }
 
@@ -262,7 +261,7 @@ fn follow<'a>(
     None
 }
 
-/// What `fetch_results` has done.
+/// The outcome of `fetch_results`.
 #[derive(Debug, Default)]
 pub struct Fetched {
     pub files: u64,
@@ -292,7 +291,7 @@ impl Connection {
             self.read_verified(place, writer)?;
         }
         writer.skip_to(result.entry.length).map_err(ReadError::Output)?;
-        // To hash holes takes longer than to create them.
+        // Files with holes are not verified: hashing the holes would take longer than creating them.
         if result.entry.holes.is_empty() { check(result, &writer.hasher.finish()) } else { Ok(()) }
     }
 
@@ -362,7 +361,7 @@ impl Connection {
             rest = after;
             let end = near.iter().filter_map(|(result, _)| piece(result)).map(|(_, _, end)| end).max();
             let together = match begin.zip(end) {
-                // If this fails, the error belongs to one of them: each is read by itself.
+                // If this read fails, each file is read separately to find the one at fault.
                 Some(((file, offset, _), end)) => {
                     let read = self.read_bytes(FileAddress { file, piece: Some((offset, end - offset)) });
                     read.ok().map(|bytes| (offset, bytes))
@@ -404,7 +403,9 @@ impl Connection {
             let is_complete = there.is_file() && there.len() == result.entry.length;
             return match is_complete && there.modified().is_ok_and(|at| at == modified(result)) {
                 true => Ok(()),
-                false => Err(ReadError::Output(io::Error::new(ErrorKind::AlreadyExists, "another file is there"))),
+                false => {
+                    Err(ReadError::Output(io::Error::new(ErrorKind::AlreadyExists, "a different file already exists")))
+                }
             };
         }
         // The file appears under its name only when it is complete.
@@ -536,7 +537,7 @@ fn write_small(result: &ResultEntry, bytes: &[u8], path: &Path) -> io::Result<()
         Ok(file) => file,
         Err(error) if error.kind() == ErrorKind::AlreadyExists && fs::symlink_metadata(path)?.is_file() => {
             if !bytes.starts_with(&fs::read(path)?) {
-                return Err(io::Error::new(ErrorKind::AlreadyExists, "another file is there"));
+                return Err(io::Error::new(ErrorKind::AlreadyExists, "a different file already exists"));
             }
             File::options().write(true).open(path)?
         }

@@ -56,8 +56,8 @@ impl FromStr for JobSelector {
             _ => {}
         }
         let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        // UUIDs of jobs begin with a timestamp, so with 0 for centuries, and job numbers never do. So `0192-3` is a
-        // prefix, and `5-8` is a range.
+        // Job UUIDs begin with a timestamp, whose first digit will be 0 for centuries. Job numbers never begin with 0.
+        // So `0192-3` is a prefix, and `5-8` is a range.
         let is_prefix = text.parse::<JobId>().is_ok()
             || text.len() >= PREFIX_LENGTH_MIN
                 && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')

@@ -1,4 +1,4 @@
-//! Commands beside the program of a running chunk, with input and output through the masters.
+//! Runs commands in the sandbox of a running chunk, and relays their input and output through the masters.
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{
@@ -38,9 +38,9 @@ pub enum SessionState {
     Running,
     /// The command has ended with this exit code.
     Ended(u8),
-    /// The chunk does not run.
+    /// The chunk is not running.
     NotRunning,
-    /// The worker does not know the command any more: the chunk has ended, or this client was silent for too long.
+    /// The worker has dropped the session: the chunk has ended, or this client was silent for too long.
     Lost,
 }
 
@@ -82,8 +82,8 @@ fn position(stream: OutputStream) -> usize {
 }
 
 impl Connection {
-    /// Sends input to the command and returns at most `length` new bytes of a stream. A terminal has only the first one.
-    /// Without a call for a minute, the command is killed.
+    /// Sends input to the command and returns at most `length` new bytes of a stream. A terminal has only standard
+    /// output. The command is killed if this is not called for a minute.
     pub fn converse(
         &mut self,
         session: &mut Session,
@@ -108,7 +108,7 @@ impl Connection {
         session.input.drain(..taken as usize);
         session.taken += taken;
         session.received[position(stream)] += output.len() as u64;
-        // If the command could not start, the other stream says why.
+        // If the command could not start, the other stream has the reason.
         session.has_started |= read.ended == 0;
         let state = match read.ended {
             0 => SessionState::Running,

@@ -69,7 +69,7 @@ pub fn job(job: &JobRecord) -> Value {
     })
 }
 
-/// Why a job waits, and what its failed chunks have in common.
+/// The reason why a job is waiting, and its failures grouped by cause.
 pub fn explanation(job: &JobRecord, reason: Option<&WaitReason>, failures: &[FailureGroup]) -> Value {
     let failed = failures.iter().map(|group| {
         let (chunk, line) = &group.example;
@@ -102,7 +102,7 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
         "signal": result.and_then(|result| result.signal),
         "node": node_id(chunk.node),
         "executor": result.map(|result| result.executor.word()),
-        // A container is separated by its runtime.
+        // A container is isolated by its runtime, not by the sandbox.
         "sandbox": result.filter(|result| result.executor == Executor::Process).map(|result| result.sandbox.word()),
         "cpu_us": result.map(|result| result.cpu_us),
         "max_rss_bytes": result.map(|result| result.max_rss_kib.saturating_mul(1024)),
@@ -119,7 +119,7 @@ fn output(name: &[u8], entry: &OutputEntry, place: Option<FileAddress>) -> Value
     json!({
         "name": String::from_utf8_lossy(name),
         "kind": entry.kind.word(),
-        // The stored bytes of a file with holes are not the file.
+        // For a file with holes, the stored bytes differ from the file's content.
         "file": place.filter(|_| entry.holes.is_empty()).map(|address| address.to_string()),
         "length": entry.length,
         "mode": format!("{:04o}", entry.mode),

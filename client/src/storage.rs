@@ -69,8 +69,8 @@ impl Connection {
         self.connect_storage(next).map(Some)
     }
 
-    /// Asks a storage node which of `files` it has. Returns `None` if it does not answer within `timeout`. The request is
-    /// sent once, because with `HAVE_READ` the node reads all files each time.
+    /// Asks a storage node which of `files` it has. Returns `None` if it does not answer within `timeout`. The request
+    /// is sent once, because with `HAVE_READ` the node reads all files each time.
     pub(crate) fn have(
         &mut self,
         storage: PeerId,
@@ -139,7 +139,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Asks the masters for the storage nodes, and continues the download from these. Returns whether they have changed.
+    /// Asks the masters for the storage nodes, and continues the download from these. Returns whether they have
+    /// changed.
     fn update_holders(&mut self, download: &mut Download) -> Result<bool, ClientError> {
         let nodes = match self.storage_nodes() {
             Ok(nodes) => nodes,
@@ -178,8 +179,8 @@ impl Connection {
     ) -> Result<T, ClientError> {
         let mut received_at = self.clock.now();
         let mut silent_since = received_at;
-        // The first turn does not wait. It handles messages that arrived while a slow writer was busy: that time does not
-        // count as silence of the node.
+        // The first turn does not wait. It handles messages that arrived while a slow writer was busy: that time does
+        // not count as silence of the node.
         let mut deadline = received_at;
         loop {
             self.check_signals()?;

@@ -1,7 +1,7 @@
 //! Results of tasks and their details, in the format of Stevedore (contracts.md §6).
 //!
-//! A result is a job, and a detail is one of its chunks. The ledger knows which job belongs to a result; the state
-//! comes from the masters.
+//! A result is a job, and a detail is one of its chunks. The ledger maps results to jobs; their state comes from the
+//! masters.
 
 use ledger::Rejection;
 use serde_json::{Map, Value, json};
@@ -232,7 +232,8 @@ impl Connection {
         self.progress_among(run, &mut None)
     }
 
-    /// The progress of a run. `live` caches the unfinished jobs of all accounts: those of others can only be read as a list.
+    /// The progress of a run. `live` caches the unfinished jobs of all accounts: those of others can only be read as a
+    /// list.
     fn progress_among(&mut self, run: &Value, live: &mut Option<Vec<JobRecord>>) -> Result<Progress, ClientError> {
         match self.job_of(run) {
             Ok(job) => return Ok(Progress::of_job(&job)),

@@ -25,7 +25,7 @@ use crate::batch::Trust;
 use crate::file::{Staged, put_failed, whole};
 use crate::{ClientError, Connection, ReadError};
 
-/// A file in a directory that lists what is not stored with it.
+/// The file that lists the paths to exclude when its directory is stored.
 const IGNORE_FILE: &str = ".zgignore";
 
 /// A local directory, as it was when it was read.
@@ -39,7 +39,7 @@ pub struct LocalTree {
     contents: Vec<Content>,
 }
 
-/// A selection of paths in a directory, by the names that they begin with. `None` = all that is below the name.
+/// A selection of paths in a directory, keyed by their first component. `None` = everything below that name.
 #[derive(Debug, Default)]
 pub struct PathSet(pub BTreeMap<Vec<u8>, Option<PathSet>>);
 
@@ -64,9 +64,9 @@ impl PathSet {
 /// How to read a directory.
 #[derive(Clone, Debug, Default)]
 pub struct TreeOptions {
-    /// What to leave out, as in the lines of `.gitignore`.
+    /// Patterns to exclude, in the format of `.gitignore`.
     pub exclude: Vec<String>,
-    /// Whether to store what symlinks lead to, instead of the links.
+    /// Whether to store the targets of symlinks instead of the links.
     pub follow: bool,
 }
 
@@ -134,7 +134,7 @@ struct Walk<'a> {
     to: TreeWriter,
     parents: Vec<u32>,
     depths: Vec<u16>,
-    /// The paths to add of some directories, by the index of the directory. Others are added completely.
+    /// The selected paths of partly added directories, by directory index. Other directories are added completely.
     parts: BTreeMap<usize, PathSet>,
     /// Patterns of files that are not stored.
     ignored: Gitignore,

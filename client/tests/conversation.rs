@@ -1,4 +1,5 @@
-//! The client's requests to masters, and how it handles their answers, over real sockets to masters that follow a script.
+//! The client's requests to masters, and how it handles their answers, over real sockets to masters that follow a
+//! script.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +16,7 @@ use wire::{
     Subject, WallTime, WatchBatch, Writer, error_frame,
 };
 
-/// Returns the frames that answer a message. The number is that of the messages received before it.
+/// Returns the frames that answer a message. The second argument counts the messages received before it.
 type Script = Box<dyn FnMut(Message<'_>, usize) -> Vec<Vec<u8>> + Send>;
 
 const MASTER: NodeId = NodeId([1; 16]);
@@ -140,7 +141,7 @@ fn follows(leader: &ScriptedMaster) -> Script {
 }
 
 #[test]
-fn of_many_queries_at_once_only_those_refused_or_lost_are_sent_again() {
+fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
     let (folder, own) = certificates();
     let files: Vec<std::path::PathBuf> = (0..4).map(|number| folder.path().join(number.to_string())).collect();
     files.iter().for_each(|path| std::fs::write(path, path.to_string_lossy().as_bytes()).expect("written"));

@@ -1,4 +1,4 @@
-//! People who are invited, use the cluster once, and are sent away.
+//! Guest users, who are invited, submit one job, and then have their key revoked.
 
 use client::{ClientError, Cluster, Connection, JobDraft, account};
 use ledger::Name;
@@ -7,8 +7,8 @@ use wire::{ArraySpec, Duration, Role};
 use super::Client;
 
 impl Client<'_> {
-    /// Invites somebody, who submits a job. Then revokes their key, with which nothing may work any more. Returns what was
-    /// wrong, or `None` if the test was over before the end.
+    /// Invites a user who submits a job, then revokes the key and checks that it is refused. Returns an error if a step
+    /// fails, or `None` if the test ends first.
     pub(super) fn receive_guest(&mut self) -> Option<Result<(), String>> {
         let name = format!("g.{}", self.random_below(1 << 40)).replace(['0', '6', '7', '8', '9'], "z");
         let name: Name = name[..name.len().min(12)].parse().expect("it is a valid name");

@@ -124,7 +124,7 @@ enum HistoryLine<'a> {
     /// `VERB BEGUN ENDED AMOUNT HOW`: the work time that was recorded or paid, in microseconds. HOW is `now`, `before`
     /// if an earlier copy of the command took effect, or the error code.
     Ledger { verb: &'a str, begun: Instant, ended: Instant, amount: u64, how: &'a str },
-    /// `guest BEGUN ENDED WHAT`: somebody joined, used the cluster, and was sent away. WHAT is `right`, or what went wrong.
+    /// `guest BEGUN ENDED WHAT`: a guest joined, submitted a job, and lost access. WHAT is `right`, or the error.
     Guest { begun: Instant, ended: Instant, what: &'a str },
     /// `end JOB NUMBER CHUNKS WHAT`: the results of an ended job.
     End { job: JobId, number: u64, chunks: u64, what: &'a str },
@@ -215,7 +215,7 @@ impl<'a> Client<'a> {
 
     fn submit(&mut self) {
         let chunks = 1 + self.random_below(CHUNKS_MAX) as u32;
-        // Most run nothing, so that there is time for what does.
+        // Most jobs are no-ops, which leaves capacity for those that run a program.
         let is_noop = self.random_below(4) != 0;
         let Some(job) = self.submit_array(vec![b"/bin/true".to_vec()], is_noop, chunks) else { return };
         let mut recent = self.shared.recent.lock().expect("a client panicked");
@@ -277,7 +277,7 @@ impl<'a> Client<'a> {
     fn submit_array(&mut self, program: Vec<Vec<u8>>, is_noop: bool, chunks: u32) -> Option<JobId> {
         let mut draft = JobDraft::new(program);
         draft.spec.is_noop = is_noop;
-        // The journal may be there.
+        // The journal may be in /tmp.
         draft.spec.host_tmp = true;
         draft.spec.array = ArraySpec::plain(chunks);
         self.submit_draft(&draft, chunks)

@@ -27,9 +27,9 @@ pub enum AuditCommand {
     Show,
     /// Verify the ledger's history
     ///
-    /// Applies all inputs since the beginning again, on this machine, and checks every signature, sum and hash. The last
-    /// hash must be the one that the masters have. With directories, no running cluster is needed: then compare the hash
-    /// with that of `zg ledger show` for the same record.
+    /// Applies all inputs since the beginning again, on this machine, and checks every signature, sum and hash. The
+    /// last hash must match the masters' hash. With directories, no running cluster is needed: compare the printed hash
+    /// with the output of `zg ledger show` for the same record.
     Audit {
         /// Data directories of masters; name several if the journal of one is incomplete [default: ask the masters]
         #[arg(value_name = "DIR")]
@@ -95,7 +95,7 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
     }
     let found = replay.ledger.as_ref().map(|ledger| hex(&ledger.hash()));
     if last == present && found.as_deref() != ledger["hash"].as_str() {
-        let message = format!("the journal is not the history of the ledger: record {last} has another hash");
+        let message = format!("the journal does not match the ledger: the hashes differ at record {last}");
         return Err(Failure::new("journal_different", message));
     }
     report(context, replay, commands)
@@ -106,7 +106,7 @@ fn audit(context: &Context, dirs: &[PathBuf], last: u64) -> CommandResult {
     let files = journal_files(dirs)?;
     while replay.number() < last {
         let next = replay.number() + 1;
-        // The files that may contain the next record, and have the fewest records before it.
+        // Of the files that may contain the next record, take those that start closest to it.
         let Some((_, paths)) = files.range(..=next).next_back() else { break };
         for path in paths {
             commands += replay_file(&mut replay, path, last)?;
@@ -165,7 +165,7 @@ fn replay_file(replay: &mut Replay, path: &Path, last: u64) -> Result<u64, Failu
     if rest.is_empty() || after == last { Ok(commands) } else { Err(damaged(JournalError::Malformed { after })) }
 }
 
-/// Replays the complete records, except those that are known or come after record `last`. Returns the number of commands.
+/// Replays the complete records up to record `last`, skipping those already replayed. Returns the number of commands.
 fn take_records(replay: &mut Replay, from: &mut &[u8], last: u64) -> Result<u64, JournalError> {
     let mut commands = 0;
     while replay.number() < last

@@ -78,7 +78,7 @@ pub fn select(
         chunks.retain(|chunk| selector.includes(job.array.number(chunk.chunk), chunk.state));
         return match selector.state.filter(|_| chunks.is_empty()) {
             Some(state) => {
-                let message = format!("job {} has no chunk that is {state}", job.number);
+                let message = format!("job {} has no {state} chunks", job.number);
                 Err(Failure::not_found("not_found", message).hint(format!("See: zg chunk list {}", job.number)))
             }
             None => Ok(chunks),

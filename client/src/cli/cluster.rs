@@ -14,10 +14,10 @@ use super::layout::{Layout, NodePlan, Place};
 pub enum ClusterCommand {
     /// Create the keys and settings of a new cluster
     ///
-    /// All files are written to DIR, which clients use as their cluster directory (ZG_CLUSTER=DIR). Copy to each
-    /// machine what its process needs: NAME.toml, NAME/, keys/NAME.key_secret, for masters and storage nodes receipt.key,
-    /// and for masters certificates/. One master is enough to begin with: all other processes, also masters, can join
-    /// later with an invitation. See: zg invite --help
+    /// All files are written to DIR, which clients use as their cluster directory (ZG_CLUSTER=DIR). Copy each node's
+    /// files to its machine: NAME.toml, NAME/ and keys/NAME.key_secret. Masters and storage nodes also need
+    /// receipt.key, and masters need certificates/. One master is enough to start: all other nodes, including more
+    /// masters, can join later with an invitation. See: zg invite --help
     Init {
         /// Directory to create
         dir: PathBuf,
@@ -92,7 +92,7 @@ fn to_json(nodes: &[NodePlan]) -> Value {
     nodes.iter().map(|node| json!({"name": node.name, "role": node.role.word(), "endpoint": node.bind})).collect()
 }
 
-/// What to copy to a node's machine, and how to start the node.
+/// Instructions for copying a node's files to its machine and starting it.
 fn start_steps(node: &NodePlan) -> String {
     let NodePlan { name, role, bind, .. } = node;
     let more = match role {

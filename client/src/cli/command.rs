@@ -53,7 +53,7 @@ impl Program {
             read.map_err(|error| Failure::io(path, &error))?;
             return Ok(Program::Shipped { path: path.to_owned(), head });
         }
-        // An image has programs of its own, and its entry point may take any words.
+        // An image has its own programs, and its entry point may accept any arguments.
         if flags.image.is_none() && !flags.noop {
             check_named(command, flags)?;
         }
@@ -80,7 +80,7 @@ fn check_pattern(option: &str, values: &[OsString], command: &[OsString]) -> Res
     Err(Failure::usage(message).hint(format!("Quote the pattern: {}", meant.join(" "))))
 }
 
-/// Refuses a command whose program is neither sent nor can be installed on a worker.
+/// Refuses a command whose program is not sent with the job and cannot be an installed one either.
 fn check_named(command: &[OsString], flags: &JobFlags) -> Result<(), Failure> {
     let word = &command[0];
     let path = Path::new(word);
@@ -146,7 +146,7 @@ pub fn replacement(spec: &JobSpec, chunk: u32) -> Vec<u8> {
 
 /// Returns a note if arguments name local files that are not sent, with the `--input` options to add.
 pub fn unsent_files(spec: &JobSpec) -> Option<String> {
-    // In a directory that the machines share, there may be files of the same names.
+    // With a shared working directory, the workers may have files of the same names.
     if !spec.cwd.is_empty() {
         return None;
     }
@@ -173,7 +173,7 @@ pub fn unsent_files(spec: &JobSpec) -> Option<String> {
             None => {
                 let name = path.file_name().unwrap_or_default();
                 if renamed.is_empty() {
-                    renamed = format!(", and write {} for {}", quoted(name), quoted(typed));
+                    renamed = format!(", and write {} instead of {}", quoted(name), quoted(typed));
                 }
                 quoted(typed)
             }
@@ -218,12 +218,12 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
     }
     let reason = format!("did not start: {} is not installed {place}", word.display());
     if Path::new(word).is_relative() && is_program(Path::new(word)) {
-        return format!("{reason}. To send the file of this name, write {}", quoted(Path::new(".").join(word)));
+        return format!("{reason}. To send the local file, write {}", quoted(Path::new(".").join(word)));
     }
     match in_search_path(word) {
         Some(path) => {
             let (input, program) = (quoted(&path), quoted(Path::new(".").join(word)));
-            format!("{reason}. To send the one of this machine: --input {input} -- {program}")
+            format!("{reason}. To send this machine's copy: --input {input} -- {program}")
         }
         None => reason,
     }
@@ -343,7 +343,10 @@ mod tests {
         assert!(note(&["wc", "src/lib.rs"], &["lib.rs"]).ends_with("add --input src/lib.rs:src/lib.rs"));
         assert!(note(&["wc", "src/lib.rs", "Cargo.toml"], &[]).contains("src/lib.rs and another file may"));
         let outside = note(&["wc", "../Cargo.toml"], &["Cargo.toml"]);
-        assert!(outside.ends_with("add --input ../Cargo.toml, and write Cargo.toml for ../Cargo.toml"), "{outside}");
+        assert!(
+            outside.ends_with("add --input ../Cargo.toml, and write Cargo.toml instead of ../Cargo.toml"),
+            "{outside}"
+        );
         assert_eq!(note(&["wc", "src/lib.rs", "./Cargo.toml"], &["src", "Cargo.toml"]), "", "they are sent");
         let others = ["Cargo.toml", "src", "none", "", ".", "./", "..", "/", "/etc/passwd", "/dev/null"];
         assert_eq!(note(&others, &[]), "", "a program, common words, and files of every system");
@@ -370,7 +373,7 @@ mod tests {
         };
         assert_eq!(reason("no-such-program", ""), "did not start: no-such-program is not installed on the worker");
         let here = reason("sh", "");
-        assert!(here.contains(". To send the one of this machine: --input /") && here.ends_with(" -- ./sh"), "{here}");
+        assert!(here.contains(". To send this machine's copy: --input /") && here.ends_with(" -- ./sh"), "{here}");
         let script = reason("./run", "#!/opt/python9 -u\n");
         assert_eq!(script, "did not start: ./run needs /opt/python9 -u, which is not installed on the worker");
     }

@@ -1,4 +1,4 @@
-//! What each command is given: the cluster to talk to, and how to print.
+//! The context of every command: the cluster to connect to, and the output options.
 
 use std::path::PathBuf;
 

@@ -29,12 +29,12 @@ use super::{ledger, results, script};
 const PROGRAM_PATH: &[u8] = b".zg/program";
 const STDIN_PATH: &[u8] = b".zg/stdin";
 const IMAGE_PATH: &[u8] = b".zg/image";
-/// The command of a job without one.
+/// The placeholder command of a job that has no command.
 const NOOP_NAME: &[u8] = b":noop";
 /// Up to this many uploads are reported one by one.
 const NOTES_MAX: usize = 20;
 
-/// What a job is made of.
+/// The flags, command and program from which a job is built.
 #[derive(Default)]
 pub struct JobSource {
     pub flags: JobFlags,
@@ -60,7 +60,7 @@ pub struct DraftBuilder<'a> {
     drafts: Vec<JobDraft>,
     /// The job that is being built.
     draft: JobDraft,
-    /// The sources read so far. One that is named twice is read once.
+    /// The sources read so far, so that each is read only once.
     contents: BTreeMap<InputSource, InputContent>,
     /// Parts of local directories, which `-I` selects.
     parts: Vec<(PathBuf, LocalTree)>,
@@ -116,7 +116,7 @@ impl<'a> DraftBuilder<'a> {
         Self { connection, output, drafts, draft, contents, parts, stdin }
     }
 
-    /// Adds a job. It may follow earlier ones.
+    /// Adds a job, which may depend on those added earlier.
     pub fn add(&mut self, source: JobSource) -> Result<(), Failure> {
         let JobSource { flags, command, program: content, program_file, entries } = source;
         let arguments = arguments(&command)?;
@@ -161,7 +161,7 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Stores the files of the jobs, and returns these.
+    /// Stores the files of the jobs, and returns the jobs.
     pub fn finish(mut self) -> Result<Vec<JobDraft>, Failure> {
         self.upload()?;
         Ok(self.drafts)
@@ -339,8 +339,9 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Adds the results of a job that has not ended, or of the chunk with the same number. Returns false if they exist, so
-    /// that their files can be inputs. The new job follows the other one.
+    /// Adds an input for results that another job has yet to produce, or for those of the chunk with the same number,
+    /// and makes the new job depend on that job. Returns false if the existing result files can be used directly
+    /// instead.
     fn add_future_results(&mut self, word: &str) -> Result<bool, Failure> {
         let wanted = FutureResults::parse(word);
         let parent = match self.earlier(wanted.job) {
@@ -352,7 +353,7 @@ impl<'a> DraftBuilder<'a> {
             },
             None => ParentJob::of(&self.connection.job(wanted.job)?),
         };
-        // `.finished` means now, unless the job waits for the other one anyway.
+        // `.finished` selects the chunks that have finished by now, unless this job waits for the other one anyway.
         let is_awaited = self.draft.spec.after.iter().any(|after| after.job == parent.job);
         if wanted.is_partial && !is_awaited || parent.has_ended && !wanted.is_same_chunk {
             return Ok(false);
@@ -361,7 +362,7 @@ impl<'a> DraftBuilder<'a> {
         Ok(true)
     }
 
-    /// Fails if there are too many inputs together with `further` ones, which have not been read yet.
+    /// Fails if the inputs so far, plus `further` ones that have not been read yet, exceed the limit.
     fn check_count(&self, further: usize, hint: &str) -> Result<(), Failure> {
         let (count, max) = (self.draft.inputs.len() + further, limit::INPUTS_MAX);
         if count > max {
@@ -397,8 +398,8 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Adds local files that keep their relative paths. There may be more of them than inputs, so the files in each
-    /// directory are one input: a tree that contains nothing else.
+    /// Adds local files that keep their relative paths. They may exceed the limit on inputs, so the files in each
+    /// directory become one input: a tree with only these files.
     fn add_selected(&mut self, selected: PathSet) -> Result<(), Failure> {
         self.check_count(
             selected.0.len(),

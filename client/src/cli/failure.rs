@@ -76,7 +76,7 @@ impl Failure {
         Self { exit, ..self }
     }
 
-    /// Begins the message with the place in a file.
+    /// Prefixes the message with a location in a file.
     pub fn at(mut self, place: &str) -> Self {
         if !self.message.starts_with(place) {
             self.message = format!("{place}: {}", self.message);
@@ -133,7 +133,7 @@ impl From<ClientError> for Failure {
                 (3, "If another of your machines has this file, copy it. Or sign as another account: --as ACCOUNT")
             }
             ClientError::KeyOpen { path } => {
-                (1, &*format!("If nobody else has read it, run: chmod 600 {}", path.display()))
+                (1, &*format!("If the key has not been compromised, run: chmod 600 {}", path.display()))
             }
             ClientError::TimedOut { .. } => (TIMED_OUT, ""),
             ClientError::Interrupted => (INTERRUPTED, ""),
@@ -195,7 +195,7 @@ fn of_refusal(code: ErrorCode) -> (u8, &'static str) {
         ErrorCode::FileUnknown => (3, "See: zg file ls"),
         ErrorCode::UnknownNode | ErrorCode::Excluded => (3, "See: zg node list"),
         ErrorCode::Impossible => (2, "See: zg node list"),
-        ErrorCode::InvalidRequest | ErrorCode::TooLarge => (2, "Add --help to the command to see what it takes"),
+        ErrorCode::InvalidRequest | ErrorCode::TooLarge => (2, "Add --help to the command to see its usage"),
         ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader => (1, "Try again later. See: zg status"),
         ErrorCode::DiskFull => (1, "Free disk space on that node and try again. See: zg node list"),
         ErrorCode::Malformed

@@ -28,13 +28,13 @@ pub enum FileCommand {
         /// Keep the file at least this long, even if unused
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
         pin: u64,
-        /// Name in `zg file ls` [default: that of the file]
+        /// Name to show in `zg file ls` [default: the file's name]
         #[arg(long)]
         name: Option<OsString>,
         /// Leave out files of a directory, as in .gitignore, e.g. '*.o'; can be repeated
         #[arg(long, value_name = "GLOB")]
         exclude: Vec<String>,
-        /// Store what symlinks in a directory lead to, instead of the links
+        /// Follow symlinks in a directory and store their targets
         #[arg(long)]
         follow: bool,
     },
@@ -58,7 +58,7 @@ pub enum FileCommand {
     },
     /// List stored files
     ///
-    /// These are the files that people have stored with `zg file put` or on the web page.
+    /// Lists the files that users have stored with `zg file put` or on the web page.
     #[command(visible_alias = "list")]
     Ls {
         /// Include inputs and results of jobs, and files of the cluster itself
@@ -73,7 +73,7 @@ pub enum FileCommand {
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
         pin: u64,
     },
-    /// Let a stored file be deleted one day after its last use
+    /// Unpin a stored file, so that it is deleted one day after its last use
     Unpin {
         /// UUID of the file
         file: FileId,
@@ -325,7 +325,7 @@ fn list(connection: &mut Connection, output: &Output, all: bool) -> CommandResul
         output.table(&["FILE", ">BYTES", "CLASS", ">COPIES", "STORED", "NAME"], &rows)
     });
     if files.len() < total {
-        output.note(&format!("zg: without {} files of jobs and the cluster; see --all", total - files.len()));
+        output.note(&format!("zg: {} files of jobs and the cluster are not shown; use --all", total - files.len()));
     }
     Ok(0)
 }
@@ -373,7 +373,7 @@ fn check(connection: &mut Connection, output: &Output, files: &[FileId]) -> Comm
     // A copy is known to be missing only if every storage node has answered.
     let is_complete = check.silent.is_empty();
     let damaged: Vec<&Checked> =
-        // The masters know of no copy of a file that was lost earlier.
+        // A file that was lost earlier has zero recorded copies, hence `max(1)`.
         check.files.iter().filter(|file| is_complete && file.right < file.record.copies.max(1)).collect();
     let mut users = Vec::new();
     for file in &damaged {

@@ -15,7 +15,7 @@ use wire::{FileAddress, bytes_text, limit};
 use super::failure::Failure;
 use super::pattern;
 
-/// Parses a time to wait, or the local time at which it is over. Returns milliseconds from now.
+/// Parses a delay or a local start time. Returns milliseconds from now.
 pub fn begin_ms(text: &str) -> Result<u64, String> {
     let now = Local::now();
     let time = ["%H:%M", "%H:%M:%S"].iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok());
@@ -34,7 +34,7 @@ pub fn begin_ms(text: &str) -> Result<u64, String> {
             return parse_wait_ms(text).map_err(wrong);
         }
     };
-    let at = at.and_local_timezone(Local).earliest().ok_or("this time does not exist: clocks are changed then")?;
+    let at = at.and_local_timezone(Local).earliest().ok_or("this local time is skipped by a clock change")?;
     Ok(u64::try_from((at - now).num_milliseconds()).unwrap_or(0))
 }
 
@@ -43,8 +43,8 @@ pub fn is_stdin(path: impl AsRef<Path>) -> bool {
     [Path::new("-"), Path::new("/dev/stdin")].contains(&path.as_ref())
 }
 
-/// Makes `path` absolute, which may contain placeholders such as `%{CHUNK}`. The percent signs of the current directory
-/// `here` are doubled, because they are ordinary characters.
+/// Makes `path` absolute. It may contain placeholders such as `%{CHUNK}`, so percent signs in the current directory
+/// `here` are escaped by doubling.
 pub fn absolute_pattern(here: &Path, path: &Path) -> Vec<u8> {
     let here = wire::job::replace(here.as_os_str().as_bytes(), b"%", b"%%");
     Path::new(OsStr::from_bytes(&here)).join(path).into_os_string().into_vec()
@@ -163,8 +163,8 @@ pub fn source(word: &OsStr) -> Result<InputSource, Failure> {
     }
 }
 
-/// Parses `SRC[:DST]`. Returns the sources, several if SRC is a pattern, each with the path at which the program finds
-/// it. File names may contain a `:`, so a word that names an existing file has no DST.
+/// Parses `SRC[:DST]`. Returns each source (several if SRC is a pattern) with its path in the working directory. File
+/// names may contain a `:`, so a word that names an existing file has no DST.
 pub fn inputs(word: &OsStr) -> Result<Vec<(InputSource, Vec<u8>)>, Failure> {
     let bytes = word.as_bytes();
     let is_address = |bytes: &[u8]| str::from_utf8(bytes).is_ok_and(|text| text.parse::<FileAddress>().is_ok());

@@ -44,8 +44,8 @@ pub struct JobFlags {
     pub stdin: Option<OsString>,
     /// Append standard output to a file on the worker's machine, instead of keeping it as a result
     ///
-    /// The path may contain %{JOB} and %{CHUNK}, the numbers of the job and of the chunk, and the others of --chunk-env.
-    /// Without %{CHUNK}, all chunks append to the same file.
+    /// The path may contain %{JOB} (the job's number), %{CHUNK} (the chunk's number) and the other placeholders of
+    /// --chunk-env. Without %{CHUNK}, all chunks append to the same file.
     #[arg(long, value_name = "PATH")]
     pub stdout: Option<PathBuf>,
     /// Append standard error to a file on the worker's machine; see --stdout
@@ -62,7 +62,7 @@ pub struct JobFlags {
     /// For file systems that all machines share. The path may contain %{JOB}, %{CHUNK} and %%, as in --stdout.
     #[arg(long, value_name = "DIR")]
     pub cwd: Option<PathBuf>,
-    /// Run on the worker's machine itself, without a sandbox
+    /// Run directly on the worker's machine, without a sandbox
     #[arg(long)]
     pub no_sandbox: bool,
     /// Show the machine's /tmp in the sandbox instead of a private one
@@ -88,8 +88,8 @@ pub struct JobFlags {
     pub time_limit: Option<u64>,
     /// Send a signal to the program some time before its time limit, e.g. USR1@60s
     ///
-    /// The program can then save its state. With children:USR1@60s, the processes that it has started get the signal
-    /// instead. Nothing is sent unless the time limit is longer than this time. Not possible with --image.
+    /// The program can then save its state. With children:USR1@60s, its child processes get the signal instead. The
+    /// signal is sent only if the time limit is longer than the given time. Cannot be used with --image.
     #[arg(long, value_name = "SIGNAL@TIME", value_parser = parse_signal)]
     pub signal: Option<EarlySignal>,
     /// Priority of the job; higher numbers run first [default: 0]
@@ -98,41 +98,41 @@ pub struct JobFlags {
     /// Number of times to retry a failed chunk [default: 0]
     #[arg(long, value_name = "N")]
     pub retries: Option<u32>,
-    /// Wait before the first retry; it doubles with each further one [default: 1s]
+    /// Delay before the first retry; doubles with each retry [default: 1s]
     #[arg(long, value_name = "TIME", value_parser = parse_wait_ms)]
     pub retry_wait: Option<u64>,
     /// Failures to retry: exit, exit=CODE, signal, oom, timeout, input_missing [default: all]
     #[arg(long, value_name = "CAUSES")]
     pub retry_on: Option<RetryOn>,
-    /// Number of lost workers after which a chunk fails [default: 3]
+    /// Fail a chunk after it has lost its worker this many times [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub crash_limit: Option<u32>,
     /// Abort the job when more than N chunks have failed
     #[arg(long, value_name = "N")]
     pub max_fails: Option<u32>,
-    /// Run N copies of the job on workers of different owners, and accept what most of them make
+    /// Run N copies of the job on workers of different owners, and accept the majority's output
     ///
-    /// Programs must write the same in each run. Standard error is not compared. A chunk without a majority fails.
+    /// The program's output must be deterministic. Standard error is not compared. A chunk without a majority fails.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(2..))]
     pub redundancy: Option<u32>,
     /// Start when other jobs have ended, e.g. 36 or ok:36,any:last
     ///
-    /// ok:JOB, or only JOB: all its chunks have finished. any:JOB: it has ended in any way. fail:JOB: it has failed.
-    /// each:JOB: every chunk starts when the chunk with the same number has finished; both jobs need the same --array. If
-    /// a job ends otherwise, what waits for it is aborted. singleton: start when your earlier jobs with the same --name have
-    /// ended.
+    /// ok:JOB, or just JOB: all its chunks have finished successfully. any:JOB: it has ended in any state. fail:JOB: it
+    /// has failed. each:JOB: each chunk starts when the chunk with the same number has finished; both jobs need the
+    /// same --array. singleton: your earlier jobs with the same --name have ended. If a condition can no longer be met,
+    /// the chunks that wait for it are aborted.
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_after)]
     pub after: Vec<AfterJob>,
-    /// Start nothing until `zg job release`
+    /// Submit the job in a held state; start it with `zg job release`
     #[arg(long)]
     pub hold: bool,
-    /// Start nothing before this time has passed, e.g. 8h, or before a local time, e.g. 16:00 or 2027-01-31T08:00
+    /// Defer the start by a duration, e.g. 8h, or until a local time, e.g. 16:00 or 2027-01-31T08:00
     #[arg(long, value_name = "TIME", value_parser = begin_ms)]
     pub begin: Option<u64>,
-    /// Owner of the research protocol that pays for the work. The job needs a --time-limit
+    /// Owner of the research protocol that pays for the job; requires --time-limit
     #[arg(long, value_name = "ACCOUNT", value_parser = parse_account)]
     pub protocol: Option<Name>,
-    /// Account for whose research the job is [default: your own]
+    /// Researcher that the job is for [default: your own account]
     #[arg(long, value_name = "ACCOUNT", value_parser = parse_account)]
     pub researcher: Option<Name>,
     /// File or directory that each chunk finds in its working directory; can be repeated
@@ -141,12 +141,12 @@ pub struct JobFlags {
     /// program uses [default: the name of SRC]; for a pattern, it is the directory of the files. $ZG_INPUT_DIR contains
     /// the same files, read-only.
     ///
-    /// job:JOB, job:JOB.CHUNK or job:JOB/PATH is what another job has made, as in `zg job ls`. With the DST `.`, the results
-    /// are in the working directory itself. A quoted pattern such as 'job:JOB/*/part.txt' joins the files in the order of
-    /// their chunks.
+    /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by `zg job ls`. If DST is `.`,
+    /// the results are placed directly in the working directory. A quoted pattern such as 'job:JOB/*/part.txt'
+    /// concatenates the files in chunk order.
     ///
-    /// If that job has not ended, this one waits for it. 'job:JOB.%{CHUNK}' is what the chunk with the same number has
-    /// made: each chunk starts when that one has finished, as with --after each:JOB.
+    /// If the other job has not ended, this one waits for it. 'job:JOB.%{CHUNK}' selects the results of the chunk with
+    /// the same number: each chunk starts when its counterpart has finished, as with --after each:JOB.
     #[arg(long, value_name = "SRC[:DST]")]
     pub input: Vec<OsString>,
     /// Fetch all inputs completely, instead of only the parts that are read
@@ -162,23 +162,23 @@ pub struct JobFlags {
     pub output: Vec<OsString>,
     /// Save the files in $ZG_OUTPUT_DIR at this interval while the program runs, e.g. 10m
     ///
-    /// If the worker is lost, the next attempt finds them in $ZG_PREVIOUS_DIR. Without this option, only standard output
-    /// and error are saved, every 30 s.
+    /// If the worker is lost, the next attempt finds them in $ZG_PREVIOUS_DIR. Without this option, only standard
+    /// output and error are saved, every 30 s.
     #[arg(long, value_name = "TIME", value_parser = parse_positive_time)]
     pub save_every: Option<u64>,
-    /// What to keep of failed and canceled chunks: all, streams (standard output and error) or none [default: all]
+    /// Outputs to keep of failed and canceled chunks: all, streams (standard output and error) or none [default: all]
     #[arg(long, value_name = "WHAT", value_parser = parse_keep)]
     pub keep: Option<Keep>,
-    /// Any text; submitting the job again with the same one does not create another job
+    /// Key that makes submitting safe to repeat: the same key does not create a second job
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
     pub idempotency_key: Option<String>,
 }
 
-/// A job that has to end first.
+/// A dependency on another job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AfterJob {
     pub kind: DependencyKind,
-    /// As the masters resolve it: a number, `last`, or the beginning of a UUID.
+    /// A job selector that the masters resolve: a number, `last`, or the beginning of a UUID.
     pub job: String,
 }
 
@@ -240,12 +240,14 @@ impl JobFlags {
     }
 }
 
-/// Smallest memory limit, in bytes. With less, not even the process that starts a program fits.
+/// Smallest memory limit, in bytes. The process that launches the program needs this much.
 const MEMORY_MIN: u64 = 4 << 20;
 
 pub fn parse_memory(text: &str) -> Result<u64, String> {
     match parse_size(text).map_err(|error| error.to_string())? {
-        1..MEMORY_MIN => Err("no program starts with less than 4 MiB. Without a unit, the number is in bytes".into()),
+        1..MEMORY_MIN => {
+            Err("no program can start with less than 4 MiB. Without a unit, the number is in bytes".into())
+        }
         size => Ok(size),
     }
 }

@@ -1,8 +1,8 @@
 //! `zg submit --file`: reads a graph of jobs from a TOML file, or from JSON as `zg job info` prints it.
 //!
-//! The keys of a job are the options of `zg submit`, with `_` for `-`, besides `command`, `program`, `program_file` and `entries`. Keys
-//! outside of the jobs hold for all of them. Jobs name each other in `after` and `input`. They are sorted, so that each one
-//! follows only earlier ones.
+//! The keys of a job are the options of `zg submit` (with `_` for `-`), plus `command`, `program`, `program_file` and
+//! `entries`. Top-level keys apply to all jobs. Jobs refer to each other by name in `after` and `input`, and are sorted
+//! so that each depends only on earlier ones.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -22,15 +22,15 @@ use super::{flag_value, script};
 
 /// A job of the file.
 struct FileJob {
-    /// For error messages.
+    /// The job's location in the file, for error messages.
     place: String,
     id: JobId,
     values: Map<String, Value>,
-    /// Positions of the jobs that it names.
+    /// Positions of the jobs that this one depends on.
     needs: Vec<usize>,
 }
 
-/// Reads a file, and stores the inputs of its jobs. `flags` hold for all jobs.
+/// Reads a file, and stores the inputs of its jobs. `flags` apply to all jobs.
 pub fn prepare(
     connection: &mut Connection,
     path: &Path,
@@ -45,13 +45,17 @@ pub fn prepare(
         Some(_) => return Err(wrong("'job' is not a list of jobs".into()).hint("Begin each job with [[job]]")),
         // A file with one job needs no list.
         None if shared.contains_key("command") => vec![Value::Object(std::mem::take(&mut shared))],
-        None => return Err(wrong("it has no jobs".into()).hint("Begin each job with [[job]], and give it a command")),
+        None => {
+            return Err(
+                wrong("the file defines no jobs".into()).hint("Begin each job with [[job]], and give it a command")
+            );
+        }
     };
     let has_list = tables.len() > 1 || !shared.is_empty();
     let name = match (flags.name.take(), shared.remove("name")) {
         (Some(name), _) => name.into_encoded_bytes(),
         (None, Some(Value::String(name))) => name.into_bytes(),
-        (None, Some(_)) => return Err(wrong("'name' is not a text".into())),
+        (None, Some(_)) => return Err(wrong("'name' is not a string".into())),
         (None, None) if has_list => path.file_stem().unwrap_or_default().as_encoded_bytes().to_vec(),
         (None, None) => Vec::new(),
     };
@@ -68,7 +72,7 @@ pub fn prepare(
                 return Err(wrong(format!("two jobs are named '{name}'")));
             }
         }
-        // A repeated request has the same jobs.
+        // Derive the ID from the graph's, so that a repeated request has the same job IDs.
         let id = graph.part(hash_bytes(&[&graph.0[..], &position.to_le_bytes()].concat()));
         jobs.push(FileJob { place, id, values, needs: Vec::new() });
     }
@@ -88,7 +92,7 @@ pub fn prepare(
         let FileJob { place, id, values, .. } = &jobs[position];
         if !["command", "image", "noop"].iter().any(|key| values.contains_key(*key) || shared.contains_key(*key)) {
             let hint = "For example: command = [\"sh\", \"-c\", \"make all\"]";
-            return Err(Failure::usage(format!("{place}: it has no command")).hint(hint));
+            return Err(Failure::usage(format!("{place}: no command given")).hint(hint));
         }
         let mut source = source(place, values)?;
         source.flags = flags.clone().over(source.flags.over(self::source(&path.display().to_string(), &shared)?.flags));
@@ -106,7 +110,7 @@ fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
     };
     match parsed {
         Ok(Value::Object(values)) => Ok(values),
-        Ok(_) => Err(Failure::usage(format!("{}: it is not a table", path.display()))),
+        Ok(_) => Err(Failure::usage(format!("{}: the top level is not a table", path.display()))),
         Err(error) => {
             // The parser also shows the line, below its position.
             let lines: Vec<&str> = error.lines().filter(|line| !line.contains('|')).collect();
@@ -115,7 +119,7 @@ fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
     }
 }
 
-/// The texts in a value: itself, or those in a list.
+/// The strings in a value: the value itself, or the items of a list.
 fn texts(value: &mut Value) -> Vec<&mut String> {
     match value {
         Value::String(text) => vec![text],
@@ -124,8 +128,8 @@ fn texts(value: &mut Value) -> Vec<&mut String> {
     }
 }
 
-/// Replaces the name of a job of the file by its uuid, and returns its position. The name is the whole text behind `prefix`
-/// or a condition such as `any:`, or it ends before `.`, `/` or `:`.
+/// Replaces the name of a job in the file with its UUID, and returns the job's position. The name starts after `prefix`
+/// or a condition such as `any:`, and extends to the end of the text or to a `.`, `/` or `:`.
 fn replace_name(text: &mut String, prefix: &str, names: &BTreeMap<String, usize>, ids: &[JobId]) -> Option<usize> {
     let start = match prefix {
         "" => text.find(':').map_or(0, |colon| colon + 1),
@@ -142,7 +146,7 @@ fn replace_name(text: &mut String, prefix: &str, names: &BTreeMap<String, usize>
     Some(position)
 }
 
-/// The positions of the jobs, so that each one comes after those that it names.
+/// The positions of the jobs in dependency order.
 fn in_order(jobs: &[FileJob]) -> Result<Vec<usize>, String> {
     let mut order = Vec::with_capacity(jobs.len());
     let mut is_placed = vec![false; jobs.len()];
@@ -170,7 +174,7 @@ fn source(place: &str, values: &Map<String, Value>) -> Result<JobSource, Failure
     let list = |key: &str| match values.get(key) {
         None => Ok(Vec::new()),
         Some(Value::Array(list)) => {
-            list.iter().map(|item| word(item).ok_or_else(|| wrong(key, "a list of texts"))).collect()
+            list.iter().map(|item| word(item).ok_or_else(|| wrong(key, "a list of strings"))).collect()
         }
         Some(_) => Err(wrong(key, "a list").hint(format!("For example: {key} = [\"sh\", \"-c\", \"make all\"]"))),
     };
@@ -191,18 +195,18 @@ fn source(place: &str, values: &Map<String, Value>) -> Result<JobSource, Failure
             Value::Array(list) => list.iter().map(word).collect(),
             value => word(value).map(|word| vec![word]),
         };
-        let items = items.ok_or_else(|| wrong(key, "a text, a number, or a list of them"))?;
+        let items = items.ok_or_else(|| wrong(key, "a string, a number, or a list of them"))?;
         flags.extend(items.into_iter().map(|item| format!("{flag}={item}").into()));
     }
     if matches!(values.get("entries"), Some(Value::Array(entries)) if entries.is_empty()) {
-        return Err(wrong("entries", "a list of at least one line, which a job needs"));
+        return Err(wrong("entries", "a list of at least one line"));
     }
     let program = match values.get("program") {
         None => None,
         Some(Value::String(text)) => {
             Some(program_bytes(text).ok_or_else(|| wrong("program", "base64, although it begins with 'base64:'"))?)
         }
-        Some(_) => return Err(wrong("program", "a text")),
+        Some(_) => return Err(wrong("program", "a string")),
     };
     let address = |value: &Value| value.as_str()?.parse().ok();
     let program_file = values.get("program_file").map(|value| {
@@ -234,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn jobs_come_after_those_that_they_name() {
+    fn jobs_are_sorted_in_dependency_order() {
         let order = in_order(&[a_job("a", &[2]), a_job("b", &[]), a_job("c", &[1])]);
         assert_eq!(order, Ok(vec![1, 2, 0]));
         let circle = in_order(&[a_job("a", &[1]), a_job("b", &[0]), a_job("c", &[])]);
@@ -242,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_replaced_where_a_job_is_meant() {
+    fn only_names_that_refer_to_a_job_are_replaced() {
         let names = BTreeMap::from([("map".to_owned(), 0), ("map.2".to_owned(), 1)]);
         let ids = [JobId([1; 16]), JobId([2; 16])];
         let replaced = |text: &str, prefix| {

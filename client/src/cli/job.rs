@@ -65,28 +65,29 @@ pub enum JobCommand {
     },
     /// Submit a job, or some of its chunks, again as a new job
     ///
-    /// The new job has the same command, inputs and options, and its chunks have the same numbers and lines. It starts at
-    /// once, also if the old one was held or waited for others.
+    /// The new job has the same command, inputs and options, and its chunks have the same numbers and lines. It starts
+    /// immediately, even if the old one was held or had dependencies.
     Resubmit {
         /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
         chunks: ChunkSelector,
-        /// Submit also the jobs that were aborted because of this one
+        /// Also resubmit the jobs that were aborted because of this one
         #[arg(long)]
         with_dependents: bool,
     },
     /// Stop running chunks and start them again, as a new attempt of the same job
     ///
-    /// The programs get SIGTERM. This uses no retry, and the next attempt finds their files in $ZG_PREVIOUS_DIR.
+    /// The programs get SIGTERM. This does not count as a retry. The next attempt finds their files in
+    /// $ZG_PREVIOUS_DIR.
     Requeue {
         /// A job or some of its chunks, e.g. 36, 36.1 or 36.1-3
         chunks: ChunkSelector,
     },
-    /// Start nothing more of jobs; what runs continues
+    /// Hold jobs: start no new chunks, but let running ones continue
     Hold {
         /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
         job: JobSelector,
     },
-    /// Let held jobs start
+    /// Release held jobs
     Release {
         /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
         job: JobSelector,
@@ -101,22 +102,22 @@ pub enum JobCommand {
         /// Number of chunks that may run at the same time; 0 = no limit
         #[arg(long, value_name = "N")]
         running_max: Option<u32>,
-        /// Start nothing before this time has passed, or before a local time, e.g. 16:00; 0s = start now
+        /// Defer the start by a duration, e.g. 8h, or until a local time, e.g. 16:00; 0s = start now
         #[arg(long, value_name = "TIME", value_parser = begin_ms)]
         begin: Option<u64>,
-        /// Maximum run time of a chunk, also of running ones; 0s = no limit
+        /// Maximum run time of a chunk, including running ones; 0s = no limit
         #[arg(short, long, value_name = "TIME", value_parser = parse_duration_ms)]
         time_limit: Option<u64>,
         /// Memory of the chunks that start from now on, e.g. 4GiB
         #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
         mem: Option<u64>,
     },
-    /// Print when and where the chunks of a job ran, for https://ui.perfetto.dev or chrome://tracing
+    /// Print a trace of when and where a job's chunks ran, for https://ui.perfetto.dev or chrome://tracing
     Timeline {
         /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
         chunks: ChunkSelector,
     },
-    /// Say why a job waits, and what its failed chunks have in common
+    /// Explain why a job is waiting, and summarize its failures
     Explain {
         /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
         job: JobSelector,
@@ -130,7 +131,7 @@ pub enum JobCommand {
         /// Accounts, or all
         #[arg(required = true, value_parser = parse_reader)]
         accounts: Vec<Reader>,
-        /// End the sharing
+        /// Stop sharing the job with these accounts
         #[arg(long)]
         stop: bool,
     },
@@ -141,17 +142,17 @@ pub enum JobCommand {
         /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
         job: JobSelector,
     },
-    /// List the files that a job has made
+    /// List the result files of a job
     Ls {
         #[command(flatten)]
         selection: results::Selection,
     },
-    /// Print files that a job has made
+    /// Print result files of a job
     Cat {
         #[command(flatten)]
         selection: results::Selection,
     },
-    /// Copy the files that a job has made to this machine
+    /// Copy the result files of a job to this machine
     ///
     /// For an array, each chunk has a directory. Files that are already there are not copied again.
     Get {
@@ -160,14 +161,14 @@ pub enum JobCommand {
         /// Destination [default: the name of the job, or job-NUMBER]
         directory: Option<PathBuf>,
     },
-    /// Open a shell beside a running program, or in the files that a chunk left
+    /// Open a shell in a running chunk, or in the files of a chunk that has ended
     ///
-    /// The shell sees the same files as the program, with its variables and rights, on any machine. For a chunk
-    /// that does not run, the shell starts in a copy of its files, on this machine.
+    /// For a running chunk, the shell has the program's files, environment and permissions, whichever machine it runs
+    /// on. Otherwise the shell starts on this machine, in a copy of the chunk's files.
     Shell {
         /// A chunk, e.g. 36.1
         chunk: ChunkSelector,
-        /// Use the files that this attempt left [default: the last one]
+        /// Use the files of this attempt [default: the last one]
         #[arg(long, value_name = "N")]
         attempt: Option<u32>,
         /// Run this command instead of a shell
@@ -252,7 +253,7 @@ fn change(
 ) -> CommandResult {
     let mut jobs = connection.select_parts(selector, matches!(selector, JobSelector::One(_)))?;
     if let Some(ended) = jobs.first().filter(|_| jobs.iter().all(|job| job.state.is_terminal())) {
-        return Err(Failure::new("invalid_request", format!("job {} has ended already", ended.number)));
+        return Err(Failure::new("invalid_request", format!("job {} has already ended", ended.number)));
     }
     jobs.retain(|job| !job.state.is_terminal());
     for job in &mut jobs {
@@ -281,7 +282,7 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
         }
         if job.state.is_terminal() && job.counts.failed > 0 {
             let command = format!("zg job resubmit {}.failed --with-dependents", job.number);
-            text += &format!("to run them again, and the jobs that need them: {command}\n");
+            text += &format!("to rerun the failed chunks and the jobs that depend on them: {command}\n");
         }
         texts.push(text);
     }
@@ -379,7 +380,7 @@ fn info(connection: &mut Connection, output: &Output, selector: &JobSelector) ->
         let spec = if job.num_jobs == 0 { connection.spec(job)? } else { None };
         let mut text = info_text(output, job);
         let options = spec.iter().filter_map(Value::as_object).flatten();
-        // The others have lines of their own.
+        // `info_text` has already printed these options.
         let is_new = |name: &str| !matches!(name, "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after");
         for (name, value) in options.filter(|(name, _)| is_new(name)) {
             let value = value.as_str().map_or_else(|| value.to_string(), |text| printable(text.as_bytes()));
@@ -466,14 +467,14 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
     let named = match selector {
         Selector::Jobs(jobs) => {
             let all = |job: JobRecord| (job, ChunkRange::new(0, u32::MAX));
-            // The latest first, so that no job starts because another one was canceled.
+            // Cancel the newest first, so that canceling a job does not start one that depends on it.
             ranges.extend(connection.select_parts(jobs, false)?.into_iter().rev().map(all));
             jobs.clone()
         }
         Selector::Chunks(chunks) => {
             let job = connection.job(&chunks.job)?;
             let selected = match (&chunks.chunks, chunks.state) {
-                // Without asking for the chunks: there may be many.
+                // Do not fetch the chunk records: there may be many.
                 (Some(numbers), None) if numbers.count() > 1 => job.array.positions(numbers),
                 _ => chunk::select(connection, &job, chunks)?.iter().map(|it| ChunkRange::one(it.chunk)).collect(),
             };
@@ -501,7 +502,7 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
     let (key, value) = one_or_all(&named, values);
     output.value(key, value, || {
         let line = |(job, count): &(JobRecord, u64)| match count {
-            // It has ended meanwhile, perhaps because it waited for one of the others.
+            // The job has ended in the meantime, perhaps because it depended on another canceled job.
             0 => format!("job {}: nothing to cancel\n", job.number),
             1 => format!("job {}: 1 chunk canceled\n", job.number),
             _ => format!("job {}: {count} chunks canceled\n", job.number),

@@ -1,4 +1,4 @@
-//! Text for people from the JSON values that the ledger returns.
+//! Formats the ledger's JSON values as human-readable text.
 
 use serde_json::Value;
 use wire::WallTime;
@@ -40,8 +40,8 @@ fn indented(value: &Value, margin: &str) -> String {
     members.iter().map(member).collect()
 }
 
-/// A table of objects. A column is the name or path of a member, such as `reputation/score`; a '>' aligns it right. An `epoch`
-/// is shown as a time.
+/// A table of objects. A column is the name or path of a member, such as `reputation/score`; a leading '>' right-aligns
+/// it. An `epoch` is shown as a time.
 pub fn table(output: &Output, columns: &[&str], rows: &[Value]) -> String {
     let headers: Vec<String> = columns.iter().map(|column| header(column)).collect();
     let headers: Vec<&str> = headers.iter().map(String::as_str).collect();

@@ -1,4 +1,4 @@
-//! `zg key`: the keys with which the machines of a person connect.
+//! `zg key`: manage the keys with which a user's machines connect.
 
 use clap::Subcommand;
 use client::Connection;
@@ -14,19 +14,19 @@ use super::user::{self, owner_name, parse_key};
 
 #[derive(Subcommand)]
 pub enum KeyCommand {
-    /// Invite another machine of your own
+    /// Invite another of your machines
     ///
     /// Writes an invitation, which the other machine uses once: zg login FILE
     Add {
-        /// Time within which the invitation can be used
+        /// How long the invitation is valid
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
         valid: u64,
     },
     /// List your keys; operators see those of all accounts
     List,
-    /// Refuse a key from now on, for example that of a lost computer
+    /// Revoke a key, for example that of a lost computer
     Revoke {
-        /// The key that `zg key list` shows
+        /// Key, as shown by `zg key list`
         #[arg(allow_hyphen_values = true, value_parser = parse_key)]
         key: ClientKey,
     },
@@ -43,7 +43,7 @@ impl KeyCommand {
             Self::List => list(&mut connection, output),
             Self::Revoke { key } => {
                 let changed = connection.revoke_key(key)?;
-                output.value("revoked", changed.into(), || "the key has no access any more\n".into());
+                output.value("revoked", changed.into(), || "the key is revoked\n".into());
                 Ok(0)
             }
         }

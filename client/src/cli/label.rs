@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-/// The beginning of a longer line is written before its end has arrived.
+/// A line longer than this is written in parts, without waiting for its end.
 const LINE_SIZE_MAX: usize = 64 << 10;
 
 /// Labels one stream of a chunk. Output arrives in pieces; a line is written when it is complete, so that the lines of
@@ -13,7 +13,7 @@ pub struct LineLabel {
     text: Vec<u8>,
     /// Labeled output that has not been written yet.
     held: Vec<u8>,
-    /// True if the last line has a beginning and no end.
+    /// True if the last line is incomplete.
     is_inside_line: bool,
 }
 

@@ -169,7 +169,7 @@ impl Layout {
     }
 }
 
-/// A group is founded once: with other founders it would lose what it has acknowledged.
+/// Refuses a different number of masters: founding the group again would lose acknowledged entries.
 fn check_master_count(dir: &Path, places: &[Place]) -> Result<(), Failure> {
     let wanted = places.iter().filter(|place| place.role == Role::Master).count();
     let existing = (1..=u8::MAX).take_while(|number| dir.join(format!("master{number}.toml")).exists()).count();

@@ -24,7 +24,7 @@ use super::layout::OPERATOR;
 pub use signing_account::SigningAccount;
 use table::{CommandGroup, CommandSpec, GROUPS, Operation};
 
-/// How often a client that waits looks whether its agreement has ended.
+/// Interval at which a waiting client checks whether its agreement has ended.
 const SERVED_INTERVAL: Duration = Duration::from_secs(2);
 /// The environment variable that names the account that signs.
 const ACCOUNT_VARIABLE: &str = "ZG_ACCOUNT";
@@ -46,7 +46,7 @@ impl CommandSpec {
     fn command(&self) -> Command {
         let command = Command::new(self.name).about(self.about).args(self.args());
         let action = Kind::ALL.iter().find(|(kind, _)| matches!(self.operation, Operation::Act(own) if own == *kind));
-        // The specification's name of an action works too.
+        // The action's name in the specification is an alias.
         let command = match action.filter(|(_, name)| *name != self.name) {
             Some((_, name)) => command.visible_alias(*name),
             None => command,
@@ -163,7 +163,7 @@ fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, 
                     // The new key is useless, but harmless if it cannot be removed.
                     let _ = std::fs::remove_file(&path);
                 }
-                let message = format!("account '{name}' exists already, with another key");
+                let message = format!("account '{name}' already exists with a different key");
                 return Err(Failure::new("account_exists", message).hint("Choose another name"));
             }
             Err(_) if rejection.code == "registration_closed" => {
@@ -176,8 +176,8 @@ fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, 
     Ok(json!({ "account": name.to_string(), "tid": tid, "pubkey": pubkey, "key": path }))
 }
 
-/// Lets a new person pay and be paid under the name of their account. They can do without: the cluster may have no ledger,
-/// or the key may be on another of their machines.
+/// Registers a ledger account for a new user, so that they can pay and be paid. Errors are ignored: the cluster may
+/// have no ledger, or the key may be on another of the user's machines.
 pub fn register_person(connection: &mut Connection, name: Name) {
     let arguments = Map::from_iter([("account".to_owned(), name.to_string().into())]);
     let _ = register(connection, name, arguments);
@@ -211,18 +211,18 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
     Ok(is_refused.into())
 }
 
-/// The client of an agreement, if its key is here.
+/// Returns the account that bought an agreement. Fails if its key is not on this machine.
 pub fn client_of(connection: &mut Connection, agreement: &str) -> Result<SigningAccount, Failure> {
     let found = connection.view(&format!("market/agreements/{}", escaped(agreement)))?.body;
     if found["state"] == "SETTLED" {
-        let message = format!("agreement {agreement} is over");
+        let message = format!("agreement {agreement} has ended");
         return Err(Failure::new("state_invalid", message).hint("To buy time again: zg market buy"));
     }
     let name = parse_name(&plain(&found["client"]))?;
     Ok(SigningAccount { name, secret: key::load(&connection.cluster().dir, name)? })
 }
 
-/// Lets the workers of an agreement run a job that was submitted held.
+/// Attaches a held job to an agreement, whose workers then run it.
 pub fn attach(
     connection: &mut Connection,
     client: &SigningAccount,
@@ -238,7 +238,7 @@ pub fn attach(
     })
 }
 
-/// Waits until the workers of an agreement have ended a job. Fails if the agreement ends before.
+/// Waits until a job that runs on an agreement has ended. Fails if the agreement ends first.
 pub fn wait_served(connection: &mut Connection, agreement: &str, submitted: Submitted) -> Result<JobRecord, Failure> {
     let path = format!("market/agreements/{}", escaped(agreement));
     loop {
@@ -248,14 +248,15 @@ pub fn wait_served(connection: &mut Connection, agreement: &str, submitted: Subm
             ended => return Ok(ended?),
         }
         if connection.view(&path)?.body["state"] == "SETTLED" {
-            // The last results may have ended both.
+            // The last results may have ended both the job and the agreement.
             let (number, job) = (submitted.number, connection.job(&submitted.job.to_string())?);
             if job.state.is_terminal() {
                 return Ok(job);
             }
-            let message = format!("the agreement has ended before job {number}, which is now held");
+            let message = format!("the agreement ended before job {number} did; the job is now held");
             let hint = format!(
-                "Buy time again, then: zg market attach ADDRESS {number}. Or run it without: zg job release {number}"
+                "Buy time again, then: zg market attach ADDRESS {number}. Or run it without an agreement: \
+                 zg job release {number}"
             );
             return Err(Failure::new("agreement_ended", message).hint(hint));
         }

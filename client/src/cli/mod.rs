@@ -65,7 +65,7 @@ struct GlobalFlags {
     /// Print JSON
     #[arg(long, global = true)]
     json: bool,
-    /// Print no progress and no notes
+    /// Suppress progress and notes
     #[arg(short, long, global = true)]
     quiet: bool,
     /// When to color states; NO_COLOR also disables it
@@ -94,7 +94,7 @@ enum TopLevelCommand {
     /// Manage nodes: list, drain and remove them
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Manage the people who may use the cluster
+    /// Manage the users of the cluster
     #[command(subcommand)]
     User(user::UserCommand),
     /// Manage the keys of your machines
@@ -105,7 +105,7 @@ enum TopLevelCommand {
     #[command(subcommand)]
     Token(token::TokenCommand),
     Invite(user::InviteCommand),
-    /// Show who changed nodes, masters and access, and what was refused
+    /// List administrative changes and refused requests
     Events,
     /// Print the account of this client
     Whoami,
@@ -125,11 +125,11 @@ enum TopLevelCommand {
     Slurm(slurm::SlurmCommand),
     /// Show the state of the cluster
     Status,
-    /// Watch the workers and unfinished jobs; Ctrl-C ends it
+    /// Watch the workers and unfinished jobs until Ctrl-C
     Top,
     /// Run a whole cluster on this machine until Ctrl-C
     Dev(dev::DevCommand),
-    /// Print a script that completes commands and options, e.g. for ~/.bashrc: source <(zg completions bash)
+    /// Print a shell completion script, e.g. for ~/.bashrc: source <(zg completions bash)
     Completions {
         shell: clap_complete::Shell,
     },
@@ -142,7 +142,7 @@ enum TopLevelCommand {
     Version,
 }
 
-/// Runs the command that the process was given.
+/// Parses the command line and runs the command.
 pub fn main() -> ExitCode {
     if let Some(code) = slurm::main() {
         return code;
@@ -151,7 +151,7 @@ pub fn main() -> ExitCode {
     let cli = match parse() {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && wants_json => {
-            // The paragraphs after the first one are advice for people.
+            // Keep only the first paragraph; the rest is usage advice.
             let text = error.render().to_string();
             let message = text.split("\n\n").next().unwrap_or_default();
             return Failure::usage(message.trim_start_matches("error: ")).hint("See: zg --help").print(true);

@@ -23,8 +23,8 @@ pub enum NodeCommand {
     /// Drain a node so that it can be stopped safely
     ///
     /// A worker finishes its running chunks and returns the waiting ones, a load balancer hands over to another one,
-    /// and the files of a storage node are copied to others. A restart does not end the draining; `zg node undrain`
-    /// does. Masters can be stopped at any time.
+    /// and the files of a storage node are copied to others. The node stays drained across restarts, until
+    /// `zg node undrain`. Masters can be stopped at any time.
     Drain {
         /// Name of the node, or the beginning of its ID
         node: String,
@@ -32,7 +32,7 @@ pub enum NodeCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Use a drained node again
+    /// Return a drained node to service
     Undrain {
         /// Name of the node, or the beginning of its ID
         node: String,
@@ -198,7 +198,7 @@ fn stop_blocker(connection: &mut Connection, node: &NodeRecord) -> Result<Option
                     Some("there is no other storage node for its files".into())
                 }
                 0 => None,
-                short => Some(format!("{short} files are not copied to another node yet")),
+                short => Some(format!("{short} files have not been copied to another node yet")),
             }
         }
         Role::Master | Role::Gateway | Role::Client => None,

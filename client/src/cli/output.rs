@@ -210,7 +210,7 @@ pub fn local_time(time: WallTime) -> String {
     known.map_or_else(|| "-".into(), |time| time.with_timezone(&Local).format("%Y-%m-%d %H:%M:%S").to_string())
 }
 
-/// Text from outside, such as a file name, without control characters: they could move the cursor or turn the text around.
+/// Replaces control characters in untrusted text, such as a file name: they could move the cursor or reverse the text.
 pub fn printable(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let moves = |c: char| {

@@ -21,7 +21,7 @@ use super::{command, wait};
 const CHUNKS_PER_REQUEST: u32 = 256;
 /// Interval for asking for the job's state even if no event arrives.
 const STATE_INTERVAL: Duration = Duration::from_secs(5);
-/// The same after events were missed.
+/// The interval that replaces `STATE_INTERVAL` after events were missed.
 const STATE_INTERVAL_AFTER_GAP: Duration = Duration::from_secs(1);
 
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ pub struct Printer<'a> {
     output: &'a Output,
     /// Print the number of the chunk before each line.
     is_labeled: bool,
-    /// Why chunks do not start if their program does not exist. Printed once.
+    /// The explanation for a missing program. Printed once.
     not_found: Option<String>,
     /// Why the first unfinished chunk did not finish.
     pub reason: Option<String>,
@@ -74,7 +74,7 @@ impl<'a> Printer<'a> {
 
     /// Prints the output of all chunks. Returns when all have ended.
     pub fn print_all(&mut self) -> Result<(), ReadError> {
-        // A job after one that has ended may end in the entry that accepts it.
+        // If its dependencies have already ended, a job can end in the same log entry that accepts it.
         let mut after = self.submitted.index - 1;
         let mut checked_at = self.connection.clock().now();
         let mut explain_at = Some(checked_at + wait::UNEXPLAINED_MAX);
@@ -129,10 +129,10 @@ impl<'a> Printer<'a> {
         print(error, &mut io::stderr().lock())
     }
 
-    /// Prints the chunks whose end was missed among the events.
+    /// Prints the chunks whose end events were missed.
     fn print_missed(&mut self) -> Result<(), ReadError> {
         let ended = self.connection.job(&self.submitted.job.to_string())?.counts.ended();
-        // Usually there are none, and the list of all others would be long.
+        // Compare the counts first: usually no event was missed, and listing all chunks is expensive.
         if ended + self.unprinted.len() > u64::from(self.chunk_count) {
             self.print_ended(ChunkRange::new(0, self.chunk_count))?;
         }
@@ -192,7 +192,7 @@ impl<'a> Printer<'a> {
         Ok(())
     }
 
-    /// Cancels the job if the user pressed Ctrl-C or closed the output. After any other error it continues.
+    /// Cancels the job if the user pressed Ctrl-C or closed the output. After any other error, the job keeps running.
     pub fn stop(&mut self, error: ReadError) -> Failure {
         let number = self.submitted.number;
         let failure = match error {
@@ -226,12 +226,12 @@ fn exit_code(chunk: &ChunkRecord) -> u8 {
     }
 }
 
-/// True if the program does not exist where the chunk was to run. One that ran and returned 127 has a run time.
+/// True if the program was not found on the worker. A program that itself exited with 127 has a nonzero run time.
 fn is_not_found(chunk: &ChunkRecord) -> bool {
     chunk.result.is_some_and(|result| result.exit_code == Some(127) && result.duration_us == 0)
 }
 
-/// Why a chunk did not finish. `None` if it finished, or if the program itself failed and could say why.
+/// Why a chunk did not finish. `None` if it finished, or if the program itself failed and could print its own error.
 fn failure_reason(chunk: &ChunkRecord) -> Option<String> {
     match chunk.state {
         ChunkState::Canceled | ChunkState::Aborted => return Some(format!("was {}", chunk.state)),

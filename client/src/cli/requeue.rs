@@ -17,11 +17,11 @@ pub fn execute(connection: &mut Connection, output: &Output, selector: &ChunkSel
     Ok(0)
 }
 
-/// Requeues the selected chunks that run, and returns their job and their number. Fails if none runs.
+/// Requeues the selected chunks that are running. Returns the job and the number of chunks. Fails if none is running.
 pub fn requeue(connection: &mut Connection, selector: &ChunkSelector) -> Result<(JobRecord, usize), Failure> {
     let job = connection.job(&selector.job)?;
     let chunks = chunk::select(connection, &job, selector)?;
-    // A program that requeues its own chunk must see this command succeed, although all its processes get SIGTERM.
+    // A program that requeues its own chunk must see this command succeed, even though all its processes get SIGTERM.
     // SAFETY: no handler is installed.
     unsafe { libc::signal(libc::SIGTERM, libc::SIG_IGN) };
     match connection.requeue(job.job, &chunks)? {

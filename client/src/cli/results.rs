@@ -22,7 +22,7 @@ use super::context::CommandResult;
 use super::failure::Failure;
 use super::output::{Output, eprint, printable, quoted};
 
-/// Failures that are reported one by one.
+/// Maximum number of failures that are reported individually.
 const FAILURES_MAX: usize = 20;
 
 #[derive(Args)]
@@ -30,7 +30,7 @@ pub struct Selection {
     /// Results, e.g. 36, 36.1, 36.1-3, 36.1/log.txt or '36/*.bam'
     #[arg(value_parser = OsStringValueParser::new().try_map(|word| ResultSelector::from_word(&word)))]
     results: ResultSelector,
-    /// List what this attempt of a chunk left [default: its result, or else its last attempt]
+    /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last attempt]
     #[arg(long, value_name = "N")]
     attempt: Option<u32>,
 }
@@ -94,10 +94,9 @@ fn line(result: &ResultEntry) -> String {
 pub fn print(connection: &mut Connection, output: &Output, selection: &Selection) -> CommandResult {
     let job = connection.job(&selection.results.chunks.job)?;
     if selection.results.pattern.is_none() {
-        let message = "a file is missing";
-        return Err(
-            Failure::usage(message).hint(format!("See: zg job ls {}. Its standard output: zg job logs", job.number))
-        );
+        let message = "no file specified; use JOB/PATH or JOB.CHUNK/PATH";
+        return Err(Failure::usage(message)
+            .hint(format!("See: zg job ls {}. To print standard output: zg job logs", job.number)));
     }
     let mut pages = pages(&job, &selection.results, selection.remains())?;
     let mut stdout = io::stdout().lock();
@@ -125,7 +124,7 @@ fn report(output: &Output, job: &JobRecord, pages: &ResultPages<'_>, count: usiz
         return Err(Failure::not_found("not_found", message).hint(see_results(job, pages)));
     }
     let hint = match pages.unfinished > 0 {
-        true if pages.is_single() => "What a chunk wrote before it ended is stored some seconds later".into(),
+        true if pages.is_single() => "A chunk's files are stored a few seconds after it ends".into(),
         true => see_results(job, pages),
         false => String::new(),
     };
@@ -133,10 +132,10 @@ fn report(output: &Output, job: &JobRecord, pages: &ResultPages<'_>, count: usiz
     Ok(u8::from(pages.unfinished > 0 && pages.is_single()))
 }
 
-/// Where the files are that a user may have meant.
+/// A hint with the command that lists the available files.
 fn see_results(job: &JobRecord, pages: &ResultPages<'_>) -> String {
     match pages.unfinished > 0 && !pages.is_single() {
-        true => format!("To see what an unfinished chunk left: zg job ls {}.CHUNK", job.number),
+        true => format!("To list the files of an unfinished chunk: zg job ls {}.CHUNK", job.number),
         false => format!("See: zg job ls {}", job.number),
     }
 }
@@ -157,10 +156,10 @@ fn note_unfinished(output: &Output, job: &JobRecord, pages: &ResultPages<'_>) {
         return;
     }
     output.note(&match pages.is_single() {
-        true => "zg: the chunk has not finished. These are the files that an attempt left".into(),
+        true => "zg: the chunk has not finished. These files are from an incomplete attempt".into(),
         false => {
             let chunks = not_finished(job, pages.unfinished);
-            format!("zg: without {chunks}. To see what one of them left: zg job ls {}.CHUNK", job.number)
+            format!("zg: skipped {chunks}. To list the files of such a chunk: zg job ls {}.CHUNK", job.number)
         }
     });
 }
@@ -217,10 +216,10 @@ pub fn get_all(connection: &mut Connection, output: &Output, number: u64, direct
     get(connection, output, &Selection { results, attempt: None }, Some(directory.to_owned()))
 }
 
-/// Longer arrays are not listed here, but on the worker when a program looks at them.
+/// The results of longer arrays are not listed by the client; the worker lists them when a program accesses them.
 const LISTED_MAX: u64 = 1_000;
 
-/// Directories of results that can be placed in the working directory itself. Each is an input.
+/// Maximum number of result directories placed directly in the working directory. Each is a separate input.
 const DIRECTORIES_HERE_MAX: usize = 100;
 
 /// Inputs with the paths at which the program finds them.
@@ -308,7 +307,7 @@ fn find_inputs(
     let staged = match (&matches[..], exact) {
         ([file], Some(_)) if are_files => connection.result_as_input(file)?,
         _ if are_files && names_file && path.is_some() => connection.join_results(&found)?,
-        // One directory is the input itself: that of a chunk is not listed.
+        // A single directory becomes the input itself. A chunk's own directory has no entry, so it has no match.
         ([], Some(_)) | ([_], Some(_)) => {
             let top = matches.first().map_or(exact.unwrap_or_default().as_bytes(), |result| &result.path[..]);
             let prefix = [top, b"/"].concat();
@@ -350,9 +349,9 @@ fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) 
         }
         group.push(ResultEntry { path: inner.to_vec(), ..result.clone() });
     }
-    let in_one = "To find them in one directory, end the option with :DIR/";
+    let in_one = "To put them in one directory, end the option with :DIR/";
     if groups.len() > INPUTS_MAX {
-        let message = format!("{option}: {} results are too many inputs, the limit is {INPUTS_MAX}", groups.len());
+        let message = format!("{option}: {} results exceed the limit of {INPUTS_MAX} inputs", groups.len());
         return Err(Failure::usage(message).hint(in_one));
     }
     let is_directory = |group: &&Vec<ResultEntry>| group.iter().any(|result| !result.path.is_empty());
@@ -360,7 +359,7 @@ fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) 
         let message = format!("{option}: more than {DIRECTORIES_HERE_MAX} directories in the working directory");
         return Err(Failure::usage(message).hint(in_one));
     }
-    // Inputs cannot be links: a link to another of these files becomes that file.
+    // Inputs cannot be links, so a link to another of these files is replaced by its target.
     let target_of = |link: &ResultEntry| {
         groups.get(&link.entry.target).and_then(|group| match &group[..] {
             [file] if file.entry.kind == EntryKind::File => Some(file.clone()),

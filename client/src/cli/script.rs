@@ -11,7 +11,7 @@ use super::flags::JobFlags;
 use super::output::quoted;
 
 const PREFIX: &[u8] = b"#ZG ";
-/// How lines with options for other schedulers begin: Slurm's and HyperQueue's.
+/// The prefixes of option lines for other schedulers: Slurm and HyperQueue.
 const FOREIGN_PREFIXES: [&str; 2] = ["#SBATCH", "#HQ"];
 
 #[derive(Parser)]
@@ -27,13 +27,12 @@ fn comment(program: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     (1..).zip(script.split(|byte| *byte == b'\n')).take_while(|(_, line)| line.is_empty() || line.starts_with(b"#"))
 }
 
-/// Refuses a script with the line ends of Windows: its interpreter would be looked up with a carriage return in its
-/// name.
+/// Refuses a script with Windows line endings: the carriage return would become part of its interpreter's name.
 pub fn check_line_ends(path: &Path, program: &[u8]) -> Result<(), Failure> {
     if !comment(program).next().is_some_and(|(_, line)| line.ends_with(b"\r")) {
         return Ok(());
     }
-    let message = format!("{} has the line ends of Windows (CRLF), so no worker can start it", path.display());
+    let message = format!("{} has Windows line endings (CRLF), so no worker can start it", path.display());
     Err(Failure::usage(message).hint(format!(r"Convert it: sed -i 's/\r$//' {}", quoted(path))))
 }
 
@@ -48,7 +47,7 @@ pub fn foreign_options(path: &Path, program: &[u8]) -> Option<String> {
     Some(format!("zg: {place}: {prefix} lines are ignored; write options as #ZG --cpus 4 --time-limit 1h"))
 }
 
-/// The options for another scheduler in the leading comment, whose lines begin with `prefix`. Comments after them are left out.
+/// Returns the options in those lines of the leading comment that begin with `prefix`. Trailing comments are ignored.
 pub fn options(prefix: &str, path: &Path, program: &[u8]) -> Result<Vec<OsString>, Failure> {
     let mut options = Vec::new();
     for (number, line) in comment(program) {
@@ -74,7 +73,7 @@ pub fn flags(path: &Path, program: &[u8]) -> Result<JobFlags, Failure> {
     Ok(flags)
 }
 
-/// Parses the flags of a job that stand at `place` in a file.
+/// Parses the flags of a job. `place` is their location in a file, for error messages.
 pub fn parse(place: &str, words: Vec<OsString>) -> Result<JobFlags, Failure> {
     let read = ScriptLine::try_parse_from(words).map_err(|error| {
         // The paragraphs after the first one are about the command line.
@@ -133,10 +132,10 @@ mod tests {
     }
 
     #[test]
-    fn the_line_ends_of_windows_are_refused() {
+    fn windows_line_endings_are_refused() {
         let check = |text: &str| check_line_ends(Path::new("my job.sh"), text.as_bytes());
         let error = format!("{:?}", check("#!/bin/sh\r\necho\r\n").unwrap_err());
-        assert!(error.contains("my job.sh has the line ends of Windows"), "{error}");
+        assert!(error.contains("my job.sh has Windows line endings"), "{error}");
         assert!(error.contains(r"sed -i 's/\\r$//' 'my job.sh'"), "{error}");
         for text in ["#!/bin/sh\necho 'a\r'\r\n", "\x7fELF\r\n", ""] {
             assert!(check(text).is_ok(), "{text:?}");
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_other_schedulers_are_noted_unless_there_are_own_ones() {
+    fn options_of_other_schedulers_are_noted_unless_there_are_zg_lines() {
         let note = |text: &str| foreign_options(Path::new("job.sh"), text.as_bytes());
         let sbatch = "#!/bin/sh\n# A job.\n#SBATCH --time=1:00:00\n#SBATCH --mem=4G\n";
         assert!(note(sbatch).is_some_and(|note| note.starts_with("zg: job.sh:3: #SBATCH lines are ignored")));

@@ -1,4 +1,4 @@
-//! `zg job shell`: a shell beside a running program, or in what a chunk left.
+//! `zg job shell`: a shell in a running chunk, or in the files of a chunk that has ended.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read, Write};
@@ -34,14 +34,14 @@ pub fn open(
     let job = connection.job(&selector.job)?;
     let chunks = chunk::select(connection, &job, selector)?;
     let [chunk] = &chunks[..] else {
-        let message = format!("job {} has {} chunks, but a shell needs one", job.number, chunks.len());
+        let message = format!("job {} has {} chunks, but a shell needs exactly one", job.number, chunks.len());
         return Err(Failure::usage(message).hint(format!(
             "For example: zg job shell {}.{}",
             job.number,
             job.array.number(0)
         )));
     };
-    // The masters may not know yet that a waiting chunk has started.
+    // A chunk listed as waiting may have started since its worker's last report.
     let may_run = matches!(chunk.state, ChunkState::Waiting | ChunkState::Running);
     if may_run
         && attempt.is_none_or(|attempt| attempt == chunk.attempt)
@@ -62,8 +62,8 @@ fn with_shell(command: &[OsString]) -> Vec<OsString> {
     }
 }
 
-/// Runs a command with the files, variables and rights of a running program. Returns its exit code, or `None` if the
-/// chunk does not run.
+/// Runs a command with the files, environment and permissions of a running program. Returns its exit code, or `None` if
+/// the chunk is not running.
 fn beside_program(
     connection: &mut Connection,
     job: &JobRecord,
@@ -83,7 +83,7 @@ fn beside_program(
     ended
 }
 
-/// Passes input and output on until the command ends. Returns its exit code, or `None` if its chunk does not run.
+/// Relays input and output until the command ends. Returns its exit code, or `None` if the chunk is not running.
 fn converse(
     connection: &mut Connection,
     session: &mut Session,
@@ -122,7 +122,7 @@ fn converse(
         let is_busy = !session.input.is_empty();
         let mut has_output = false;
         for output in &mut outputs {
-            // While the reader of the output pauses, the request only shows that this client is there.
+            // While the output's reader is stalled, the request only keeps the session alive.
             let room = if output.has_room() { usize::MAX } else { 0 };
             let (bytes, state) = connection.converse(session, output.stream, room)?;
             has_output |= !bytes.is_empty();
@@ -172,7 +172,7 @@ impl Printer {
     }
 
     fn has_room(&mut self) -> bool {
-        // An error is found by the next `print`.
+        // The next `print` reports any error.
         let _ = self.print(Vec::new());
         self.held.is_empty()
     }
@@ -205,7 +205,7 @@ impl Printer {
     }
 }
 
-/// The user's terminal while it passes on every key at once. Dropping this restores its settings.
+/// The user's terminal in raw mode. Dropping this restores its settings.
 struct RawTerminal {
     settings: String,
 }
@@ -240,7 +240,7 @@ fn stty(arguments: &[&str]) -> Option<String> {
     ran.status.success().then(|| String::from_utf8_lossy(&ran.stdout).trim().to_owned())
 }
 
-/// Runs a command in a copy of what an attempt left, which is deleted afterwards.
+/// Runs a command in a temporary copy of an attempt's files.
 fn in_remains(
     connection: &mut Connection,
     output: &Output,
@@ -273,7 +273,7 @@ fn in_remains(
         output.note(&format!("zg: some files are missing: {damaged}"));
     }
     let place = quoted(directory.path());
-    output.note(&format!("zg: {place} is a copy of what the chunk left. It is deleted when this shell ends"));
+    output.note(&format!("zg: {place} is a copy of the chunk's files. It is deleted when this shell ends"));
     let command = with_shell(command);
     let mut shell = Command::new(&command[0]);
     shell.args(&command[1..]).current_dir(directory.path());

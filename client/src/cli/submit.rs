@@ -31,7 +31,7 @@ pub struct JobCommandLine {
 }
 
 impl JobCommandLine {
-    /// Refuses a missing command before the cluster is needed.
+    /// Refuses a missing command before connecting to the cluster.
     fn check(&self) -> Result<(), Failure> {
         match self.command.is_empty() && !self.flags.noop && self.flags.image.is_none() {
             true => Err(draft::no_command()),
@@ -46,7 +46,7 @@ pub struct SubmitCommand {
     pub job: JobCommandLine,
     /// Submit the jobs in a TOML file, which can depend on each other; see doc/jobs.md
     ///
-    /// Either all jobs are accepted or none. Options on the command line hold for all of them.
+    /// Either all jobs are accepted or none. Options on the command line apply to all of them.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["command", "follow", "get"])]
     file: Option<PathBuf>,
     /// Run the job on the workers of an agreement; see `zg market buy`
@@ -61,7 +61,7 @@ pub struct SubmitCommand {
     /// With --follow, print the number of the chunk before each line
     #[arg(long, requires = "follow")]
     label: bool,
-    /// Wait like --wait, then copy the files that the job has made to this directory
+    /// Wait like --wait, then copy the job's result files to this directory
     #[arg(long, value_name = "DIR")]
     get: Option<PathBuf>,
 }
@@ -76,7 +76,7 @@ pub struct RunCommand {
     /// Print the number of the chunk before each line
     #[arg(long)]
     label: bool,
-    /// When the job has ended, copy the files that it has made to this directory
+    /// When the job has ended, copy its result files to this directory
     #[arg(long, value_name = "DIR")]
     get: Option<PathBuf>,
 }
@@ -91,7 +91,7 @@ pub fn print_submitted(output: &Output, submitted: &Submitted, num_jobs: usize) 
     });
 }
 
-/// Submits jobs, a single one as such and several as a graph, and prints the number.
+/// Submits a single job, or several as a graph, and prints the number.
 pub fn submit_all(
     connection: &mut Connection,
     output: &Output,

@@ -20,7 +20,7 @@ pub fn print(connection: &mut Connection, selector: &ChunkSelector) -> CommandRe
     Ok(0)
 }
 
-/// A process for each worker. Its threads are rows, so that chunks that ran at the same time are below each other.
+/// Builds the trace, with one process per worker. Chunks that overlap in time go into different threads (rows).
 fn trace(job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeRecord], now: WallTime) -> Value {
     let mut ran: Vec<&ChunkRecord> = chunks.iter().filter(|chunk| chunk.started_at != WallTime(0)).collect();
     ran.sort_by_key(|chunk| chunk.started_at);

@@ -24,18 +24,18 @@ pub enum TokenCommand {
         /// Time until the token expires [default: never]
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms)]
         valid: Option<u64>,
-        /// What the token is for; shown in the list
+        /// Purpose of the token; shown in `zg token list`
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
-        /// The account that the token acts for; only operators can choose another one than their own
+        /// Account that the token acts for; only operators can choose an account other than their own
         #[arg(long = "as", value_name = "ACCOUNT", value_parser = parse_name)]
         account: Option<Name>,
     },
     /// List your access tokens; operators see those of all accounts
     List,
-    /// Refuse an access token from now on
+    /// Revoke an access token
     Revoke {
-        /// The key that `zg token list` shows
+        /// Key of the token, as shown by `zg token list`
         #[arg(allow_hyphen_values = true, value_parser = parse_key)]
         key: ClientKey,
     },
@@ -60,7 +60,7 @@ impl TokenCommand {
             Self::List => list(&mut connection, context)?,
             Self::Revoke { key } => {
                 let changed = connection.revoke_key(key)?;
-                context.output.value("revoked", changed.into(), || "the token has no access any more\n".into());
+                context.output.value("revoked", changed.into(), || "the token is revoked\n".into());
             }
         }
         Ok(0)

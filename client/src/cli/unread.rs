@@ -1,4 +1,4 @@
-//! Finds data on standard input that no one reads: `zg run` passes it to the program only with `--stdin -`.
+//! Detects unread data on standard input, which `zg run` passes to the program only with `--stdin -`.
 
 use std::fs::File;
 use std::io::{self, Seek};

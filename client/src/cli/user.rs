@@ -1,4 +1,4 @@
-//! `zg user`, `zg login`, `zg whoami`, `zg invite` and `zg events`: who takes part in a cluster.
+//! `zg user`, `zg login`, `zg whoami`, `zg invite` and `zg events`: accounts, invitations and the event log.
 
 use std::path::{Path, PathBuf};
 
@@ -24,19 +24,19 @@ pub enum UserCommand {
     /// Other users cannot see or change this person's jobs. If the account exists, the invitation is for another
     /// machine of the same person.
     Add {
-        /// Name of the account: 1 to 13 of a-z, 1-5 and '.'
+        /// Name of the account: 1 to 13 characters from a-z, 1-5 and '.'
         #[arg(value_parser = parse_name)]
         name: Name,
-        /// Time within which the invitation can be used
+        /// How long the invitation is valid
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
         valid: u64,
     },
     /// List the accounts
     List,
-    /// Run the programs of an account as a user of the workers' machines
+    /// Run an account's programs as a Unix user on the workers
     ///
-    /// The account can then use --cwd, --stdout and --stderr with files of this user. The user must exist with the same
-    /// name and id on the workers. Without a Unix user, each account has an id of its own.
+    /// The account can then use --cwd, --stdout and --stderr with this user's files. The user must exist on the workers
+    /// with the same name and ID. By default, each account runs under its own user ID.
     SetUnixUser {
         #[arg(value_parser = parse_name)]
         name: Name,
@@ -44,7 +44,7 @@ pub enum UserCommand {
         #[arg(value_name = "USER:ID", value_parser = parse_unix_user)]
         user: UnixUser,
     },
-    /// Remove an account: its keys are refused from now on, and its jobs are canceled
+    /// Remove an account, revoke its keys and cancel its jobs
     ///
     /// Its results and files stay until they expire. The name cannot be used again.
     Remove {
@@ -56,7 +56,7 @@ pub enum UserCommand {
     },
 }
 
-/// `None` = the account has none.
+/// A Unix user's name and ID. `None` = no Unix user.
 type UnixUser = Option<(String, u32)>;
 
 fn parse_unix_user(text: &str) -> Result<UnixUser, String> {
@@ -83,7 +83,7 @@ pub fn parse_name(text: &str) -> Result<Name, String> {
 /// Registers a new key and writes it to ~/.config/ziggurat, or to the directory in --cluster.
 #[derive(Args)]
 pub struct LoginCommand {
-    /// The file from zg user add; - = standard input
+    /// Invitation file written by `zg user add`; - reads standard input
     invitation: PathBuf,
 }
 
@@ -97,13 +97,13 @@ impl UserCommand {
                 let changed = connection.set_unix_user(name, user.as_ref().map(|(user, id)| (&**user, *id)))?;
                 context.output.value("changed", changed.into(), || match &user {
                     Some((user, id)) => format!("programs of {name} run as {user} ({id})\n"),
-                    None => format!("programs of {name} run with an id of their own\n"),
+                    None => format!("programs of {name} run under the account's own user ID\n"),
                 });
                 Ok(0)
             }
             Self::Remove { name, to } => {
                 let changed = connection.remove_account(name, to)?;
-                context.output.value("removed", changed.into(), || format!("{name} has no access any more\n"));
+                context.output.value("removed", changed.into(), || format!("{name} no longer has access\n"));
                 Ok(0)
             }
         }
@@ -116,7 +116,7 @@ pub fn add(connection: &mut Connection, output: &Output, name: Name, valid: Dura
     account::save(&connection.invite(Role::Client, Some(name), 1, valid)?, &path)?;
     output.value("invitation", path.to_string_lossy().into(), || {
         let path = quoted(&path);
-        format!("wrote {path}. Send it to {name} over a private channel, to run there: zg login {path}\n")
+        format!("wrote {path}. Send it to {name} over a private channel. They log in with: zg login {path}\n")
     });
     Ok(0)
 }
@@ -125,23 +125,23 @@ fn check_new(path: &Path) -> Result<(), Failure> {
     if !path.exists() {
         return Ok(());
     }
-    let message = format!("{} exists already", quoted(path));
+    let message = format!("{} already exists", quoted(path));
     Err(Failure::new("exists", message).hint("Delete it, or run this command in another directory"))
 }
 
 /// Invite nodes to the cluster
 ///
-/// Writes ROLE.invitation. On each new machine, one command is enough: zg-ROLE --join ROLE.invitation. Only operators can
-/// invite nodes for everybody. Workers that other users invite run only their own jobs.
+/// Writes ROLE.invitation. On each new machine, run: zg-ROLE --join ROLE.invitation. Only operators can invite nodes
+/// that serve all users. A worker invited by another user runs only that user's jobs.
 #[derive(Args)]
 pub struct InviteCommand {
-    /// worker, storage, loadbalancer, master, or operator to share the operation of the cluster
+    /// Role to invite: worker, storage, loadbalancer, master, or operator (another administrator)
     #[arg(value_parser = parse_invited)]
     role: Role,
     /// Number of nodes that can join with the file
     #[arg(long, default_value_t = 1)]
     uses: u32,
-    /// Time within which the invitation can be used
+    /// How long the invitation is valid
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
     valid: u64,
     /// File to write [default: ROLE.invitation]
@@ -191,7 +191,7 @@ pub fn events(context: &Context) -> CommandResult {
     Ok(0)
 }
 
-/// The name of an account for people.
+/// The display name of an account.
 pub fn owner_name(account: u64) -> String {
     if account == 0 { "(operators)".into() } else { Name(account).to_string() }
 }
@@ -242,7 +242,7 @@ impl LoginCommand {
         let path = (self.invitation != Path::new("-")).then_some(&*self.invitation);
         let invitation = Invitation::load(path).map_err(|error| Failure::usage(error.to_string()))?;
         let cluster = account::accept(&invitation, &dir)?;
-        // The key works when this is answered.
+        // An answer to this request proves that the key works.
         let mut connection = Connection::open(cluster)?;
         if let Some(own) = connection.own_account()? {
             ledger_commands::register_person(&mut connection, Name(own.account));

@@ -10,11 +10,10 @@ use super::context::CommandResult;
 use super::failure::Failure;
 use super::output::{Output, eprint};
 
-/// A job that waits for longer than this says why.
+/// If a job waits longer than this, the reason is printed.
 pub const UNEXPLAINED_MAX: Duration = Duration::from_secs(2);
 
-/// From now on, requests wait for a cluster that restarts. The job is safe in the log, so there is no reason to give
-/// up.
+/// Makes later requests wait while the cluster restarts. The job is safe in the log, so there is no reason to give up.
 pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u64) {
     connection.query_timeout = connection.timeout;
     connection.on_waiting =
@@ -67,7 +66,7 @@ pub fn wait_all(
     Ok(ended)
 }
 
-/// If the job does not start soon, says why.
+/// Prints the reason if the job does not start soon.
 fn explain_wait(
     connection: &mut Connection,
     output: &Output,
@@ -80,13 +79,13 @@ fn explain_wait(
     }
     match connection.wait_job(job, Some(soon), |_| {}) {
         Err(ClientError::TimedOut { .. }) => {}
-        // The caller handles it.
+        // The caller handles errors.
         Ok(_) | Err(_) => return Ok(()),
     }
     Ok(explain(connection, output, job)?)
 }
 
-/// Says why a job waits, unless some of it runs.
+/// Prints why a job is waiting, unless one of its chunks is running.
 pub fn explain(connection: &mut Connection, output: &Output, job: JobId) -> Result<(), ClientError> {
     if !output.shows_progress() {
         return Ok(());
@@ -95,7 +94,7 @@ pub fn explain(connection: &mut Connection, output: &Output, job: JobId) -> Resu
     if record.counts.running == 0
         && let Some(reason) = connection.wait_reason(&record)?
     {
-        output.note(&format!("job {} waits: {}", record.number, reason.text));
+        output.note(&format!("job {} is waiting: {}", record.number, reason.text));
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use crate::dev::{Dev, SOON, cases, run, run_cases};
 use crate::gateway::Http;
 use crate::processes::signal;
 
-/// Files and connections that the gateway may have open; more silent clients than that connect.
+/// The gateway's limit on open files and connections. The test connects more silent clients than this.
 const FILES_MAX: u64 = 200;
 const SILENT: usize = 250;
 
@@ -27,13 +27,13 @@ job = [
 #[test]
 fn on_one_cluster() {
     let dev = Dev::start(2);
-    // No registry is asked for images that do not exist.
+    // Keep the gateway from asking a registry for images that do not exist.
     let settings = dev.cluster.join("gateway1.toml");
     let text = std::fs::read_to_string(&settings).expect("it has settings");
     std::fs::write(&settings, format!("{text}upload_size_max = {}\nregistries = []\n", 64 << 20)).expect("written");
     signal(Http::process(&dev), libc::SIGKILL);
     let cases = cases![
-        // First, because a person sees a cluster without jobs.
+        // First, because it expects a cluster without jobs.
         the_web_page_registers_an_image_runs_it_submits_a_job_and_cancels_one,
         large_bodies_and_silent_clients_keep_no_other_client_out,
         the_api_matches_its_openapi_document,
@@ -41,7 +41,7 @@ fn on_one_cluster() {
     run_cases(dev, cases);
 }
 
-/// The web page in a real browser: `page.py` does what a person does there.
+/// Tests the web page in a real browser, driven by `page.py`.
 fn the_web_page_registers_an_image_runs_it_submits_a_job_and_cancels_one(dev: &Dev) {
     let http = Http::of(dev);
     // Without an image that step is left out.
@@ -66,7 +66,7 @@ fn response_to_a_large_body(http: &Http, line: &str, token: &str) -> String {
         http.address
     );
     stream.write_all(head.as_bytes()).expect("sent");
-    // More than any body but a file may have. The gateway may close the connection meanwhile.
+    // Above the limit for any body except a file. The gateway may close the connection during the write.
     let _ = stream.write_all(&[b' '; 2 << 20]);
     let mut answer = [0; 12];
     stream.set_read_timeout(Some(SOON)).expect("set");

@@ -52,7 +52,7 @@ pub fn a_text_in_the_arguments_is_replaced_if_asked_for(dev: &Dev) {
     typed(dev, "echo none | zg run --each-line - -I {} --input {} -- cat {}").expect_error(3, &["no file none"]);
 }
 
-pub fn standard_input_reaches_the_program_or_a_line_says_how(dev: &Dev) {
+pub fn standard_input_is_passed_on_request_and_noted_if_unread(dev: &Dev) {
     let unread = typed(dev, "echo hello | zg run -- cat").expect_success();
     assert_eq!((unread.text().as_str(), unread.stderr.matches("add --stdin -\n").count()), ("", 1), "{unread:?}");
     let read = typed(dev, "echo hello | zg run --stdin - -- cat").expect_success();
@@ -60,7 +60,7 @@ pub fn standard_input_reaches_the_program_or_a_line_says_how(dev: &Dev) {
     assert_eq!(typed(dev, "zg run --stdin - -- cat < fa/b.fa").expect_success().text(), "1\n2\n");
     typed(dev, "zg run --stdin - --each-line - -- cat < fa/b.fa").expect_error(2, &["--each-line and --stdin"]);
 
-    // A pipe that stays open and empty, as scripts inherit it, holds up nothing.
+    // An inherited pipe that stays open and empty does not block the command.
     let mut command = dev.command(&["run", "--", "true"]);
     let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
     let pipe = child.stdin.take();
@@ -93,7 +93,7 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
         fs::set_permissions(&path, Permissions::from_mode(mode)).expect("ours");
     };
     write("crlf.sh", "#!/bin/sh\r\necho hi\r\n", 0o755);
-    typed(dev, "zg run ./crlf.sh").expect_error(2, &["Windows (CRLF)", r"sed -i 's/\r$//' ./crlf.sh"]);
+    typed(dev, "zg run ./crlf.sh").expect_error(2, &["Windows line endings (CRLF)", r"sed -i 's/\r$//' ./crlf.sh"]);
     write("plain.sh", "#!/bin/sh\n#SBATCH --mem=4G\necho hi\n", 0o644);
     typed(dev, "zg run $PWD/plain.sh").expect_error(2, &["plain.sh is not executable", "chmod +x /"]);
     let foreign = typed(dev, "zg run ./plain.sh").expect_success();

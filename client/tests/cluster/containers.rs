@@ -1,6 +1,6 @@
-//! Jobs in container images: what their programs see, how they end, and that nothing of them is left.
+//! Jobs in container images: the programs' environment, their exit status, and cleanup.
 //!
-//! The images are made here, of busybox. Without busybox, crun or root these tests are skipped, and say so.
+//! The images are built here from busybox. Without busybox, crun or root, these tests are skipped with a message.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::dev::{Dev, cases, run_cases, until};
 use crate::processes::Mark;
 
-/// Where Debian's busybox-static has it.
+/// The path in Debian's busybox-static package.
 const BUSYBOX: &str = "/bin/busybox";
 const PROGRAMS: &[&str] =
     &["awk", "cat", "echo", "env", "grep", "id", "ls", "pwd", "sh", "sleep", "touch", "true", "wc"];
@@ -48,8 +48,8 @@ fn output_of(program: &str, arguments: &[&str], folder: &Path) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Makes an image `NAME.tar` of busybox and what is in `NAME/root`, as `docker save` writes it. `layer` = further arguments of
-/// the `tar` that packs its only layer.
+/// Builds the image `NAME.tar` from busybox and the files in `NAME/root`, in the format of `docker save`. `layer` =
+/// further arguments of the `tar` that packs its only layer.
 pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> PathBuf {
     let folder = folder.join(name);
     let programs = folder.join("root/bin");
@@ -132,7 +132,7 @@ fn crun_runs_images(dev: &Dev) {
 
 fn a_program_changes_nothing_for_the_next_and_its_errors_are_clear(dev: &Dev) {
     an_image(dev.folder(), "plain", "{}", &[]);
-    // A program that changes no file leaves its directories to the next, but not their modes and owners.
+    // If a program changes no file, the next one reuses its directories, but with modes and owners reset.
     let script = "/bin/busybox stat -c %a%u / && /bin/busybox chmod 700 / && /bin/busybox chown 7 /";
     let said = dev.zg(&["run", "--image", "plain.tar", "--array", "1-20", "--", "sh", "-c", script]).expect_success();
     assert_eq!(said.text(), "7550\n".repeat(20));
@@ -184,7 +184,7 @@ fn a_hostile_image_fails_its_chunks_and_says_why(dev: &Dev) {
     dev.write("text", "no image");
     dev.zg(&["run", "--image", "text", "--", "true"]).expect_error(126, &["image", "docker save"]);
 
-    // A link that a container makes leads nowhere outside of it, also when its outputs are collected.
+    // A link created in a container never resolves outside it, even when its outputs are collected.
     let script = "/bin/busybox ln -s /etc link; /bin/busybox ln -s /etc/passwd \"$ZG_OUTPUT_DIR/passwd\"";
     let said = dev.zg(&["run", "--image", "plain.tar", "--output", "link/passwd", "--", "sh", "-c", script]);
     assert_ne!(said.code, Some(0), "{said:?}");

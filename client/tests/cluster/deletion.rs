@@ -53,7 +53,7 @@ fn unreferenced_files_are_deleted_from_every_disk(dev: &Dev) {
     dev.expect_finished(&job);
     expect_gone(dev, &read);
 
-    // An output is needed as long as its job is known.
+    // An output is kept until its job is forgotten.
     let output = dev.chunks(&job)[0]["outputs"][0]["file"].as_str().expect("an output").to_owned();
     std::thread::sleep(Duration::from_secs(6));
     assert_eq!(dev.zg(&["file", "cat", &output]).expect_success().text(), "read".repeat(1_000));
@@ -71,7 +71,7 @@ fn a_damaged_copy_is_found_and_replaced(dev: &Dev) {
     dev.wait_until("there are two copies", || copies(dev, &file).len() == 2);
     let all = dev.zg(&["file", "fsck"]).expect_success().text();
     assert!(all.contains("all copies are intact"), "{all}");
-    // The disk returns other bytes, and no time of change shows it.
+    // Corrupt a copy without changing its modification time.
     let damaged = &copies(dev, &file)[1];
     let (mut bytes, metadata) = (fs::read(damaged).expect("read"), fs::metadata(damaged).expect("there"));
     bytes[77] ^= 1;

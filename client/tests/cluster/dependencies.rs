@@ -13,7 +13,7 @@ fn reason(dev: &Dev, job: &str) -> (String, String) {
     (text("reason"), text("detail"))
 }
 
-pub fn a_job_starts_when_those_that_it_follows_have_ended(dev: &Dev) {
+pub fn a_job_starts_when_its_dependencies_have_ended(dev: &Dev) {
     let wait = until_there_is(dev, "go");
     // Chunk 1 ends at once, chunk 2 when the file exists.
     let script = format!("[ $ZG_CHUNK = 1 ] || {{ {wait}; }}");
@@ -33,7 +33,7 @@ pub fn a_job_starts_when_those_that_it_follows_have_ended(dev: &Dev) {
     dev.zg(&["submit", "--after", "99999", "--", "true"]).expect_error(3, &["99999"]);
 }
 
-pub fn what_can_never_start_is_aborted_and_names_the_cause(dev: &Dev) {
+pub fn a_job_that_can_never_start_is_aborted_with_the_cause(dev: &Dev) {
     let failed = dev.submit(&["--", "false"]);
     let after = |kind: &str, job: &str| dev.submit(&["--after", &format!("{kind}:{job}"), "--", "true"]);
     let (ok, fail) = (after("ok", &failed), after("fail", &failed));
@@ -56,7 +56,7 @@ pub fn a_held_job_starts_when_it_is_released(dev: &Dev) {
     assert_eq!(dev.job(&job)["state"], "waiting");
     dev.zg(&["job", "release", &job]).expect_success();
     dev.expect_finished(&job);
-    dev.zg(&["job", "hold", &job]).expect_error(1, &["has ended"]);
+    dev.zg(&["job", "hold", &job]).expect_error(1, &["has already ended"]);
 }
 
 pub fn a_job_begins_later_if_asked_for(dev: &Dev) {
@@ -88,7 +88,7 @@ pub fn failed_chunks_run_again_with_their_numbers_and_lines(dev: &Dev) {
     let again = dev.json(&["job", "resubmit", &format!("{job}.failed")])["job"]["number"].to_string();
     dev.expect_finished(&again);
     assert_eq!(dev.zg(&["job", "logs", &again]).text(), "1 bob hi\n2 eve hi\n");
-    dev.zg(&["job", "resubmit", &format!("{again}.failed")]).expect_error(3, &["no chunk that is failed"]);
+    dev.zg(&["job", "resubmit", &format!("{again}.failed")]).expect_error(3, &["no failed chunks"]);
     let whole = dev.json(&["job", "resubmit", &job])["job"]["number"].to_string();
     assert_eq!(dev.wait(&whole)["chunks"]["finished"], 3);
 }

@@ -57,7 +57,8 @@ impl Said {
 /// The name of a test case, and the function that runs it.
 pub type Case = (&'static str, fn(&Dev));
 
-/// Runs test cases one after the other against the same cluster, because starting a cluster takes longer than most of them.
+/// Runs test cases one after the other against the same cluster, because starting a cluster takes longer than most of
+/// them.
 /// A case that fails does not keep the others from running; the last message names all that failed.
 ///
 /// The environment variable `CASE` selects the cases whose name contains its value.
@@ -231,7 +232,7 @@ impl Dev {
         let before = pids(&self.nodes());
         before.iter().for_each(|pid| signal(pid.as_i64().expect("a pid") as libc::pid_t, number));
         self.wait_until(&format!("{names:?} are restarted"), || {
-            // The masters may be among them, so the question may fail.
+            // The masters may be among them, so the query may fail.
             let said = self.zg(&["--json", "node", "list"]);
             let answer: Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
             let now = answer["nodes"].as_array().map(|nodes| pids(nodes)).unwrap_or_default();

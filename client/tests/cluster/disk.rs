@@ -53,7 +53,7 @@ fn on_one_cluster_with_a_small_disk() {
     symlink(disk.path("c"), folder.path().join("cluster")).expect("linked");
     let cases = cases![
         a_chunk_that_fills_the_disk_fails_alone_and_says_why,
-        outputs_that_storage_has_no_room_for_fail_their_chunk_and_hold_up_no_other,
+        outputs_too_large_for_storage_fail_only_their_own_chunk,
     ];
     run_cases(Dev::start_in(folder, 2, &[]), cases);
 }
@@ -87,8 +87,8 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
     assert_eq!(started(), 1, "the neighbour ran once");
 }
 
-fn outputs_that_storage_has_no_room_for_fail_their_chunk_and_hold_up_no_other(dev: &Dev) {
-    // There is room for it once, but not twice with something left.
+fn outputs_too_large_for_storage_fail_only_their_own_chunk(dev: &Dev) {
+    // The disk has room for one copy of the output, but not for two plus the reserve.
     let large = dev.submit(&["--", "sh", "-c", "echo begun; head -c 110000000 /dev/zero >\"$ZG_OUTPUT_DIR/x\""]);
     dev.wait_until("storage has no room", || {
         let log = |name: &str| fs::read_to_string(dev.cluster.join(name)).expect("a log");

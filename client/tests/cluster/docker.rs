@@ -1,7 +1,7 @@
-//! Containers that a Docker Engine runs for a worker: programs see and do the same as with crun, and no container is left over,
-//! whichever process is killed.
+//! Containers that a Docker Engine runs for a worker: programs see and do the same as with crun, and no container is
+//! left over, whichever process is killed.
 //!
-//! The engine is started here. Without dockerd, busybox or root the test is skipped, and says so.
+//! The engine is started here. Without dockerd, busybox or root, the test is skipped with a message.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -57,7 +57,8 @@ impl Engine {
         let _ = self.daemon.wait();
     }
 
-    /// Starts again after a kill, as a service manager does it: first, every process that the engine had started is gone.
+    /// Starts again after a kill, as a service manager does it: first, every process that the engine had started is
+    /// gone.
     fn restart(&mut self) {
         let note = self.socket.with_file_name("exec/containerd/containerd.pid");
         let pid = fs::read_to_string(&note).expect("it had one");
@@ -131,7 +132,8 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     dev.wait(&job);
     engine.expect_containers(0);
 
-    // The engine dies, and its container goes on alone. Its output so far is kept, and the slot is free when both are gone.
+    // The engine dies, and its container goes on alone. Its output so far is kept, and the slot is free when both are
+    // gone.
     let job = submit();
     dev.wait_until("the container writes", || dev.zg(&["job", "logs", &job]).text().contains("begun"));
     engine.end(libc::SIGKILL);
@@ -147,7 +149,8 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     dev.expect_finished(&early);
     engine.expect_containers(0);
 
-    // Worker, slot and container process die at once. The worker removes the container when it is back, and runs the chunk again.
+    // Worker, slot and container process die at once. The worker removes the container when it is back, and runs the
+    // chunk again.
     submit();
     engine.expect_containers(1);
     let began = engine.docker(&["ps", "--quiet", "--no-trunc"]);

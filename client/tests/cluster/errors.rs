@@ -40,7 +40,7 @@ fn a_wrong_command_line_is_refused_without_a_cluster() {
 }
 
 #[test]
-fn output_that_cannot_be_written_is_an_error_and_a_closed_standard_error_is_none() {
+fn a_failed_write_is_an_error_on_standard_output_but_not_on_standard_error() {
     let full = || File::options().write(true).open("/dev/full").expect("there is one");
     let said = zg(&["--json", "version"]).stdout(full()).output().expect("it starts");
     assert_eq!(said.status.code(), Some(1));
@@ -49,7 +49,7 @@ fn output_that_cannot_be_written_is_an_error_and_a_closed_standard_error_is_none
     assert_eq!(status.code(), Some(1), "the exit code is that of the first error");
 }
 
-pub fn what_cannot_be_submitted_leaves_no_job(dev: &Dev) {
+pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
     let jobs_and_files =
         || [dev.list(&["job", "list", "--all"], "jobs").len(), dev.list(&["file", "ls", "--all"], "files").len()];
     let before = jobs_and_files();
@@ -80,7 +80,7 @@ pub fn what_cannot_be_submitted_leaves_no_job(dev: &Dev) {
     assert_eq!(jobs_and_files(), before);
 }
 
-pub fn what_does_not_exist_is_named(dev: &Dev) {
+pub fn errors_name_the_missing_job_node_or_file(dev: &Dev) {
     dev.zg(&["job", "info", "7777"]).expect_error(3, &["7777", "zg job list --all"]);
     dev.zg(&["chunk", "list", "7777"]).expect_error(3, &["7777"]);
     dev.zg(&["node", "info", "worker9"]).expect_error(3, &["no node 'worker9'", "zg node list"]);

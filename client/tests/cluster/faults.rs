@@ -1,7 +1,7 @@
 //! Nodes of a cluster that survives the loss of any one node of each role are killed, stopped, drained and replaced.
 //!
-//! The simulator shows what must hold under all faults, and `cargo xtask nemesis` injects many more into real processes. These
-//! tests show the commands that people use, and that nothing runs twice.
+//! The simulator shows what must hold under all faults, and `cargo xtask nemesis` injects many more into real
+//! processes. These tests show the commands that people use, and that nothing runs twice.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,8 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &De
         &journal.to_string_lossy(),
     ];
     let job = dev.submit(&words);
-    // Each chunk appends its number when it starts, so the file lists every start, also one that the cluster did not record.
+    // Each chunk appends its number when it starts, so the file lists every start, also one that the cluster did not
+    // record.
     let started = || std::fs::read_to_string(&journal).unwrap_or_default();
     dev.wait_until("a third of the chunks have started", || started().lines().count() as u64 >= CHUNKS / 3);
     let victims = [dev.name_of("is_leader", true), dev.name_of("is_primary", true), "storage1".to_owned()];

@@ -1,4 +1,4 @@
-//! Files in and out of storage, and what they are called.
+//! Storing, fetching and naming files.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -53,7 +53,7 @@ fn a_file_is_written_into_a_pipe_and_through_a_link_and_replaces_neither(dev: &D
     let file = &dev.put("five");
     let pipe = dev.folder().join("pipe");
     assert!(Command::new("mkfifo").arg(&pipe).status().expect("mkfifo starts").success());
-    // Open for both, a pipe blocks nobody: a command that fails to write cannot hang the test.
+    // A pipe opened for both reading and writing never blocks on open, so a failing command cannot hang the test.
     let mut both = fs::File::options().read(true).write(true).open(&pipe).expect("opened");
     dev.zg(&["file", "get", file, "pipe"]).expect_success();
     assert!(pipe.symlink_metadata().expect("it is there").file_type().is_fifo(), "the pipe was replaced");

@@ -48,7 +48,7 @@ pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
     run.expect_lines(1..4);
     let mut logs = Reader::start(dev, &["job", "logs", "last", "--follow"]);
     logs.expect_lines(1..3);
-    // Without --follow the command prints what is there by now.
+    // Without --follow the command prints the output so far.
     let now = dev.zg(&["job", "logs", "last"]).expect_success().text();
     assert!(now.starts_with("line 1\nline 2\nline 3\n") && !now.contains("end"), "{now}");
     std::fs::write(&go, "").expect("written");

@@ -1,4 +1,4 @@
-//! The REST API of a live cluster: with a token everything that `zg` does, and without one nothing.
+//! The REST API of a live cluster: it offers everything that `zg` does, and requires a token.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -24,7 +24,7 @@ fn on_one_cluster() {
         requests_without_a_token_or_from_another_origin_are_refused,
         the_sample_succeeds_only_if_every_run_does,
         openapi::every_option_of_a_job_is_a_field_of_its_request,
-        openapi::all_that_can_be_read_is_as_documented,
+        openapi::all_lists_match_the_openapi_document,
         access::a_token_allows_its_scope_until_it_is_revoked_or_expires,
         access::status_is_answered_while_storage_is_silent,
     ];
@@ -85,7 +85,7 @@ impl Http {
         Self { token: as_user(&["token", "new"]).text().trim().to_owned(), ..Self::of(dev) }
     }
 
-    /// The process of the gateway. It is no node of the cluster, so no command prints it.
+    /// The process of the gateway. It is not a node of the cluster, so no command lists it.
     pub fn process(dev: &Dev) -> libc::pid_t {
         let settings = dev.cluster.join("gateway1.toml");
         until(|| Some(processes_of(&settings).first()?.0)).expect("there is a gateway")
@@ -309,7 +309,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
     assert_eq!(left, file.len() as u64, "only the uuid is left, for a client that missed the response");
 }
 
-/// With the settings for nginx that the documentation has.
+/// Uses the nginx settings from the documentation.
 fn a_proxy_serves_the_gateway_below_a_path(dev: &Dev) {
     let [inner, outer] = ["behind", "proxy"].map(|name| address(name).rsplit(':').next().expect("a port").to_owned());
     let origin = format!("http://zg.example:{outer}");
@@ -461,7 +461,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
     assert_eq!(ids("/result/?last=1&limit=2"), [3, 2]);
     assert_eq!(ids("/result/?last=1&limit=2&after=2"), [1]);
 
-    // An archive that is no image is refused, and can be registered again.
+    // An archive that is not an image is refused, and can be registered again.
     let mut bytes = vec![0; 1024];
     bytes[257..262].copy_from_slice(b"ustar");
     let wrong = json!({ "repository": put(&dev.write("wrong.tar", bytes)), "name": "wrong" });

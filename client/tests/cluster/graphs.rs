@@ -125,7 +125,7 @@ pub fn a_job_waits_for_the_one_that_makes_its_inputs(dev: &Dev) {
     assert_eq!(dev.chunks(&missing)[0]["cause"], "input_missing");
 }
 
-pub fn a_repaired_job_runs_again_with_those_that_it_aborted(dev: &Dev) {
+pub fn a_resubmitted_job_reruns_its_aborted_dependents(dev: &Dev) {
     let marker = dev.folder().join("fixed");
     let script = format!("[ $ZG_CHUNK = 1 ] || [ -e '{}' ] && echo $ZG_CHUNK > number", marker.display());
     let first = dev.submit(&["--hold", "--array", "1-3", "--no-sandbox", "--", "sh", "-c", &script]);
@@ -149,7 +149,7 @@ pub fn a_repaired_job_runs_again_with_those_that_it_aborted(dev: &Dev) {
     assert_eq!(dev.zg(&["job", "logs", &sum.to_string()]).text(), "1 2 3 3\n");
 }
 
-pub fn everything_that_was_asked_for_is_shown_and_can_be_submitted_again(dev: &Dev) {
+pub fn the_definition_of_a_job_is_shown_and_can_be_submitted_again(dev: &Dev) {
     let options = ["--mem", "64M", "--env", "A=b c", "--retries", "2", "--retry-on", "exit=7", "--time-limit", "90s"];
     let job =
         dev.submit(&[&["--cpus", "0.5", "--array", "2-3"], &options[..], &["--", "sh", "-c", "echo $A"]].concat());

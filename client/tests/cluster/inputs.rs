@@ -1,4 +1,4 @@
-//! How input files come to the worker that needs them, and what nodes report for monitoring.
+//! How workers fetch input files, and the metrics that nodes report.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use crate::monitoring;
 
 const MIB: usize = 1 << 20;
 
-/// Bytes that repeat nowhere near, and differ from those of another `seed`.
+/// Pseudo-random bytes that depend on `seed`.
 fn bytes(length: usize, seed: u32) -> Vec<u8> {
     (0..length as u32).map(|at| ((at ^ seed).wrapping_mul(2_654_435_761) >> 11) as u8).collect()
 }
@@ -34,7 +34,7 @@ fn inputs_of(dev: &Dev, node: &str) -> Value {
 fn on_one_cluster_whose_worker_shares_no_disk_with_storage() {
     let cases = cases![
         // First, because it expects a cluster without jobs.
-        monitoring::every_role_reports_its_numbers_where_the_list_for_prometheus_says,
+        monitoring::every_role_serves_metrics_at_its_listed_address,
         monitoring::the_alert_rules_name_metrics_that_exist,
         a_node_reports_how_its_programs_have_read_their_inputs,
         jobs_that_share_a_file_have_one_inode_and_fetch_it_once,
@@ -103,8 +103,8 @@ pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {
     let before = fetched();
     assert_eq!(hash().expect_success().text(), hashed);
     assert_eq!(fetched(), before);
-    // A byte of the only copy changes. No job reads it, and the file is repaired when it is put again, also if the file system
-    // still has the time at which every stored file is sealed.
+    // Corrupt a byte of the only copy. No job reads the damaged copy, and putting the file again repairs it, even if it
+    // still has the modification time of a sealed file.
     let stored = dev.cluster.join("storage1/files").join(&id[..2]).join(&id[2..4]).join(format!("{id}.dat"));
     let script = r#"chmod 600 "$0" && printf X | dd of="$0" bs=1 seek=9000000 conv=notrunc 2>&1"#;
     for is_seen in [true, false] {

@@ -14,7 +14,7 @@ use crate::{commands, dependencies, errors, follow, graphs};
 fn on_one_cluster() {
     let cases = cases![
         // First, because it expects a cluster without jobs.
-        lists_and_status_show_what_there_is,
+        lists_and_status_show_the_state_of_the_cluster,
         a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on,
         an_array_gives_each_chunk_its_number_and_its_logs_are_in_order,
         every_chunk_of_a_job_without_a_program_is_recorded,
@@ -31,13 +31,13 @@ fn on_one_cluster() {
         errors_of_jobs_are_json_if_asked_for,
         commands::arguments_reach_the_program_as_they_were_typed,
         commands::a_text_in_the_arguments_is_replaced_if_asked_for,
-        commands::standard_input_reaches_the_program_or_a_line_says_how,
+        commands::standard_input_is_passed_on_request_and_noted_if_unread,
         commands::a_pattern_is_expanded_if_quoted_and_explained_if_not,
         commands::a_command_that_cannot_work_is_refused_with_its_cause,
         commands::streams_go_to_files_of_the_machine_if_asked_for,
         commands::the_sandbox_of_nodes_and_chunks_is_shown,
-        dependencies::a_job_starts_when_those_that_it_follows_have_ended,
-        dependencies::what_can_never_start_is_aborted_and_names_the_cause,
+        dependencies::a_job_starts_when_its_dependencies_have_ended,
+        dependencies::a_job_that_can_never_start_is_aborted_with_the_cause,
         dependencies::a_held_job_starts_when_it_is_released,
         dependencies::a_job_begins_later_if_asked_for,
         dependencies::failures_are_explained_by_their_cause,
@@ -47,20 +47,20 @@ fn on_one_cluster() {
         graphs::a_wrong_file_submits_nothing,
         graphs::a_canceled_graph_starts_nothing,
         graphs::a_job_waits_for_the_one_that_makes_its_inputs,
-        graphs::a_repaired_job_runs_again_with_those_that_it_aborted,
-        graphs::everything_that_was_asked_for_is_shown_and_can_be_submitted_again,
+        graphs::a_resubmitted_job_reruns_its_aborted_dependents,
+        graphs::the_definition_of_a_job_is_shown_and_can_be_submitted_again,
         graphs::the_time_limit_of_a_running_chunk_is_changed,
         graphs::a_chunk_that_runs_out_of_memory_is_retried_with_more,
         dependencies::lists_have_local_times_and_a_timeline_shows_where_chunks_ran,
         follow::followers_read_lines_as_they_are_written,
-        errors::what_cannot_be_submitted_leaves_no_job,
-        errors::what_does_not_exist_is_named,
+        errors::a_refused_submission_leaves_no_job,
+        errors::errors_name_the_missing_job_node_or_file,
         errors::a_closed_pipe_ends_a_list_without_an_error,
     ];
     run_cases(Dev::start(2), cases);
 }
 
-fn lists_and_status_show_what_there_is(dev: &Dev) {
+fn lists_and_status_show_the_state_of_the_cluster(dev: &Dev) {
     let nodes = dev.nodes();
     let names: BTreeSet<&str> = nodes.iter().filter_map(|node| node["name"].as_str()).collect();
     assert!(names.into_iter().eq(["loadbalancer1", "master1", "storage1", "worker1", "worker2"]), "{nodes:?}");

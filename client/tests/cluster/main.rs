@@ -1,8 +1,8 @@
 //! Clusters of real processes, driven through `zg` as a person does it.
 //!
-//! Cases that leave a cluster as they found it share one: each `on_one_cluster` starts a cluster and runs its cases one after
-//! the other (`dev::run_cases`). Guarantees that the simulator (`sim/tests`) or the tests of a single role show are not repeated
-//! here: these tests are about sockets, mounts, disks, signals, and the texts that people read.
+//! Cases that leave a cluster as they found it share one: each `on_one_cluster` starts a cluster and runs its cases one
+//! after the other (`dev::run_cases`). Guarantees that the simulator (`sim/tests`) or the tests of a single role show
+//! are not repeated here: these tests are about sockets, mounts, disks, signals, and the texts that people read.
 
 mod abuse;
 mod access;

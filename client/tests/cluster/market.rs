@@ -18,9 +18,9 @@ fn on_a_cluster_with_a_market() {
         anybody_can_verify_the_history_and_see_who_earned_what,
         the_others_decide_and_are_paid_when_a_bought_worker_is_gone,
         a_worker_that_lies_is_not_paid_and_loses_its_deposit,
-        most_of_three_copies_decide_and_the_other_one_can_be_seen,
-        a_worker_that_waits_for_a_client_meets_who_buys_its_time,
-        crate::openapi::all_that_can_be_read_is_as_documented,
+        the_majority_of_three_copies_decides_and_the_differing_copy_is_kept,
+        a_waiting_worker_exchanges_endpoints_with_its_buyer,
+        crate::openapi::all_lists_match_the_openapi_document,
     ];
     run_cases(dev, cases);
 }
@@ -130,7 +130,7 @@ pub fn a_worker_that_lies_is_not_paid_and_loses_its_deposit(dev: &Dev) {
     assert_eq!(dev.zg(&["job", "logs", "last"]).text(), "5\n5\n5\n");
 }
 
-pub fn most_of_three_copies_decide_and_the_other_one_can_be_seen(dev: &Dev) {
+pub fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept(dev: &Dev) {
     let lie = format!("test $ZG_NODE_ID = {} && echo 4 || echo 5", uuid_of(dev, "worker1"));
     let job = dev.json(&["submit", "--redundancy", "3", "--array", "1-8", "--wait", "--", "sh", "-c", &lie]);
     let number = job["job"]["number"].as_u64().expect("a number");
@@ -153,7 +153,7 @@ fn writers(connection: &mut Connection, account: &str) -> Vec<Value> {
     letters.as_array().expect("a list").iter().map(|letter| letter["from"].clone()).collect()
 }
 
-pub fn a_worker_that_waits_for_a_client_meets_who_buys_its_time(dev: &Dev) {
+pub fn a_waiting_worker_exchanges_endpoints_with_its_buyer(dev: &Dev) {
     std::thread::scope(|scope| {
         let worker = scope.spawn(|| dev.json(&["market", "meet", "--endpoint", ENDPOINT, "--as", "bob"]));
         let bought = dev.json(&["market", "buy", "40", "400", "--workers", "bob", "--as", "alice"]);

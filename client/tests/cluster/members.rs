@@ -20,7 +20,7 @@ fn node_in(dir: &Path) -> Option<String> {
 }
 
 #[test]
-fn every_founder_is_replaced_while_jobs_run_also_one_that_lost_its_directory() {
+fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_directory() {
     let dev = Dev::start_with(2, &["--masters", "3"]);
     let masters = || {
         let answer = dev.zg(&["--json", "node", "list"]);
@@ -48,10 +48,10 @@ fn every_founder_is_replaced_while_jobs_run_also_one_that_lost_its_directory() {
         dev.zg(&["node", "remove-master", &format!("master{n}")]).expect_success();
         expect_runs(&dev);
     }
-    // None of the masters that the settings of the other nodes name is left.
+    // All masters listed in the other nodes' settings have been replaced.
     assert!(masters().iter().all(|node| node["name"].as_str().is_some_and(|name| name.ends_with("-master"))));
     dev.expect_finished(&before);
-    assert_eq!(dev.chunks(&before).len(), 10, "what the founders knew is known");
+    assert_eq!(dev.chunks(&before).len(), 10, "the founders' state is preserved");
     assert!(dev.logs().contains("removed from the group"), "a removed master ends: {}", dev.logs());
     // Nodes remember the new masters.
     for node in ["worker1", "loadbalancer1", "storage1"] {

@@ -26,7 +26,7 @@ fn scrape(address: &str) -> BTreeMap<String, f64> {
     lines.map(sample).collect()
 }
 
-pub fn every_role_reports_its_numbers_where_the_list_for_prometheus_says(dev: &Dev) {
+pub fn every_role_serves_metrics_at_its_listed_address(dev: &Dev) {
     dev.write("a", [7; 5000]);
     dev.put("a");
     let job = dev.submit(&["--array", "1-5", "--", "sh", "-c", "exit $((ZG_CHUNK / 5))"]);

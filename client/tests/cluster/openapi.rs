@@ -56,7 +56,7 @@ fn check(document: &Value, schema: &Value, value: &Value) -> Result<(), String> 
 }
 
 /// Reads all lists, and the lists of each account. Run it after other cases, which fill them.
-pub fn all_that_can_be_read_is_as_documented(dev: &Dev) {
+pub fn all_lists_match_the_openapi_document(dev: &Dev) {
     let http = Http::of(dev);
     let accounts = http.get("/api/v1/accounts").json();
     let accounts: Vec<&str> =

@@ -1,4 +1,4 @@
-//! Processes: found by what they carry, signalled, and started without `zg dev`.
+//! Finds processes by their environment or arguments, signals them, and starts nodes without `zg dev`.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -28,7 +28,7 @@ impl Mark {
 
     /// The processes that have the variable. `zg` itself has it in its arguments only.
     pub fn processes(&self) -> Vec<libc::pid_t> {
-        // A process may end while it is looked at; then it is not left.
+        // A process that exits during the check does not count.
         let has_it = |pid: &libc::pid_t| {
             let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
             environment.split(|byte| *byte == 0).any(|variable| variable == self.0.as_bytes())

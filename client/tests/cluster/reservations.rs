@@ -1,4 +1,4 @@
-//! Reserved containers: how others reach them, what they keep, and how they end.
+//! Reserved containers: network access, volumes, and expiry.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -83,7 +83,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
             == "reachable at 127.0.0.1:31000"
     });
 
-    crate::openapi::all_that_can_be_read_is_as_documented(&dev);
+    crate::openapi::all_lists_match_the_openapi_document(&dev);
     dev.json(&["reservation", "sign-delete", "1", "--as", "carol"]);
     dev.wait_until("the reservation ends", || next_action(&dev) == "DELETED");
     assert_eq!(page("/starts"), None);
@@ -113,5 +113,5 @@ fn the_story_of_the_research_grid_adds_up() {
     {
         assert!(said.contains(words), "{words}: {said}");
     }
-    crate::openapi::all_that_can_be_read_is_as_documented(&dev);
+    crate::openapi::all_lists_match_the_openapi_document(&dev);
 }

@@ -1,4 +1,4 @@
-//! Results as files and directories, and what is left of chunks that did not finish.
+//! Results as files and directories, including the files of chunks that did not finish.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -22,13 +22,13 @@ fn on_one_cluster() {
         links_are_followed_inside_the_results,
         a_chunk_gets_the_result_of_the_same_chunk,
         results_with_holes_are_inputs_too,
-        a_job_without_files_is_no_error,
+        a_job_without_files_is_not_an_error,
         a_path_that_is_too_long_hides_no_other_file,
-        the_next_attempt_finds_what_the_last_one_saved,
+        the_next_attempt_finds_the_files_of_the_previous_one,
         a_running_program_is_saved,
-        what_a_killed_worker_left_can_be_read,
-        only_what_was_asked_for_is_kept_of_a_failure,
-        a_large_array_is_listed_when_a_program_looks,
+        files_of_a_run_on_a_killed_worker_can_be_read,
+        a_failed_chunk_keeps_only_the_requested_outputs,
+        results_of_a_large_array_are_listed_on_first_access,
         a_shell_sees_the_files_of_a_chunk,
         a_damaged_result_does_not_hide_its_neighbours,
     ];
@@ -66,7 +66,7 @@ fn the_results_of_an_array_are_a_directory(dev: &Dev) {
         assert!(dev.folder().join("parts/01/empty").is_dir());
     }
     fs::write(dev.folder().join("parts/05/part.txt"), "mine").expect("written");
-    dev.zg(&["job", "get", "last"]).expect_error(1, &["05/part.txt", "another file is there"]);
+    dev.zg(&["job", "get", "last"]).expect_error(1, &["05/part.txt", "a different file already exists"]);
     assert_eq!(fs::read(dev.folder().join("parts/05/part.txt")).expect("it is there"), b"mine");
 
     dev.zg(&["job", "cat", "last"]).expect_error(2, &["zg job ls"]);
@@ -181,7 +181,7 @@ fn results_with_holes_are_inputs_too(dev: &Dev) {
     assert_eq!(ran.expect_success().text(), "end3145731\n");
 }
 
-fn a_job_without_files_is_no_error(dev: &Dev) {
+fn a_job_without_files_is_not_an_error(dev: &Dev) {
     assert!(dev.zg(&["run", "--get", "none", "--", "true"]).expect_success().stderr.contains("has no files"));
     dev.zg(&["run", "--get", "failed", "--", "sh", "-c", "echo a > a; exit 4"]).expect_error(4, &["not finished"]);
     assert_eq!(fs::read(dev.folder().join("failed/a")).expect("it is fetched"), b"a\n");
@@ -196,7 +196,7 @@ for i in range(45): name = '%0100d' % i; os.mkdir(name); os.chdir(name)";
     assert_eq!(dev.zg(&["job", "cat", "last/p"]).expect_success().text(), "precious");
 }
 
-fn the_next_attempt_finds_what_the_last_one_saved(dev: &Dev) {
+fn the_next_attempt_finds_the_files_of_the_previous_one(dev: &Dev) {
     // Each attempt is stopped after a second, and saves its state. The second saves nothing.
     let script = "n=$(cat $ZG_PREVIOUS_DIR/state || echo 0); cat $ZG_PREVIOUS_DIR/deep/er; ls $ZG_PREVIOUS_DIR >&2
         test $ZG_ATTEMPT -gt 1 && touch $ZG_PREVIOUS_DIR/x && exit 9
@@ -229,7 +229,7 @@ fn a_running_program_is_saved(dev: &Dev) {
     dev.zg(&["job", "cancel", "last"]).expect_success();
 }
 
-fn what_a_killed_worker_left_can_be_read(dev: &Dev) {
+fn files_of_a_run_on_a_killed_worker_can_be_read(dev: &Dev) {
     let script =
         "test $ZG_ATTEMPT = 2 && exit; echo log; echo data > result; echo out > $ZG_OUTPUT_DIR/out; sleep 1000";
     let job = dev.submit(&["--", "sh", "-c", script]);
@@ -248,7 +248,7 @@ fn what_a_killed_worker_left_can_be_read(dev: &Dev) {
     dev.expect_finished(&job);
 }
 
-fn only_what_was_asked_for_is_kept_of_a_failure(dev: &Dev) {
+fn a_failed_chunk_keeps_only_the_requested_outputs(dev: &Dev) {
     for (keep, files, log) in [("all", "x\n", "log\n"), ("streams", "", "log\n"), ("none", "", "")] {
         let script = "echo log; echo x > file; exit 3";
         assert_eq!(dev.zg(&["run", "--keep", keep, "--", "sh", "-c", script]).code, Some(3));
@@ -258,7 +258,7 @@ fn only_what_was_asked_for_is_kept_of_a_failure(dev: &Dev) {
     dev.zg(&["run", "--keep", "some", "--", "true"]).expect_error(2, &["all, streams or none"]);
 }
 
-fn a_large_array_is_listed_when_a_program_looks(dev: &Dev) {
+fn results_of_a_large_array_are_listed_on_first_access(dev: &Dev) {
     let make = "test $ZG_CHUNK = 7 || { mkdir d; echo $ZG_CHUNK > d/part; }
         test $ZG_CHUNK != 9 || printf end | dd of=sparse bs=1M seek=3 2>/dev/null";
     let parts = dev.submit(&["--array", "1-1100", "--", "sh", "-c", make]);

@@ -25,8 +25,8 @@ fn on_a_cluster_with_slurm_commands() {
         elements_have_ids_that_other_commands_take,
         a_requeued_element_starts_again_under_its_id,
         a_signal_precedes_the_time_limit,
-        the_calls_of_nextflow_get_what_its_parser_expects,
-        what_cannot_be_met_is_refused_by_name,
+        nextflow_can_parse_the_output_of_its_calls,
+        unsupported_requests_are_refused_by_name,
     ];
     run_cases(dev, cases);
 }
@@ -114,7 +114,7 @@ fn a_signal_precedes_the_time_limit(dev: &Dev) {
 }
 
 /// The calls and the patterns are those of `SlurmExecutor` in Nextflow 26.
-fn the_calls_of_nextflow_get_what_its_parser_expects(dev: &Dev) {
+fn nextflow_can_parse_the_output_of_its_calls(dev: &Dev) {
     let log = dev.folder().join(".command.log");
     let submit = |directives: &str, script: &str| {
         let shared = "#SBATCH -J nf-align_(1)\n#SBATCH --no-requeue\n#SBATCH --signal B:USR2@30\n#SBATCH -t 01:00:00\n\
@@ -152,13 +152,13 @@ fn the_calls_of_nextflow_get_what_its_parser_expects(dev: &Dev) {
     reaches(&format!("{array}_2"), "CA");
 }
 
-fn what_cannot_be_met_is_refused_by_name(dev: &Dev) {
+fn unsupported_requests_are_refused_by_name(dev: &Dev) {
     dev.write("plain.txt", "echo hi\n");
     for (line, words) in [
         ("sbatch --gres gpu:1 job.sh", "--gres"),
         ("sbatch -N 2 job.sh", "--nodes 2"),
         ("sbatch --time soon job.sh", "'soon'"),
-        ("sbatch plain.txt", "plain.txt is no batch script"),
+        ("sbatch plain.txt", "plain.txt is not a batch script"),
         ("sacct -o JobID,Mood", "\"Mood\""),
         ("scancel", "no job"),
         ("scontrol suspend 1", "'suspend 1' is not supported"),

@@ -1,4 +1,4 @@
-//! Two people on one cluster: neither can see or change what the other one has.
+//! Two users on one cluster: neither can see or change the other's jobs and files.
 
 use std::process::Command;
 
@@ -17,7 +17,7 @@ fn on_one_cluster() {
     dev.zg(&["--cluster", "bob", "login", "bob.invitation"]).expect_success();
     let cases = cases![
         an_invitation_works_once,
-        what_a_person_runs_and_stores_is_hidden_from_others,
+        jobs_and_files_are_hidden_from_other_users,
         results_can_be_used_by_their_owner_only,
         programs_run_as_the_unix_user_of_their_owner,
         containers_run_as_the_unix_user_of_their_owner,
@@ -56,7 +56,7 @@ fn command(dev: &Dev, who: &str) -> Command {
 
 fn an_invitation_works_once(dev: &Dev) {
     dev.zg(&["--cluster", "eve", "login", "bob.invitation"]).expect_error(1, &["was used already"]);
-    dev.zg(&["--cluster", "bob", "login", "bob.invitation"]).expect_error(1, &["belongs to a cluster already"]);
+    dev.zg(&["--cluster", "bob", "login", "bob.invitation"]).expect_error(1, &["already belongs to a cluster"]);
     assert_eq!(zg(dev, "ann", &["whoami"]).text(), "ann\n");
     assert_eq!(dev.zg(&["whoami"]).text(), "an operator\n");
     zg(dev, "ann", &["user", "add", "eve"]).expect_error(1, &["ann", "ask an operator"]);
@@ -88,7 +88,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     assert_eq!(bob.post(&format!("{path}/cancel"), &json!({})).status, 403);
     assert_eq!(ann.post(&format!("{path}/cancel"), &json!({})).json()["canceled"], 1);
 
-    // A token gives no more rights than its scope, even to those who connect with it directly.
+    // A token gives no more rights than its scope, even if it is used to connect to the masters directly.
     zg(dev, "ann", &["token", "new", "admin"]).expect_error(1, &["only operators", "use 'write'"]);
     zg(dev, "ann", &["token", "new", "--as", "bob"]).expect_error(1, &["ask an operator"]);
     let (reader, dir) = (zg(dev, "ann", &["token", "new", "read"]).text(), dev.folder().join("thief"));
@@ -104,7 +104,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     }
 }
 
-fn what_a_person_runs_and_stores_is_hidden_from_others(dev: &Dev) {
+fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
     let job =
         zg(dev, "ann", &["--quiet", "submit", "--", "sh", "-c", "echo said; sleep 1000"]).text().trim().to_owned();
     dev.wait_until("it runs", || zg(dev, "ann", &["job", "logs", &job]).text() == "said\n");

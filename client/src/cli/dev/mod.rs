@@ -43,7 +43,7 @@ pub struct DevCommand {
     workers: u16,
     /// Keep the cluster in this directory [default: a temporary one]
     ///
-    /// The next `zg dev` with the same directory continues with it.
+    /// A later `zg dev` with the same directory resumes the cluster.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Write inputs to disk instead of mounting them
@@ -60,7 +60,7 @@ pub struct DevCommand {
     /// Do not start the gateway, which serves the REST API and the web page
     #[arg(long)]
     no_gateway: bool,
-    /// Add an account, to try out what its user can see and do
+    /// Add a user account, to try the cluster without operator rights
     ///
     /// `zg dev` prints the directory for `zg --cluster`. The option can be repeated.
     #[arg(long = "user", value_name = "NAME", value_parser = parse_name)]
@@ -115,7 +115,7 @@ impl DevCommand {
     }
 }
 
-/// An even number of masters tolerates no more failures than one master less.
+/// Refuses even numbers: 2N masters tolerate no more failures than 2N-1.
 fn parse_masters(text: &str) -> Result<u16, String> {
     match text.parse() {
         Ok(count @ (1 | 3 | 5)) => Ok(count),
@@ -185,7 +185,7 @@ fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[N
     }
 }
 
-/// Returns the cluster directory of an account, which is created at the first time.
+/// Returns the cluster directory of an account, and creates it on first use.
 fn add_user(connection: &mut Connection, layout: &Layout, user: Name) -> Result<PathBuf, Failure> {
     let dir = layout.dir.join("users").join(user.to_string());
     if Cluster::load(&dir).is_err() {

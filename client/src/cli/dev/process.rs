@@ -20,7 +20,7 @@ use crate::cli::output::eprint;
 const RESTART_PAUSE: Duration = Duration::from_millis(200);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
-/// Number of exits before the cluster is ready after which a process counts as broken.
+/// A process counts as broken if it exits this many times before the cluster is ready.
 const FAILED_STARTS_MAX: u32 = 3;
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -223,7 +223,7 @@ fn follow_parent(parent: Pid) -> io::Result<()> {
 /// Sends SIGTERM, and SIGKILL after a timeout or a second Ctrl-C. Returns when all processes have ended.
 fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals) {
     for child in &children {
-        // The child has not been waited for, so its number is still its own.
+        // The child has not been waited for, so its process ID cannot have been reused.
         let _ = kill_process(Pid::from_child(child), Signal::TERM);
     }
     let kill_at = clock.now() + STOP_TIMEOUT;

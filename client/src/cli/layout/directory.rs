@@ -15,7 +15,7 @@ use crate::cli::failure::Failure;
 /// Longest path of a Unix socket: 108 bytes with the final zero.
 const SOCKET_PATH_SIZE_MAX: usize = 107;
 
-/// Bytes that must be free to start a cluster: what workers need to start a chunk, and 32 MiB to work with.
+/// Free bytes required to start a cluster: the workers' minimum for starting a chunk, plus 32 MiB.
 const FREE_BYTES_MIN: u64 = node::disk::WORKER_FREE_BYTES_MIN + (32 << 20);
 
 /// Creates a directory that is kept, or opens that of an existing cluster. Returns its absolute path.
@@ -98,7 +98,7 @@ pub fn lock(dir: &Path) -> Result<File, Failure> {
     Ok(file)
 }
 
-/// Creates the directory `gateway`, which has only what gateways need. All of them use the same account.
+/// Creates the directory `gateway`, with only the files that gateways need. All gateways use the same account.
 pub fn create_for_gateways(dir: &Path) -> Result<(), Failure> {
     let links = [
         ("cluster.toml", "../cluster.toml"),

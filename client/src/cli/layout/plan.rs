@@ -109,15 +109,15 @@ pub struct FreePorts {
 /// The endpoints in an existing settings file.
 #[derive(Deserialize)]
 struct BoundEndpoints {
-    /// A gateway has it without `tcp://`.
+    /// For a gateway, the address has no `tcp://` prefix.
     #[serde(alias = "listen")]
     bind: String,
     raft_bind: Option<String>,
 }
 
 impl FreePorts {
-    /// The endpoints of a process on this machine. Those in its settings file stay, because other processes may know
-    /// them.
+    /// The endpoints of a process on this machine. Those in an existing settings file are kept, because other processes
+    /// may refer to them.
     pub fn endpoints(&mut self, dir: &str, place: &Place) -> Result<(String, String), Failure> {
         let settings = Path::new(dir).join(format!("{}.toml", place.name));
         let bound = if settings.exists() {

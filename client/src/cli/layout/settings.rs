@@ -68,7 +68,7 @@ pub fn settings(plan: &NodePlan, peers: &Peers) -> String {
     settings.to_toml()
 }
 
-/// The address to bind for an endpoint. ZeroMQ binds no host names.
+/// The address to bind for an endpoint. ZeroMQ cannot bind host names.
 fn bindable(endpoint: &str) -> String {
     let host_and_port = endpoint.strip_prefix("tcp://").and_then(|address| address.rsplit_once(':'));
     match host_and_port {

@@ -14,7 +14,7 @@ const TOKEN_CONTRACT: &str = "zgtoken";
 /// Stands for an empty list of roles.
 const NO_ROLE: &str = "none";
 
-/// The value of an argument that is not given.
+/// The default of an omitted argument.
 enum ArgumentDefault {
     /// The account that signs.
     Signer,

@@ -78,7 +78,7 @@ impl SigningAccount {
         let read = |row: &Value| {
             let payload = open(&self.secret, &from_base64(row["payload"].as_str()?)?)?;
             let json: Value = serde_json::from_slice(&payload).ok()?;
-            // Anybody can resend the sealed text of a letter about another agreement.
+            // The sealed text could have been replayed from a letter about another agreement.
             (json["agreement"] == agreement).then(|| ReceivedLetter { from: plain(&row["from"]), json })
         };
         Ok(rows.iter().filter_map(read).collect())

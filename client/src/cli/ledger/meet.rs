@@ -160,7 +160,7 @@ fn wait_for_agreement(connection: &mut Connection, worker: Name) -> Result<Strin
     }
 }
 
-/// True if the worker has not told its client where to reach it, and still can.
+/// True if the worker has not sent its endpoint yet, and the agreement is not settled.
 fn can_answer(agreement: &Value, worker: Name) -> bool {
     let is_open = |assigned: &Value| assigned["account"] == worker.to_string() && assigned["endpoint"] == "";
     agreement["state"] != "SETTLED" && workers(agreement).iter().any(is_open)

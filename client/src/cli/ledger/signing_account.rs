@@ -48,12 +48,13 @@ impl SigningAccount {
         Ok(connection.sign(self.name, &self.secret, kind, &body, last_nonce)?)
     }
 
-    /// The account as the ledger has it.
+    /// The ledger's record of the account.
     pub fn info(&self, connection: &mut Connection) -> Result<Value, Failure> {
         Ok(connection.view(&format!("accounts/{}", self.name))?.body)
     }
 
-    /// Adds the signature that some actions have among their arguments. The ledger keeps it longer than the command.
+    /// Adds the signature argument that some actions take. Unlike the command's own signature, it stays in the ledger's
+    /// state.
     fn sign_arguments(
         &self,
         connection: &mut Connection,
@@ -84,7 +85,7 @@ impl SigningAccount {
     }
 }
 
-/// The text under the signature among the arguments (contracts.md §1.5).
+/// The text that the signature argument covers (contracts.md §1.5).
 fn signed_text(kind: Kind, arguments: &Map<String, Value>, reservation: &Value) -> String {
     let argument = |name: &str| arguments.get(name).map(plain).unwrap_or_default();
     let (id, json) = (plain(&reservation["id"]), plain(&reservation["json"]));
@@ -113,7 +114,7 @@ fn read_files(arguments: &mut Map<String, Value>) -> Result<(), Failure> {
     if let Some(json) = arguments.get_mut("json") {
         let path = plain(json);
         let text = String::from_utf8(read(&path)?).map_err(|_| Failure::usage(format!("{path} is not UTF-8 text")))?;
-        // The layout of the file must not matter: the ledger detects repeated orders by their bytes.
+        // Canonicalize the JSON: the ledger detects repeated orders by comparing their bytes.
         *json = canonical_json(text.trim()).map_err(|why| Failure::from(why).exit(2))?.into();
     }
     Ok(())

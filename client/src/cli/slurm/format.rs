@@ -86,7 +86,7 @@ mod tests {
     const LETTERS: &[(char, &str, &str)] = &[('i', "JobID", "JOBID"), ('t', "StateCompact", "ST")];
 
     #[test]
-    fn letters_have_a_width_and_a_side() {
+    fn letters_have_a_width_and_an_alignment() {
         let pieces = of_letters("%.5i|%-3%t", LETTERS);
         assert!(pieces.is_err());
         let pieces = of_letters("%.5i %3t%i", LETTERS).unwrap();
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn names_have_a_width_and_a_side() {
+    fn names_have_a_width_and_an_alignment() {
         let columns = of_names("JobID%-6,State%3,User", '%', 10, true);
         let cells: Vec<String> = columns.iter().map(|column| column.cell("ab")).collect();
         assert_eq!(cells, ["ab    ", " ab", "        ab"]);

@@ -1,7 +1,7 @@
 //! Ids of jobs as Slurm's tools expect them.
 //!
-//! The id of a job is its number. Each element of an array also has an id of its own, as in Slurm: the number of the job,
-//! followed by ten digits of the element. So element 3 of job 12 is `12_3` or `120000000003`.
+//! The id of a job is its number. Each element of an array also has an id of its own, as in Slurm: the number of the
+//! job, followed by ten digits of the element. So element 3 of job 12 is `12_3` or `120000000003`.
 
 use client::ParseError;
 use wire::ArraySpec;
@@ -28,7 +28,7 @@ pub fn of_element(job: u64, element: u64) -> u64 {
 impl std::str::FromStr for SlurmId {
     type Err = ParseError;
 
-    /// Parses `12`, `12_3`, `12_[1-5,7]` or `120000000003`. A step such as `12.batch` is its job.
+    /// Parses `12`, `12_3`, `12_[1-5,7]` or `120000000003`. A step such as `12.batch` refers to its job.
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let wrong = || ParseError { value: text.into(), what: "a job id", examples: "12, 12_3 or 12_[1-5]" };
         let id = text.split('.').next().unwrap_or(text);

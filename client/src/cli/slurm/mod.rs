@@ -1,6 +1,6 @@
 //! Slurm's commands, as links to `zg`: existing scripts, and the tools that drive Slurm, run unmodified.
 //!
-//! `doc/slurm.md` says what is met, ignored and refused.
+//! `doc/slurm.md` lists which options are supported, ignored and refused.
 
 mod format;
 mod id;
@@ -58,7 +58,7 @@ pub fn main() -> Option<std::process::ExitCode> {
     })
 }
 
-/// Make Slurm's commands: sbatch, squeue, scancel, sacct, sinfo, srun, scontrol and sacctmgr
+/// Install Slurm-compatible commands: sbatch, squeue, scancel, sacct, sinfo, srun, scontrol and sacctmgr
 ///
 /// Creates links to zg in a directory and prints its path. To use them: PATH=$(zg slurm):$PATH
 #[derive(Args)]
@@ -77,7 +77,7 @@ impl SlurmCommand {
         let directory = directory.canonicalize().map_err(|error| Failure::unwritable(&directory, &error))?;
         for (name, _) in COMMANDS {
             let link = directory.join(name);
-            // An earlier link may lead to another version.
+            // An existing link may point to another version of `zg`.
             if link.is_symlink() {
                 std::fs::remove_file(&link).map_err(|error| Failure::unwritable(&link, &error))?;
             }

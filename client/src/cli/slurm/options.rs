@@ -1,6 +1,6 @@
-//! The options of `sbatch` and `srun`: which are met, which have no meaning here, and which are refused.
+//! The options of `sbatch` and `srun`, each of which is supported, ignored or refused.
 //!
-//! `doc/slurm.md` lists them for people; a test compares both.
+//! `doc/slurm.md` documents them; a test checks that it lists them all.
 
 use std::ffi::OsString;
 
@@ -125,7 +125,7 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("gpus-per-node", ' ', Value, Refused(NO_GPUS)),
     option("gpus-per-task", ' ', Value, Refused(NO_GPUS)),
     option("gres", ' ', Value, Refused(NO_GPUS)),
-    option("licenses", 'L', Value, Refused("the cluster counts no licenses")),
+    option("licenses", 'L', Value, Refused("the cluster does not manage licenses")),
     option("nodefile", 'F', Value, Refused(ANY_NODE)),
     option("nodelist", 'w', Value, Refused(ANY_NODE)),
     option("priority", ' ', Value, Refused("use --nice")),
@@ -134,7 +134,7 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("uid", ' ', Value, Refused("submit as that user")),
 ];
 
-/// Parses the words after the program's name. The rest after the options is in `command`.
+/// Parses the words after the program's name. The words after the options are returned as `command`.
 pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, Failure> {
     let args = OPTIONS.iter().map(|option| {
         let arg = Arg::new(option.long).long(option.long).overrides_with(option.long);
@@ -174,7 +174,7 @@ pub fn count(matches: &ArgMatches, option: &str) -> Result<Option<u32>, Failure>
     let Some(value) = text(matches, option) else { return Ok(None) };
     // `--nodes` may be a range, such as 1-1.
     let number = value.split('-').next().and_then(|number| number.parse().ok()).filter(|number| *number > 0);
-    let wrong = || Failure::usage(format!("--{option}: '{value}' is not a number of at least 1"));
+    let wrong = || Failure::usage(format!("--{option}: '{value}' is not a positive integer"));
     number.ok_or_else(wrong).map(Some)
 }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_cannot_be_met_are_refused_by_name() {
+    fn unsupported_options_are_refused_by_name() {
         let refused = |line| parse("sbatch", words(line)).unwrap_err().message;
         assert_eq!(refused("--gres=gpu:1 run.sh"), format!("sbatch: --gres: {NO_GPUS}"));
         assert!(refused("--nonsense run.sh").contains("--nonsense"));

@@ -16,7 +16,7 @@ use super::id::{SlurmId, parse_list};
 use super::row::{PENDING, RUNNING, Row, STATES, Style, Wanted, parse_states, read};
 use super::{PARTITION, user_name};
 
-/// Ended jobs that `squeue` still lists, by the time since their end. This is Slurm's `MinJobAge`.
+/// How long `squeue` still lists a job after its end. This is Slurm's `MinJobAge`.
 const ENDED_AGE_MAX_US: u64 = 300 * 1_000_000;
 
 /// Letters of `squeue --format`.
@@ -62,7 +62,7 @@ const QUEUE_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
 const QUEUE_FORMAT_LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 const ACCOUNTING_FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 
-/// Options that choose jobs, of `squeue`, `sacct` and `scancel`.
+/// The job filters shared by `squeue`, `sacct` and `scancel`.
 #[derive(clap::Args)]
 pub struct Choice {
     /// Jobs, such as 12,13_4
@@ -91,12 +91,12 @@ impl Choice {
         Ok(lists.concat())
     }
 
-    /// True if the options name jobs by anything but their state.
+    /// True if the options filter jobs by user or name.
     pub fn is_narrow(&self) -> bool {
         self.me || self.user.is_some() || self.name.is_some()
     }
 
-    /// The jobs of these users with these names. `ended` = also those that have ended.
+    /// Returns the jobs that match the user and name filters and `ids`. `ended` includes jobs that have ended.
     pub fn jobs(&self, connection: &mut Connection, ids: &[SlurmId], ended: bool) -> Result<Vec<JobRecord>, Failure> {
         let own = user_name();
         let users: Vec<&str> = self.user.iter().flat_map(|users| users.split(',')).collect();
@@ -198,7 +198,7 @@ fn print_rows(rows: &[Row], pieces: &[Piece], style: Style, now: WallTime) -> Co
 struct SacctCommand {
     #[command(flatten)]
     choice: Choice,
-    /// No steps
+    /// Omit job steps
     #[arg(short = 'X', long)]
     allocations: bool,
     #[arg(short = 'n', long)]
@@ -231,7 +231,7 @@ struct SacctCommand {
     brief: bool,
 }
 
-/// The width of a column of `sacct` without a given one.
+/// The default width of a `sacct` column.
 fn width(field: &str) -> usize {
     match field.to_ascii_lowercase().as_str() {
         "submit" | "start" | "end" | "eligible" => 19,
@@ -296,7 +296,7 @@ pub fn sacct(context: &Context, words: Vec<OsString>) -> CommandResult {
     }
     let mut connection = context.connect()?;
     let now = connection.clock().wall();
-    // Without a time and jobs, those since midnight.
+    // Without a start time or job IDs, list the jobs since midnight.
     let since = command.starttime.as_deref().or(ids.is_empty().then_some("00:00")).map(time).transpose()?;
     let until = command.endtime.as_deref().map(time).transpose()?;
     let mut jobs = command.choice.jobs(&mut connection, &ids, true)?;
@@ -439,7 +439,7 @@ fn info_field(nodes: &[NodeRecord], field: &str) -> String {
     }
 }
 
-/// Writes `-n` as `--name`: for `sacct`, the letter means that there is no header.
+/// Rewrites `-n` to `--name`. The shared options cannot define it, because for `sacct` it means `--noheader`.
 pub fn with_name(words: Vec<OsString>) -> Vec<OsString> {
     words.into_iter().map(|word| if word == "-n" { "--name".into() } else { word }).collect()
 }

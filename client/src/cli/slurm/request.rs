@@ -21,10 +21,10 @@ use super::{CLUSTER, PARTITION, user_name};
 
 /// Variables of this process that a job does not inherit: those of an enclosing job, and of the shell itself.
 const OWN_VARIABLES: [&str; 5] = ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"];
-/// Variables of ours that choose the cluster and the account.
+/// The `ZG_` variables that a job does inherit: they select the cluster and the account.
 const KEPT_VARIABLES: [&str; 2] = ["ZG_CLUSTER", "ZG_ACCOUNT"];
 
-/// Where the streams go if the options do not say it.
+/// The default destination of standard output and error.
 pub enum Streams {
     /// To a file in the working directory.
     File,
@@ -32,7 +32,7 @@ pub enum Streams {
     Kept,
 }
 
-/// The flags for these options. `name` is the name of a job without one.
+/// Converts the options to job flags. `name` is the default job name.
 pub fn flags(matches: &ArgMatches, name: &str, streams: &Streams) -> Result<JobFlags, Failure> {
     check_nodes(matches)?;
     let here = current_directory()?;
@@ -42,7 +42,7 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &Streams) -> Result<JobF
     let array = text(matches, "array").map(ArraySpec::parse).transpose();
     let mut array = array.map_err(|error| usage("array", error.to_string()))?;
     if let Some(array) = array.as_mut().filter(|array| array.count() == 1 && array.running_max == 0) {
-        // Otherwise it could not be told from a job without array.
+        // This distinguishes an array of one element from a job without an array.
         array.running_max = 1;
     }
     let (cpus_per_task, tasks) = (count(matches, "cpus-per-task")?, tasks(matches)?);
@@ -126,7 +126,8 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &Streams) -> Result<JobF
     Ok(flags)
 }
 
-/// The directory as the shell knows it: within a job, the system has another path for directories below /tmp.
+/// The current directory, preferably from `$PWD`: inside a job, `getcwd` returns another path for directories below
+/// /tmp.
 fn current_directory() -> Result<PathBuf, Failure> {
     let here = std::env::current_dir()
         .map_err(|error| Failure::new("local_file", format!("cannot find the current directory: {error}")))?;
@@ -135,7 +136,7 @@ fn current_directory() -> Result<PathBuf, Failure> {
     Ok(shown.filter(|shown| id(shown).is_some() && id(shown) == id(&here)).unwrap_or(here))
 }
 
-/// Processes that `srun` starts inside the job.
+/// The number of processes that `srun` starts inside the job.
 fn tasks(matches: &ArgMatches) -> Result<u32, Failure> {
     Ok(count(matches, "ntasks")?.or(count(matches, "ntasks-per-node")?).unwrap_or(1))
 }
@@ -207,7 +208,7 @@ fn begin(value: &str) -> Result<u64, Failure> {
 fn dependencies(value: &str) -> Result<Vec<AfterJob>, Failure> {
     let wrong = |why: String| Failure::usage(format!("--dependency: {why}"));
     if value.contains('?') {
-        return Err(wrong("alternatives with '?' are not possible: all jobs have to end as said".into()));
+        return Err(wrong("alternatives with '?' are not supported: use ',' to require all conditions".into()));
     }
     let mut after = Vec::new();
     for part in value.split(',').filter(|part| !part.is_empty()) {
@@ -226,7 +227,7 @@ fn dependencies(value: &str) -> Result<Vec<AfterJob>, Failure> {
         for job in jobs.split(':') {
             let id: SlurmId = job.parse().map_err(|error: client::ParseError| wrong(error.to_string()))?;
             if id.elements.is_some() {
-                return Err(wrong(format!("{job} is an element: wait for its whole array, {}", id.job)));
+                return Err(wrong(format!("{job} is an array element; depend on the whole array instead: {}", id.job)));
             }
             after.push(AfterJob { kind, job: id.job.to_string() });
         }
@@ -234,7 +235,7 @@ fn dependencies(value: &str) -> Result<Vec<AfterJob>, Failure> {
     Ok(after)
 }
 
-/// A path whose percent signs are ordinary characters.
+/// Escapes the percent signs in a path.
 fn escaped(path: &Path) -> PathBuf {
     PathBuf::from(OsString::from_vec(wire::job::replace(path.as_os_str().as_encoded_bytes(), b"%", b"%%").into_owned()))
 }
@@ -255,7 +256,7 @@ fn output_pattern(value: &str, directory: &Path, is_array: bool, name: &str) -> 
             Some('j' | 'J') if is_array => ELEMENT_ID.into(),
             Some('A' | 'j' | 'J') => number("JOB"),
             Some('a') if is_array => number("CHUNK"),
-            // As Slurm writes it for a job without array.
+            // Slurm's value for a job that is not an array.
             Some('a') => "4294967294".into(),
             Some('b') => "%{CHUNK}".into(),
             Some('N') => "%{NODE}".into(),

@@ -1,4 +1,4 @@
-//! What `squeue` and `sacct` list: jobs without array, elements of arrays, and in one row all elements of an array that wait.
+//! The rows of `squeue` and `sacct`: one per plain job or array element, and one for all waiting elements of an array.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -15,7 +15,7 @@ use super::{CLUSTER, PARTITION, user_name};
 /// Chunks that are read at once.
 const PAGE_LENGTH: u32 = 10_000;
 
-/// The short and the long word of a state.
+/// The abbreviation and the full name of a state.
 pub type State = (&'static str, &'static str);
 
 pub const PENDING: State = ("PD", "PENDING");
@@ -85,7 +85,7 @@ pub struct Row {
     is_step: bool,
 }
 
-/// Which rows are wanted.
+/// Selects the rows to list.
 pub struct Wanted {
     /// Empty = all.
     pub ids: Vec<SlurmId>,
@@ -99,7 +99,7 @@ fn is_array(job: &JobRecord) -> bool {
     job.array != ArraySpec::plain(1)
 }
 
-/// Reads the rows of jobs. Those of other accounts have one row each: their chunks cannot be read.
+/// Reads the rows of jobs. A job of another account has a single row, because its chunks cannot be read.
 pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &Wanted) -> Result<Vec<Row>, Failure> {
     let names: BTreeMap<NodeId, String> = connection.nodes()?.into_iter().map(|node| (node.node, node.name)).collect();
     let mut rows = Vec::new();
@@ -224,7 +224,7 @@ impl Row {
         Self { is_step: true, ..self }
     }
 
-    /// When it started and ended; zero = it has not.
+    /// The start and end times; zero = not yet.
     fn times(&self) -> (WallTime, WallTime) {
         self.chunk.as_ref().map_or((WallTime(0), WallTime(0)), |chunk| (chunk.started_at, chunk.finished_at))
     }
@@ -245,7 +245,7 @@ impl Row {
         if let Part::Element(element) = self.part { Some(element) } else { None }
     }
 
-    /// The id as people know it, such as `12`, `12_3` or `12_[4-9%2]`.
+    /// The ID as Slurm displays it, such as `12`, `12_3` or `12_[4-9%2]`.
     fn id(&self) -> String {
         let job = self.job.number;
         match &self.part {
@@ -262,7 +262,7 @@ impl Row {
         }
     }
 
-    /// Why it waits.
+    /// The reason why the job is pending.
     fn reason(&self, now: WallTime) -> &'static str {
         let job = &self.job;
         match self.state {

@@ -17,7 +17,7 @@ use super::request::{Streams, flags};
 
 const PROGRAM: &str = "sbatch";
 const PREFIX: &str = "#SBATCH";
-/// Variables that stand for options.
+/// Environment variables that set options.
 const VARIABLES: [(&str, &str); 5] = [
     ("SBATCH_ARRAY_INX", "array"),
     ("SBATCH_EXPORT", "export"),
@@ -49,7 +49,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         }
     };
     if !content.starts_with(b"#!") {
-        let message = format!("{} is no batch script: its first line has to be #! and an interpreter", path.display());
+        let message = format!("{} is not a batch script: it must start with #! and an interpreter", path.display());
         return Err(Failure::usage(message).hint("E.g. #!/bin/sh"));
     }
     script::check_line_ends(&path, &content)?;
@@ -57,7 +57,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
         Some(OsString::from(format!("--{option}={value}")))
     });
-    // The later ones win.
+    // Later options override earlier ones.
     let matches = parse(PROGRAM, [script::options(PREFIX, &path, &content)?, variables.collect(), words].concat())?;
     let name = path.file_name().unwrap_or(STDIN_NAME.as_ref()).to_os_string();
     let flags = flags(&matches, &name.to_string_lossy(), &Streams::File)?;

@@ -18,7 +18,7 @@ use super::queue::{Choice, parsed};
 use super::row::{PENDING, RUNNING, Row, STATES, Style, Wanted, parse_states, read};
 use super::{CLUSTER, PARTITION, user_name};
 
-/// Signals that end a job. A program cannot be sent others.
+/// Signals that cancel a job. Other signals are not supported.
 const ENDING_SIGNALS: [&str; 6] = ["KILL", "TERM", "INT", "9", "15", "2"];
 
 #[derive(Parser)]
@@ -42,7 +42,7 @@ pub fn scancel(context: &Context, words: Vec<OsString>) -> CommandResult {
     if let Some(signal) = &command.signal {
         let name = signal.to_uppercase();
         if !ENDING_SIGNALS.contains(&name.trim_start_matches("SIG")) {
-            let message = format!("--signal {signal}: programs can only be ended");
+            let message = format!("--signal {signal}: only KILL, TERM and INT are supported");
             return Err(Failure::usage(message).hint("Use scancel without --signal"));
         }
     }
@@ -100,13 +100,13 @@ pub fn scontrol(context: &Context, words: Vec<OsString>) -> CommandResult {
         words.iter().map(String::as_str).filter(|word| !word.starts_with('-') || *word == "-").collect();
     let unknown = || {
         let known = "show job|hostnames|partition|node|config, hold, release, requeue, write batch_script and ping";
-        Failure::usage(format!("'{}' is not supported", words.join(" "))).hint(format!("There are {known}"))
+        Failure::usage(format!("'{}' is not supported", words.join(" "))).hint(format!("Supported: {known}"))
     };
     match &words[..] {
         ["show", "hostnames" | "hostname", rest @ ..] => {
             let nodes =
                 rest.first().map(|list| (*list).to_owned()).or_else(|| std::env::var("SLURM_JOB_NODELIST").ok());
-            let nodes = nodes.ok_or_else(|| Failure::usage("no hosts given, and this is no job"))?;
+            let nodes = nodes.ok_or_else(|| Failure::usage("no hosts given, and SLURM_JOB_NODELIST is not set"))?;
             hostnames(&nodes).iter().for_each(|name| print(name));
         }
         ["show", "job" | "jobs" | "jobid", rest @ ..] => {
@@ -120,7 +120,7 @@ pub fn scontrol(context: &Context, words: Vec<OsString>) -> CommandResult {
             let rows = read(&mut connection, jobs, &Wanted { ids, states: STATES.to_vec(), each: false })?;
             let mut texts = Vec::new();
             for row in &rows {
-                // Others' jobs do not show it.
+                // The definition of another account's job is not readable.
                 let spec = connection.spec(&row.job).ok().flatten().unwrap_or_default();
                 texts.push(job_text(row, &spec, now, is_one_line));
             }
@@ -267,7 +267,7 @@ pub fn sacctmgr(_: &Context, words: Vec<OsString>) -> CommandResult {
         [verb, subject, ..] if ["show", "list"].contains(&verb.as_str()) => {
             subject.trim_end_matches('s').to_lowercase()
         }
-        _ => return Err(Failure::usage("accounts are managed with zg user").hint("There is only: sacctmgr show")),
+        _ => return Err(Failure::usage("accounts are managed with zg user").hint("Only sacctmgr show is supported")),
     };
     let default = match subject.as_str() {
         "user" => "User,DefaultAccount,AdminLevel",
