@@ -21,7 +21,7 @@ groups:
         expr: sum(ziggurat_master_chunks{state="waiting"}) > 0 and sum(ziggurat_master_chunks{state="running"}) == 0
         for: 15m
         annotations:
-          summary: Chunks wait, but none runs. `zg job explain all` says why.
+          summary: Chunks are waiting, but none is running. Run `zg job explain all` for the reason.
       - alert: ZigguratManyFailures
         expr: >-
           max(increase(ziggurat_chunks_ended_total{outcome="failed"}[15m]))

@@ -1,4 +1,4 @@
-//! Composes trees of results that are stored already: a tree says where the bytes are, so nothing is copied.
+//! Composes trees from results that are already stored. A tree only refers to the bytes, so nothing is copied.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,19 +16,19 @@ pub struct PlacedResult<'a> {
     pub place: Option<FileAddress>,
 }
 
-/// What a tree needs to know about stored files.
+/// Provides the information about stored files that is needed to compose a tree.
 pub trait ComposeTree {
     type Error;
 
     /// Returns the hash and length of a whole stored file. `None` if it is damaged, so that only parts of it can be read.
     fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, Self::Error>;
 
-    /// Stores the result at this position again, as a file of its own: one from a damaged file, or one with holes, which
-    /// trees do not have.
+    /// Stores the result at this position again as a separate file. Needed if it is in a damaged file or has holes,
+    /// which trees do not support.
     fn store_again(&mut self, position: usize) -> Result<(Hash, u64), Self::Error>;
 }
 
-/// What a directory contains, by name.
+/// The entries of a directory, by name.
 type Children<'a> = BTreeMap<&'a [u8], Node<'a>>;
 
 /// A directory that is being composed, or one of the results in it, by position.
@@ -123,7 +123,7 @@ fn insert<'a>(directory: &mut Children<'a>, path: &'a [u8], position: usize, res
         return;
     };
     let (name, rest) = (&path[..at], &path[at + 1..]);
-    // A file cannot have entries below it; the index of a worker that says so is wrong.
+    // A file cannot have entries below it. A worker's index that lists some is invalid.
     if let Node::Directory(_, children) =
         directory.entry(name).or_insert_with(|| Node::Directory(None, BTreeMap::new()))
     {

@@ -94,7 +94,7 @@ impl Download {
         }
     }
 
-    /// The next block, if it has arrived. Requests it otherwise, and also those after it.
+    /// Returns the next block if it has arrived. Otherwise requests it and the blocks after it.
     pub fn next_block(&mut self, now: Instant) -> Option<Frame> {
         if self.is_complete() {
             return None;

@@ -1,6 +1,6 @@
-//! A blocking client for a node that holds files: fetches, uploads, and queries.
+//! A blocking client for a holder, which is a node that stores files. It fetches, uploads and queries files.
 //!
-//! It runs `Download` and `Put` over an endpoint of its own, so that bulk data never delays heartbeats. Use it only on
+//! It runs `Download` and `Put` over a separate endpoint, so that bulk data never delays heartbeats. Use it only on
 //! threads that may block, never on one that owns a core.
 
 use std::collections::BTreeMap;
@@ -20,17 +20,17 @@ use crate::{Download, FetchError, Put, PutAction, PutContent, PutError, Source, 
 const MESSAGES_PER_TURN_MAX: usize = 32;
 /// How long to wait for a response before a query is repeated.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before a query is repeated that was refused because the holder is busy.
+/// Pause before repeating a query that a busy holder refused.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-/// Each transfer or query gets a block of request numbers of its own.
+/// Number of request numbers reserved for each transfer or query.
 const NUMBERS_PER_TRANSFER: u64 = 1 << 32;
 
-/// How to connect to a holder.
+/// The address and key of a holder.
 #[derive(Clone, Debug)]
 pub struct HolderAddress {
     /// `tcp://…`, `plain://…` or `ipc://…`.
     pub endpoint: String,
-    /// Its CURVE key; only needed for `tcp://`.
+    /// The holder's CURVE key; only needed for `tcp://`.
     pub key: Option<ClientKey>,
     pub role: Role,
     pub class: PeerClass,
@@ -39,7 +39,8 @@ pub struct HolderAddress {
 }
 
 impl HolderAddress {
-    /// The bulk socket of a storage node, or its control socket if the bulk socket is local to another machine.
+    /// The address of a storage node's bulk socket. Falls back to its control socket if the bulk socket is reachable
+    /// only on another machine.
     pub fn of_node(node: &NodeRecord) -> Self {
         let key = (node.public_key != ClientKey::default()).then_some(node.public_key);
         let is_drained = node.state == NodeState::Draining;
@@ -70,7 +71,7 @@ pub struct Holder {
     peer: PeerId,
     clock: Clock,
     next_request: u64,
-    /// Random number of this connection.
+    /// A random number that distinguishes this connection's upload numbers.
     salt: u64,
 }
 
@@ -95,8 +96,8 @@ impl Holder {
         })
     }
 
-    /// Reads a file or a piece and passes its bytes to `to` in order. `download` makes the download from this node's id
-    /// and a request number.
+    /// Reads a file or a piece and passes its bytes to `to` in order. The `download` closure creates the `Download`
+    /// from this node's id and a request number.
     pub fn fetch(
         &mut self,
         download: impl FnOnce(NodeId, u64) -> Download,
@@ -119,8 +120,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Queries which of `files` the holder has; at most 100,000 per call. The query is repeated until it is answered or
-    /// refused.
+    /// Returns those of `files` that the holder has. Takes at most 100,000 files per call. The query is repeated until
+    /// it is answered or refused.
     pub fn have(&mut self, files: &[FileId], timeout: Duration) -> Result<Vec<bool>, FetchError> {
         let address = FileAddress { file: files.first().copied().unwrap_or(FileId::NIL), piece: None };
         let request = self.number();
@@ -158,8 +159,8 @@ impl Holder {
     }
 
     /// Stores content of this class (0 input, 1 result, 2 temp) and returns it with its receipts for the masters.
-    /// Content that the holder has already is not sent, and an interrupted upload is resumed. Fails after `timeout`
-    /// without progress.
+    /// Nothing is sent if the holder already has the content, and an interrupted upload is resumed. Fails after
+    /// `timeout` without progress.
     pub fn put(&mut self, source: &mut Source, class: u8, timeout: Duration) -> Result<StoredFile, PutError> {
         let hash = source.hash()?;
         self.put_hashed(source, hash, class, timeout)
@@ -191,7 +192,7 @@ impl Holder {
     ) -> Result<StoredFile, PutError> {
         let start = self.clock.now();
         let content = PutContent { hash, length: source.length(), class: class.into(), is_checked: false, is_copy };
-        // A storage node may copy one file over several connections at once: each needs an upload number of its own.
+        // A storage node may copy one file over several connections at once: each needs a distinct upload number.
         let number = upload_number(hash) ^ if is_copy { self.salt } else { 0 };
         let mut put = Put::new(self.endpoint.node(), number, content);
         loop {
@@ -267,7 +268,7 @@ impl Holders {
         Ok(self.open.get_mut(&address.endpoint).expect("inserted above"))
     }
 
-    /// Closes all other connections.
+    /// Closes the connections to all holders that are not in `addresses`.
     pub fn keep_only(&mut self, addresses: &[HolderAddress]) {
         self.open.retain(|endpoint, _| addresses.iter().any(|address| address.endpoint == *endpoint));
     }

@@ -93,7 +93,8 @@ pub fn outline_size(length: u64) -> u64 {
 #[derive(Clone, Debug, Default)]
 pub struct OutlineHasher {
     values: Vec<[u8; VALUE_SIZE]>,
-    /// The last block, which may be complete: whether it is the only one shows when more bytes follow.
+    /// The last block, possibly complete. It stays open because only further bytes show whether it is the file's only
+    /// block.
     block: blake3::Hasher,
 }
 

@@ -1,8 +1,8 @@
 //! Uploads one file to one receiver, as a state machine without I/O.
 //!
 //! An upload begins, sends blocks while it has credit, and commits. After any loss it begins again under the same
-//! upload number: the grant says how many bytes the receiver has. Committing a stored file again succeeds, so a
-//! lost receipt costs only one repetition.
+//! upload number: the grant reports how many bytes the receiver has. Committing a stored file again succeeds, so a lost
+//! receipt costs only one repetition.
 
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
@@ -127,8 +127,8 @@ impl Put {
         self.held
     }
 
-    /// When the receiver last got more bytes or worked on the commit. Other responses are no progress: a receiver
-    /// sends them even if its disk hangs.
+    /// When the receiver last got more bytes or worked on the commit. Other responses do not count as progress: a
+    /// receiver sends them even if its disk hangs.
     pub fn progressed_at(&self) -> Option<Instant> {
         self.progressed_at
     }
@@ -142,7 +142,8 @@ impl Put {
     pub fn on_moving(&mut self, now: Instant) {
         if matches!(self.state, PutState::Sending | PutState::Committing) {
             self.deadline = self.deadline.map(|deadline| deadline.max(now + ANSWER_TIMEOUT));
-            // Blocks that are sent again are no progress: the receiver may have lost them because its disk hangs.
+            // Blocks that are sent again do not count as progress: the receiver may have lost them because its disk
+            // hangs.
             if !self.is_repeating {
                 self.progressed_at = Some(now);
             }
@@ -193,7 +194,7 @@ impl Put {
                 Ok(())
             }
             ToClient::PutAck(ack, _) if ack.upload == self.upload && self.state == PutState::Sending => {
-                // An ack without news is ignored: if blocks were lost, the timeout starts the upload again.
+                // An ack that reports no progress is ignored: if blocks were lost, the timeout starts the upload again.
                 let more_credit = ack.contiguous == self.held && u64::from(ack.credit.min(CREDIT_MAX)) != self.credit;
                 if ack.contiguous > self.held || more_credit {
                     self.on_progress(ack.contiguous, ack.credit, now)?;
@@ -215,7 +216,7 @@ impl Put {
 
     fn on_progress(&mut self, contiguous: u64, credit: u32, now: Instant) -> Result<(), PutError> {
         if contiguous > self.content.length {
-            return Err(PutError::Protocol { what: "it has more bytes than the file" });
+            return Err(PutError::Protocol { what: "the receiver reports more bytes than the file has" });
         }
         if contiguous > self.held {
             self.progressed_at = Some(now);
@@ -231,7 +232,7 @@ impl Put {
         Ok(())
     }
 
-    /// Changes the state and acts in it at once.
+    /// Switches to `state`, whose actions are due immediately.
     fn go_to(&mut self, state: PutState) {
         self.state = state;
         self.deadline = None;
@@ -239,7 +240,7 @@ impl Put {
 
     fn on_done(&mut self, hash: Hash, length: u64, body: &[u8]) -> Result<(), PutError> {
         if hash != self.content.hash || length != self.content.length {
-            return Err(PutError::Protocol { what: "it stored another file" });
+            return Err(PutError::Protocol { what: "the receiver stored a different file" });
         }
         let receipts = Reader::new(body).slice::<Receipt>(body.len() / size_of::<Receipt>());
         self.receipts = receipts.map_err(|_| PutError::Protocol { what: "incomplete receipts" })?.to_vec();
@@ -256,7 +257,7 @@ impl Put {
             ErrorCode::Busy | ErrorCode::NotReady => {
                 let pause = match self.state {
                     PutState::Committing if code == ErrorCode::Busy && regarding == Kind::PutCommit as u8 => {
-                        // It is writing to disk, and sends the receipt when that is done.
+                        // The receiver is writing to disk, and sends the receipt when it is done.
                         self.progressed_at = Some(now);
                         ANSWER_TIMEOUT
                     }
@@ -270,7 +271,7 @@ impl Put {
                 self.deadline = Some(now + pause);
                 Ok(())
             }
-            // The receiver restarted or dropped the upload. It responds so to each block in flight.
+            // The receiver restarted or dropped the upload. It sends this error for each block in flight.
             ErrorCode::UploadUnknown => {
                 if self.state != PutState::Beginning {
                     self.go_to(PutState::Beginning);

@@ -59,7 +59,7 @@ pub fn seal_key(key: &[u8; 32]) -> Hash {
     Hash(*blake3::Hasher::new_keyed(key).update(b"seal").finalize().as_bytes())
 }
 
-/// A range of chunks that a worker got, as `seal` proves it.
+/// The assignment of a range of chunks to a worker, which `seal` authenticates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SealedRange {
     pub job: JobId,
@@ -69,7 +69,7 @@ pub struct SealedRange {
     pub worker: NodeId,
 }
 
-/// Proves that the worker got the range.
+/// Returns the proof that the range was assigned to the worker.
 pub fn seal(key: Hash, sealed: &SealedRange) -> Seal {
     let SealedRange { job, range: ChunkRange { first, count }, attempt, epoch, worker } = *sealed;
     let mut mac = blake3::Hasher::new_keyed(&key.0);
@@ -86,7 +86,7 @@ pub fn seal(key: Hash, sealed: &SealedRange) -> Seal {
 /// only safe on networks without eavesdroppers.
 fn bulk_token(key: &[u8; 32], node: NodeId) -> [u8; 16] {
     let mut mac = blake3::Hasher::new_keyed(key);
-    // Shorter than what any receipt is made of, so that neither can stand for the other.
+    // Shorter than the input of any receipt, so that a token is never a valid receipt or vice versa.
     mac.update(&node.0).update(&[0; 8]);
     *mac.finalize().as_bytes().first_chunk().expect("32 bytes begin with 16")
 }

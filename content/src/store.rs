@@ -62,7 +62,7 @@ use layout::Layout;
 use upload::Upload;
 pub use upload::{Commit, Committed};
 
-/// How long a damaged copy is kept, because parts of it may be all that is left of some results.
+/// How long a damaged copy is kept, because it may hold the last copy of some results.
 const DAMAGED_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum files that stay mapped, so that requests for ranges of a file share a mapping.
 const MAPS_MAX: usize = 32;

@@ -1,10 +1,10 @@
 //! Fetches files block by block from several holders, as a state machine without I/O. All downloads use it: workers
 //! fetch into a cache on disk, clients into memory (`Download`).
 //!
-//! Blocks that a ticket waits for come first, then those that a sequential reader will need next, then files that
-//! are fetched whole. Requests for the same block are merged. A holder that does not answer is passed over, and
-//! wrong data is requested from another holder; a ticket fails at once if every holder sent the data wrong or
-//! refused it, otherwise at its deadline. Payloads do not pass through here: the driver verifies and writes them.
+//! Blocks that a ticket waits for come first, then those that a sequential reader will need next, then files that are
+//! fetched whole. Requests for the same block are merged. A holder that does not answer is skipped, and wrong data is
+//! requested from another holder; a ticket fails at once if every holder sent wrong data or refused the request,
+//! otherwise at its deadline. Payloads do not pass through here: the driver verifies and writes them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -32,7 +32,7 @@ use exclusion::{Exclusions, Reason};
 use holders::Holders;
 use incoming::{BLOCK, BlockProgress, FileStage, IncomingFile, Priority};
 
-/// A part of a file that is requested from a holder, or that a holder is not asked for.
+/// A part of a file: the unit of requests and exclusions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Part {
     /// The file with its outline and all blocks. A request for it asks for its length.
@@ -225,7 +225,7 @@ impl Supply {
     }
 
     /// When a request counts as lost: after its holder was silent for the timeout, or that long after the holder
-    /// answered a later request. Over a slow link answers in the wrong order arrive further apart.
+    /// answered a later request. The delay allows for reordered answers on a slow link.
     fn timeout_of(&self, request: &SentRequest) -> Instant {
         let holder = self.holders.get(request.to);
         let silent = request.at.max(holder.silent_since) + ANSWER_TIMEOUT;

@@ -154,7 +154,7 @@ fn an_upload_starts_over_once_if_the_receiver_restarted_before_the_commit() {
     let now = Instant(0);
     let mut put = a_put(2 * BLOCK);
     sent(&mut put, now);
-    // The receiver restarts after this grant, and has nothing of the upload then.
+    // The receiver restarts after this grant, and loses the upload.
     grant(&mut put, 2 * BLOCK, 2, 0, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
     refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now).expect("not fatal");
@@ -224,7 +224,7 @@ fn without_credit_nothing_is_sent() {
 }
 
 #[test]
-fn responses_without_new_bytes_are_no_progress() {
+fn responses_without_new_bytes_do_not_count_as_progress() {
     let at = |ms| Instant(0) + Duration::from_millis(ms);
     let mut put = a_put(3 * BLOCK);
     sent(&mut put, at(0));

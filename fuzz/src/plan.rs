@@ -17,7 +17,7 @@ const EDGES: [u64; 12] = [
     u64::MAX - 1,
     u64::MAX,
 ];
-/// Maximum number of damages to one message.
+/// Maximum number of mutations of one message.
 const DAMAGES_MAX: u8 = 3;
 
 /// The remaining bytes. After the last one, all choices are 0.

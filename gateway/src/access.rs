@@ -31,7 +31,8 @@ const CACHED_TOKENS_MAX: usize = 1024;
 const OPERATOR: &str = "operator";
 /// Size of an encrypted token, in bytes.
 const SEALED_SIZE: usize = size_of::<Secret>() + crypto_box::SEALBYTES;
-/// Authorizes the downloads and the event stream of the page, to which no script can add a token.
+/// Name of the cookie that authorizes the page's downloads and event stream. Scripts cannot add a token to these
+/// requests.
 const COOKIE_NAME: &str = "zg_session";
 
 /// An access token: the secret key of the connections that act for its owner.
@@ -48,7 +49,7 @@ impl fmt::Debug for Token {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caller {
     pub account: Name,
-    /// It acts for the operators.
+    /// True if the token acts for the operators.
     pub is_operator: bool,
     pub scope: Scope,
     /// Zero = never.
@@ -81,7 +82,7 @@ impl AccessControl {
         Self { clock: Clock::new(), names, secret, has_tls, proxy_origin, cache: Mutex::default() }
     }
 
-    /// Refuses requests that a page of another site has a browser send.
+    /// Refuses cross-site requests from browsers.
     pub fn check_origin(&self, headers: &HeaderMap, method: &Method) -> Result<(), Problem> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let refuse = |message: String| Err(Problem::with_status(403, "origin_refused", message));

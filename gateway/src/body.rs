@@ -13,12 +13,12 @@ use crate::problem::Problem;
 const SIZE_MAX: usize = 1 << 20;
 /// The next piece of a body has to arrive within this time.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A body that is not a file has to arrive within this time. Otherwise a client could hold a connection by a byte now
-/// and then.
+/// A body that is not a file has to arrive within this time. Otherwise a client could hold a connection open by sending
+/// a byte now and then.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn too_slow() -> Problem {
-    Problem::with_status(408, "timed_out", "the body arrives too slowly")
+    Problem::with_status(408, "timed_out", "timed out reading the request body")
 }
 
 /// Returns the next piece; `None` at the end.

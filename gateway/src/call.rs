@@ -1,4 +1,4 @@
-//! What a call of the API is: `Route` describes it, and `Call` is one request for it.
+//! Types for API calls: `Route` describes a call, and `Call` is one request for it.
 
 use std::collections::BTreeMap;
 
@@ -37,16 +37,16 @@ pub enum BodyKind {
 type HandlerFn = fn(&mut Connection, &Call) -> ApiResult;
 type StreamFn = fn(&mut Connection, &Call, &Pool) -> ApiResult;
 
-/// The function that answers a call, by the connections that it needs.
+/// The function that answers a call. The variant selects the connections that it uses.
 #[derive(Clone, Copy)]
 pub enum Handler {
     /// Asks only the masters.
     Masters(HandlerFn),
-    /// Also reads from storage, which may be silent.
+    /// Also reads from storage, which may not respond.
     Storage(HandlerFn),
     /// Streams the body of its response on a connection of its own.
     Stream(StreamFn),
-    /// Returns past events. A client that accepts an event stream gets that instead.
+    /// Returns past events. A client that accepts an event stream gets the stream instead.
     Events(HandlerFn),
 }
 
@@ -70,7 +70,8 @@ pub struct Route {
     /// The scope that the caller's token needs.
     pub scope: Scope,
     pub about: &'static str,
-    /// Those that the path names are in the path, those with a capital letter are headers, and the others are in the query.
+    /// A parameter is in the path if the path names it, is a header if it is capitalized, and is in the query
+    /// otherwise.
     pub parameters: &'static [ApiField],
     pub body: BodyKind,
     /// The usual response, and further ones.
@@ -190,7 +191,7 @@ impl Call {
         Some(str::from_utf8(bytes).map_or_else(|_| bytes.iter().copied().map(char::from).collect(), str::to_owned))
     }
 
-    /// How many rows the client wants.
+    /// The number of rows that the client requested.
     pub fn limit(&self) -> Result<u32, Problem> {
         let Some(text) = self.query.get("limit") else { return Ok(LIMIT_DEFAULT) };
         let limit = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));

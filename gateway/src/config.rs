@@ -95,7 +95,11 @@ impl Config {
         }
         if !has_tls && self.proxy.is_none() && !self.listen.ip().is_loopback() {
             let listen = self.listen;
-            return Err(format!("settings: listen = \"{listen}\" accepts other machines, which needs TLS: set certificate and key, name a proxy, or listen on 127.0.0.1").into());
+            return Err(format!(
+                "settings: listen = \"{listen}\" accepts remote connections, which requires TLS: set certificate \
+                 and key, name a proxy, or listen on 127.0.0.1"
+            )
+            .into());
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ objects! {
         "stdin"?: Text, "Address of a stored file to use as standard input";
         "stdout"?: Text, "Absolute path on the worker's machine: standard output is appended to this file. %{JOB} and %{CHUNK} are \
             replaced by numbers, and %% by a percent sign";
-        "stderr"?: Text, "The same for standard error";
+        "stderr"?: Text, "Like stdout, for standard error";
         "cwd"?: Text, "Directory of the worker's machine to run in. Default: a new one for each chunk";
         "no_sandbox"?: Flag, "Run on the worker's machine itself, without a sandbox";
         "host_tmp"?: Flag, "Show the machine's /tmp in the sandbox instead of a private one";
@@ -41,7 +41,7 @@ objects! {
         "signal"?: Text, "Signal that the program gets some time before its time limit, such as USR1@60s";
         "priority"?: Number(i32::MIN as i64, i32::MAX as u64), "Higher priorities run first";
         "retries"?: COUNT, "How many times to retry a failed chunk";
-        "retry_wait"?: Text, "Wait before the first retry, such as 10s; it doubles with each further one [default: 1s]";
+        "retry_wait"?: Text, "Delay before the first retry, such as 10s; it doubles with each retry [default: 1s]";
         "retry_on"?: Text, "Failures to retry, such as exit=1,signal,oom,timeout [default: all]";
         "crash_limit"?: COUNT, "A chunk fails after this many of its workers were lost";
         "max_fails"?: COUNT, "Abort the job when more chunks than this have failed";
@@ -50,16 +50,16 @@ objects! {
             job:JOB/PATH:NAME, and those of the chunk with the same number: job:JOB.%{CHUNK}";
         "output"?: TEXTS, "Patterns of output files to keep";
         "save_every"?: Text, "Interval at which $ZG_OUTPUT_DIR is saved while the program runs, such as 10m";
-        "keep"?: Text, "What to keep of failed and canceled chunks: all, streams or none";
+        "keep"?: Text, "Outputs to keep from failed and canceled chunks: all, streams or none";
         "prefetch"?: Flag, "Fetch all inputs completely, instead of only the parts that are read";
         "noop"?: Flag, "Run nothing: each chunk succeeds as soon as it could start";
         "after"?: TEXTS, "Jobs that have to end first: ok:JOB, any:JOB, fail:JOB or each:JOB, with the number of the job. singleton: \
             your earlier jobs with the same name";
-        "hold"?: Flag, "Start nothing until the job is released";
-        "begin"?: Text, "Start nothing before this time has passed, such as 8h";
+        "hold"?: Flag, "Hold the job until it is released";
+        "begin"?: Text, "Delay the start of the job by this duration, such as 8h";
         "protocol"?: ACCOUNT, "Owner of the research protocol that pays; the job then needs a time_limit";
-        "researcher"?: ACCOUNT, "The account for whose research the job is";
-        "idempotency_key"?: Text, "Any text: requests with the same one submit the job only once";
+        "researcher"?: ACCOUNT, "Account of the researcher that the job runs for";
+        "idempotency_key"?: Text, "Any text; requests with the same key submit the job only once";
     }
 }
 

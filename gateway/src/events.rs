@@ -1,8 +1,9 @@
-//! The event stream for open pages: one feed for all pages with the same token, and only while there are any.
+//! The event stream for open web pages. All pages with the same token share one feed, which runs only while it has
+//! listeners.
 //!
 //! Each event has JSON data:
 //! - `status`, once a second: `status` and `nodes`
-//! - `job`: a job that has changed, also if only its number of running chunks has
+//! - `job`: a job that has changed, even if only in its number of running chunks
 //! - `jobs`: too many jobs have changed, so lists have to be read again
 //! - `ledger`: an event of the ledger, whose number is the event's id
 //! - `trouble`: the masters are not responding
@@ -25,15 +26,15 @@ use wire::record::JobRecord;
 
 use crate::reply;
 
-/// Events that wait for a slow listener. If there are more, it gets `jobs` instead of those that it missed.
+/// Maximum number of events queued for a slow listener. On overflow, it gets a `jobs` event in place of the lost ones.
 const QUEUE_MAX: usize = 1024;
 /// Pause between two checks for changes.
 const INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// Changes are found among this many of the newest jobs, and as many of those that have not ended.
+/// Changes are detected in this many of the newest jobs, and in the same number of live jobs.
 const JOBS_MAX: u32 = 50;
 
-/// An event as it is sent.
+/// An encoded event.
 #[derive(Clone, Debug)]
 struct FeedMessage {
     /// The number of a ledger event.
@@ -51,13 +52,13 @@ impl FeedMessage {
         Self::new("ledger", seq_of(event), event)
     }
 
-    /// Says that some jobs have changed.
+    /// The `jobs` event: lists of jobs must be read again.
     fn jobs() -> Self {
         Self::new("jobs", None, &json!({}))
     }
 }
 
-/// What the holder of a token learns about changes in the cluster.
+/// The changes in the cluster that are visible to one token.
 #[derive(Clone)]
 pub struct Feed {
     cluster: Arc<Cluster>,
@@ -67,7 +68,7 @@ pub struct Feed {
 
 #[derive(Default)]
 struct FeedState {
-    /// A thread looks for changes. It ends after the last listener.
+    /// True while a thread polls for changes. It exits after the last listener has left.
     is_running: bool,
     /// The number of the last ledger event sent; `None` until the thread has begun.
     last_seq: Option<u64>,
@@ -96,7 +97,7 @@ impl Feed {
 
     fn subscribe(&self, last_seq: Option<u64>) -> Listener {
         let mut state = self.state();
-        // The first listener gets the events after its last one. Starting at the end could skip events that occur after
+        // Resume after the first listener's last event. Starting at the newest event could skip events that occur after
         // the listener's own read of past events.
         state.last_seq = state.last_seq.or(last_seq);
         Listener(self.messages.subscribe())
@@ -107,11 +108,11 @@ impl Feed {
     }
 
     fn send(&self, message: FeedMessage) {
-        // Fails without listeners, which does not matter.
+        // Sending fails if there are no listeners, which is harmless.
         let _ = self.messages.send(message);
     }
 
-    /// False after the last listener. The thread must then end.
+    /// Returns false once the last listener has left. The thread must then exit.
     fn has_listeners(&self) -> bool {
         let mut state = self.state();
         let has_listeners = self.messages.receiver_count() > 0;
@@ -167,7 +168,7 @@ impl Feed {
     }
 }
 
-/// The jobs that differ from those that are known.
+/// Returns the events for jobs that differ from `known`.
 fn changes(known: Option<&KnownJobs>, jobs: &KnownJobs) -> Vec<FeedMessage> {
     // The page may have read the jobs before the first check.
     let Some(known) = known else { return vec![FeedMessage::jobs()] };

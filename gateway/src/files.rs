@@ -145,7 +145,7 @@ pub fn put_new(connection: &mut Connection, call: &Call) -> ApiResult {
     created(staged.file, staged.length, staged.hash)
 }
 
-/// Stores a file under the UUID in the path, which has to be the UUID that follows from its content.
+/// Stores a file under the UUID in the path, which has to be the UUID derived from its content.
 pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
     let (named, upload) = (address(call)?, upload(call));
     let existing = connection.file(named.file)?;

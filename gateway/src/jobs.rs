@@ -68,7 +68,7 @@ pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
             let job = self::job(connection, call)?;
             job.array.positions(&numbers).ranges().map(|range| (job.job, range)).collect()
         }
-        // The latest first, so that no job starts because another one was canceled.
+        // Cancel the latest job first, so that no job starts because another one was canceled.
         None => connection.jobs_in(&job)?.iter().rev().map(|job| (job.job, ChunkRange::new(0, u32::MAX))).collect(),
     };
     let canceled: u64 = connection.cancel_each(&parts).map_err(Problem::of_change)?.iter().sum();
@@ -217,7 +217,7 @@ pub fn results(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResu
         Some(number) => format!("{}.{}", job.number, job.array.number(index_of(&job, number)?)),
         None => job.number.to_string(),
     };
-    let selector: ResultSelector = selector.parse().map_err(|_| Problem::field("chunk", "it cannot be selected"))?;
+    let selector: ResultSelector = selector.parse().map_err(|_| Problem::field("chunk", "invalid chunk selection"))?;
     let body = pool.stream(move |connection, writer| write_results(connection, &job, &selector, writer))?;
     // Generated clients do not know the content type of tar.
     let mut response = reply::bytes("application/octet-stream", body);
@@ -276,8 +276,8 @@ fn write_results(
 /// Streams the output of a chunk from `offset`, or its last `tail` bytes. With `follow`, continues until the chunk has
 /// ended.
 ///
-/// If a worker is lost, the chunk runs again and normally writes the same. If it writes something else, or if a program
-/// overwrites its output, the body ends incomplete: the client has to discard it and start again.
+/// If a worker is lost, the chunk runs again and normally writes the same output. If it writes something else, or if a
+/// program overwrites its output, the body ends incomplete: the client has to discard it and start again.
 pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
     let stream = match call.query.get("stream").map(String::as_str) {
         None | Some("stdout") => OutputStream::Output,
@@ -317,7 +317,7 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
         match connection.read_output(&mut cursor, follow, writer)? {
             ReadOutcome::Changed { rerun } => {
                 let why = rerun.map_or("the program has overwritten its output".into(), |attempt| {
-                    format!("attempt {attempt} writes another output than the previous one")
+                    format!("attempt {attempt} wrote different output than the previous attempt")
                 });
                 Err(Problem::with_status(409, "output_changed", why))
             }

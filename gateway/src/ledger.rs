@@ -1,6 +1,6 @@
 //! The ledger over HTTP (contracts.md §1.8).
 //!
-//! Reads return what the masters show. Commands are signed by the client: the gateway has no user's key, it only
+//! Reads return the masters' views unchanged. Commands are signed by the client: the gateway has no user's key, it only
 //! assembles the signed bytes from the parts of the request, and the masters verify the signature.
 
 use std::sync::LazyLock;
@@ -26,15 +26,15 @@ use crate::schema::ledger::{self as schema, COMMAND_REPLY, WORKLOAD_ID};
 
 const OF_ACCOUNT: ApiField = required("account", ACCOUNT, "Name of the account");
 const OF_RESEARCHER: ApiField = required("researcher", ACCOUNT, "Account of the researcher");
-const WORKER: ApiField = optional("worker", ACCOUNT, "Only those of this worker");
-const RESEARCHER: ApiField = optional("researcher", ACCOUNT, "Only those of this researcher");
-const NODE: ApiField = optional("node_id", Text, "Only those of this node: the public key of its account, in base58");
+const WORKER: ApiField = optional("worker", ACCOUNT, "Filter by worker");
+const RESEARCHER: ApiField = optional("researcher", ACCOUNT, "Filter by researcher");
+const NODE: ApiField = optional("node_id", Text, "Filter by node: the public key of its account, in base58");
 const SINCE: ApiField = optional("epoch", NUMBER, "Only reservations after this time, in seconds since 1970");
 const CURSOR: ApiField = optional("cursor", COUNT, "Only reservations from this number on");
-const STATE: ApiField = optional("state", Text, "Only those in these states, separated by commas");
+const STATE: ApiField = optional("state", Text, "Filter by states, separated by commas");
 const AFTER_PAIR: ApiField = after(Pattern("^[a-z1-5]{1,12}-[a-z1-5]{1,12}$"));
 
-/// Reads: ID, path, description, parameters and response. The masters know each view by the same path.
+/// Reads: ID, path, description, parameters and response. The masters serve each view under the same path.
 #[rustfmt::skip]
 const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
     ("get_ledger", "/api/v1/ledger", "Get the state of the ledger", &[], schema::LEDGER),
@@ -45,8 +45,8 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
     ("list_payments", "/api/v1/accounts/{account}/history", "List the earnings of an account, the newest first",
         &[OF_ACCOUNT, AFTER, LIMIT], List(&schema::PAYMENT)),
     ("list_earnings", "/api/v1/earnings", "List the sums that accounts have earned from each customer",
-        &[optional("customer", ACCOUNT, "Only those that this account pays"),
-            optional("account", ACCOUNT, "Only those that this account earns"),
+        &[optional("customer", ACCOUNT, "Filter by paying account"),
+            optional("account", ACCOUNT, "Filter by earning account"),
             after(Pattern("^[a-z1-5]{1,12}-[a-z1-5]{1,12}-[0-9]{1,18}$")), LIMIT],
         List(&schema::EARNINGS)),
     ("list_grants", "/api/v1/accounts/{account}/grants", "List the contracts that may spend for an account",
@@ -61,7 +61,7 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
     ("get_worker", "/api/v1/contracts/jobs/workers/{worker}/{researcher}", "Get a worker's work for a researcher",
         &[required("worker", ACCOUNT, "Account of the worker"), OF_RESEARCHER], schema::CONTRIBUTION),
     ("list_dispatchers", "/api/v1/contracts/jobs/dispatchers", "List dispatchers by researcher",
-        &[optional("dispatcher", ACCOUNT, "Only those of this dispatcher"), RESEARCHER, AFTER_PAIR, LIMIT],
+        &[optional("dispatcher", ACCOUNT, "Filter by dispatcher"), RESEARCHER, AFTER_PAIR, LIMIT],
         List(&schema::CONTRIBUTION)),
     ("get_dispatcher", "/api/v1/contracts/jobs/dispatchers/{dispatcher}/{researcher}",
         "Get a dispatcher's work for a researcher",
@@ -69,8 +69,8 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
     ("list_work", "/api/v1/contracts/jobs/jobs", "List recorded work",
         &[WORKER, RESEARCHER, after(Pattern("^[a-z1-5]{1,12}-[0-9]{1,18}$")), LIMIT], List(&schema::WORK)),
     ("get_shards", "/api/v1/contracts/jobs/shards", "List the shards of recorded work", &[], schema::SHARDS),
-    ("list_protocols", "/api/v1/protocols", "List protocols, which set what researchers pay",
-        &[optional("owner", ACCOUNT, "Only those of this owner"), RESEARCHER, AFTER_PAIR, LIMIT], List(&schema::PROTOCOL)),
+    ("list_protocols", "/api/v1/protocols", "List research protocols and their pay rates",
+        &[optional("owner", ACCOUNT, "Filter by owner"), RESEARCHER, AFTER_PAIR, LIMIT], List(&schema::PROTOCOL)),
     ("get_protocol", "/api/v1/protocols/{owner}/{researcher}", "Get a protocol",
         &[required("owner", ACCOUNT, "Account that owns the protocol"), OF_RESEARCHER], schema::PROTOCOL),
     ("list_offers", "/api/v1/market/workers", "List workers for sale",
@@ -81,14 +81,14 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
         List(&schema::OFFER)),
     ("get_offer", "/api/v1/market/workers/{account}", "Get a worker for sale", &[OF_ACCOUNT], schema::OFFER),
     ("list_agreements", "/api/v1/market/agreements", "List agreements",
-        &[optional("client", ACCOUNT, "Only those that this account has bought"), WORKER,
-            optional("tester", ACCOUNT, "Only those of this tester"), STATE, after(AGREEMENT), LIMIT],
+        &[optional("client", ACCOUNT, "Filter by buyer"), WORKER,
+            optional("tester", ACCOUNT, "Filter by tester"), STATE, after(AGREEMENT), LIMIT],
         List(&schema::AGREEMENT_ROW)),
     ("get_agreement", "/api/v1/market/agreements/{agreement}", "Get an agreement",
         &[required("agreement", AGREEMENT, "Address of the agreement")], schema::AGREEMENT_ROW),
     ("list_letters", "/api/v1/market/mailbox", "List the letters to a key",
         &[required("to", KEY, "Public key of the recipient, in hex"),
-            optional("topic", AGREEMENT, "Only those about this agreement"), after(KEY), LIMIT],
+            optional("topic", AGREEMENT, "Filter by agreement"), after(KEY), LIMIT],
         List(&schema::LETTER)),
     ("list_reservations", "/api/v1/reservations", "List reservations",
         &[NODE, STATE, SINCE, CURSOR, after(COUNT), LIMIT], List(&schema::RESERVATION)),
@@ -163,7 +163,7 @@ const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
     ("unregister_market_worker", Method::DELETE, "/api/v1/market/workers/{account}", Kind::UnregisterMarketWorker, 200,
         "Withdraw the offer of a worker"),
     ("buy_contract", Method::POST, "/api/v1/market/agreements", Kind::BuyContract, 201,
-        "Buy time of workers"),
+        "Buy worker time"),
     ("acknowledge", Method::POST, "/api/v1/market/agreements/{agreement}/acknowledge", Kind::Acknowledge, 200,
         "Accept an agreement as its worker"),
     ("set_ports", Method::POST, "/api/v1/market/agreements/{agreement}/ports", Kind::SetPorts, 200,
@@ -175,11 +175,11 @@ const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
     ("sign_customer", Method::POST, "/api/v1/reservations/{reservation_id}/sign/customer", Kind::SignCustomer, 201,
         "Sign a reservation as its customer"),
     ("sign_provision", Method::POST, "/api/v1/reservations/{reservation_id}/sign/provision", Kind::SignProvision, 201,
-        "Allow the provision of a reservation"),
+        "Approve provisioning a reservation"),
     ("sign_farmer", Method::POST, "/api/v1/reservations/{reservation_id}/sign/farmer", Kind::SignFarmer, 201,
         "Sign a reservation as a farmer"),
     ("sign_delete", Method::POST, "/api/v1/reservations/{reservation_id}/sign/delete", Kind::SignDelete, 201,
-        "Allow the deletion of a reservation"),
+        "Approve deleting a reservation"),
     ("set_workload_result", Method::PUT, "/api/v1/reservations/workloads/{gwid}/result", Kind::SetResult, 200,
         "Report the result of a workload"),
     ("delete_workload", Method::DELETE, "/api/v1/reservations/workloads/{gwid}", Kind::DeleteWorkload, 200,
@@ -213,7 +213,7 @@ objects! {
     ENCODE "EncodeRequest" {
         "account": ACCOUNT, "The account that will sign";
         "nonce": NUMBER, "A number above the nonce of the account's last command";
-        "action": Text, "The name of the action, such as toktransfer. The description of each signed call has it";
+        "action": Text, "The name of the action, such as toktransfer. See the description of each signed call";
         "args"?: AnyObject, "The arguments of the action, including those in the path of its call";
     }
 }
@@ -267,7 +267,7 @@ pub fn routes() -> &'static [Route] {
     &ROUTES
 }
 
-/// Returns what the masters show under the same path.
+/// Returns the masters' view with the same path.
 pub fn view(connection: &mut Connection, call: &Call) -> ApiResult {
     let query: Vec<String> =
         call.query.iter().map(|(name, value)| format!("{name}={}", client::escaped(value))).collect();

@@ -214,7 +214,7 @@ fn path_argument(name: &'static str) -> ApiField {
     ApiField { name, kind, about: describe(argument, &action::Type::Text), is_required: true }
 }
 
-/// The arguments of a signed command.
+/// The schema of the arguments of a signed command.
 fn arguments_object(kind: Kind, arguments: &[action::Field]) -> Value {
     let mut schema = object_of(arguments.iter().map(|(name, of)| {
         // The command line reads these from files, and has defaults of its own.

@@ -1,8 +1,8 @@
-//! Connections to the cluster for asynchronous handlers. A `Connection` blocks, so each has a thread of its own.
+//! Connections to the cluster for asynchronous handlers. A `Connection` blocks, so each runs on its own thread.
 //!
-//! Short queries share a fixed number of connections; when too many wait, the client is told to retry. Queries that
-//! also read from storage, which may be silent, have separate connections, so that they never delay the others, such as
-//! the check of a token. Whatever takes long, such as a file, gets a new connection.
+//! Short queries share a fixed number of connections; if too many are waiting, the client gets an error and should
+//! retry. Queries that also read from storage use separate connections, so that unresponsive storage never delays
+//! others, such as token checks. Long operations, such as file transfers, get a new connection.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -21,11 +21,11 @@ use crate::access::{Caller, Token};
 use crate::events::Feed;
 use crate::problem::Problem;
 
-/// Tokens whose connections are kept.
+/// Maximum number of tokens whose connections are kept open.
 const TOKENS_MAX: usize = 64;
-/// Queries that wait for a shared connection of a kind.
+/// Maximum number of queries that wait for each kind of shared connection.
 const QUEUE_MAX: usize = 256;
-/// What the holder of a token can use at the same time.
+/// Concurrency limits for one token.
 struct Limits {
     /// Shared connections of each kind.
     connections: usize,
@@ -35,10 +35,10 @@ struct Limits {
 }
 const OPERATORS: Limits = Limits { connections: 8, transfers: 64, event_streams: 256 };
 const OTHERS: Limits = Limits { connections: 2, transfers: 16, event_streams: 32 };
-/// Pieces of a response that wait for the client.
+/// Maximum number of response pieces buffered for a client.
 const PIECES_MAX: usize = 8;
 const PIECE_SIZE: usize = 256 << 10;
-/// A client that accepts nothing for this long is disconnected.
+/// A client that reads nothing for this long is disconnected.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the masters' answer to a read.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -133,14 +133,14 @@ impl Pool {
         self.transfers.clone().try_acquire_owned().map_err(|_| Problem::busy("too many transfers"))
     }
 
-    /// To be held while an event stream is open.
+    /// Returns a permit that must be held while an event stream is open.
     pub fn event_stream(&self) -> Result<OwnedSemaphorePermit, Problem> {
         self.event_streams.clone().try_acquire_owned().map_err(|_| Problem::busy("too many event streams"))
     }
 }
 
-/// The connections that act for the holders of tokens. The masters and storage nodes check their requests as they check
-/// those of all other clients: the gateway itself has no right to what belongs to accounts.
+/// One pool per token. Its connections act for the token's owner, and the masters and storage nodes authorize them like
+/// any other client. The gateway itself has no access to the data of accounts.
 pub struct TokenPools {
     cluster: Cluster,
     pools: Mutex<BTreeMap<Token, Pool>>,
@@ -167,7 +167,7 @@ async fn answered<T>(answer: oneshot::Receiver<Result<T, Problem>>) -> Result<T,
     answer.await.unwrap_or_else(|_| Err(Problem::internal("internal error; the gateway's log has the cause")))
 }
 
-/// The queue of queries for some connections, each with a thread.
+/// A queue of queries, served by several connections with one thread each.
 #[derive(Clone)]
 pub struct SharedConnections(SyncSender<QueuedQuery>);
 
@@ -209,7 +209,7 @@ fn run_queries(cluster: &Cluster, queue: &Mutex<Receiver<QueuedQuery>>, timeout:
     }
 }
 
-/// Collects what is written into pieces, and blocks while the client is slow.
+/// Splits written bytes into pieces of a response body. Blocks while the client is slow.
 struct BodyWriter {
     sender: mpsc::Sender<io::Result<Bytes>>,
     piece: Vec<u8>,
@@ -237,7 +237,7 @@ impl Write for BodyWriter {
 
 impl BodyWriter {
     fn send(&self, piece: io::Result<Bytes>) -> io::Result<()> {
-        // A timeout can only be created within the runtime, hence the block.
+        // A timeout can only be created within the runtime, hence the async block.
         let sent = self.runtime.block_on(async { tokio::time::timeout(CLIENT_TIMEOUT, self.sender.send(piece)).await });
         let gone = || io::Error::from(io::ErrorKind::BrokenPipe);
         sent.map_err(|_| gone())?.map_err(|_| gone())

@@ -78,7 +78,7 @@ impl Problem {
 
     /// The error of a request that changes something.
     ///
-    /// If the master that received the request falls silent, it may have carried it out, so the outcome is unknown.
+    /// If the master stops responding, it may already have executed the request, so the outcome is unknown.
     pub fn of_change(error: ClientError) -> Self {
         match error {
             ClientError::NoMaster { .. }
@@ -174,7 +174,7 @@ impl From<ClientError> for Problem {
                 _ => 400,
             },
             ClientError::TimedOut { .. } => 504,
-            // The message may contain paths of this machine, which are none of the client's business.
+            // The message may contain paths of this machine, which the client must not see.
             _ => {
                 tracing::error!("request failed: {message}");
                 return Self::internal("internal error; the gateway's log has the cause");

@@ -17,7 +17,7 @@ use crate::{cluster, draft, files, jobs, ledger, mesos, metrics, tasks};
 const NODE_ID: ApiField = required("id", Text, "Name or UUID of the node");
 const JOB_ID: ApiField = required("id", Text, "Number of the job, its UUID, the beginning of its UUID, or last");
 const JOB_KEY: ApiField =
-    optional("Idempotency-Key", Text, "Any text: requests with the same one submit the job only once");
+    optional("Idempotency-Key", Text, "Any text; requests with the same key submit the job only once");
 const CHUNK_NUMBER: ApiField = required("n", NUMBER, "Number of the chunk in the array");
 const STATE: ApiField = optional("state", CHUNK_STATE, "Only the chunks in this state");
 const ADDRESS: ApiField = required(
@@ -50,7 +50,7 @@ static CLUSTER: &[Route] = &[
         .scope(Scope::Admin)
         .parameters(&[NODE_ID])
         .returns(DRAINED),
-    post("undrain_node", "/api/v1/nodes/{id}/undrain", "Let a drained node accept work again", cluster::undrain)
+    post("undrain_node", "/api/v1/nodes/{id}/undrain", "Undrain a node: it accepts work again", cluster::undrain)
         .scope(Scope::Admin)
         .parameters(&[NODE_ID])
         .returns(DRAINED),
@@ -80,14 +80,14 @@ static JOBS: &[Route] = &[
         .body(BodyKind::Json(draft::JOB_REQUEST))
         .creates(SUBMITTED),
     get("get_job", "/api/v1/jobs/{id}", "Get a job", jobs::info).parameters(&[JOB_ID]).returns(JOB),
-    get("explain_job", "/api/v1/jobs/{id}/explain", "Say why a job waits, and group its failures by cause", jobs::explain)
+    get("explain_job", "/api/v1/jobs/{id}/explain", "Explain why a job waits and why its chunks failed", jobs::explain)
         .parameters(&[JOB_ID])
         .returns(EXPLANATION)
         .reads_storage(),
-    post("hold_job", "/api/v1/jobs/{id}/hold", "Start nothing more of a job; running chunks continue", jobs::hold)
+    post("hold_job", "/api/v1/jobs/{id}/hold", "Hold a job; running chunks continue", jobs::hold)
         .parameters(&[JOB_ID])
         .returns(JOB),
-    post("release_job", "/api/v1/jobs/{id}/release", "Let a held job start", jobs::release)
+    post("release_job", "/api/v1/jobs/{id}/release", "Release a held job", jobs::release)
         .parameters(&[JOB_ID])
         .returns(JOB),
     post("resubmit_job", "/api/v1/jobs/{id}/resubmit", "Submit a job again as a new job", jobs::resubmit)
@@ -123,7 +123,7 @@ static JOBS: &[Route] = &[
     stream(
         "get_chunk_log",
         "/api/v1/jobs/{id}/chunks/{n}/logs",
-        "Get the output of a chunk. If the chunk runs again with another output, or overwrites its output, the response ends \
+        "Get the output of a chunk. If the chunk reruns with different output, or overwrites it, the response ends \
          incomplete: start again from the beginning",
         jobs::logs,
     )
@@ -140,7 +140,7 @@ static JOBS: &[Route] = &[
     stream(
         "download_results",
         "/api/v1/jobs/{id}/results",
-        "Download all files that a job has made as a tar archive, with a directory for each chunk of an array",
+        "Download all output files of a job as a tar archive, with a directory for each chunk of an array",
         jobs::results,
     )
     .parameters(&[JOB_ID, optional("chunk", NUMBER, "Only the files of this chunk, without its directory")])
@@ -148,25 +148,32 @@ static JOBS: &[Route] = &[
 ];
 
 static FILES: &[Route] = &[
-    get("list_files", "/api/v1/files", "List files", files::list).parameters(&[LAST, AFTER, LIMIT]).returns(List(&FILE)),
-    post("upload_file", "/api/v1/files", "Store a file; with an Idempotency-Key, it can be sent in parts", files::put_new)
-        .parameters(&[
-            optional("name", Text, "Display name. A file with a name is kept for at least a week"),
-            optional(
-                "Idempotency-Key",
-                Text,
-                "Any text. A later request with the same one resumes the upload, or learns within a day that the file was stored",
-            ),
-            CONTENT_RANGE,
-        ])
-        .body(BodyKind::File)
-        .creates(STORED_FILE)
-        .or(&[INCOMPLETE]),
+    get("list_files", "/api/v1/files", "List files", files::list)
+        .parameters(&[LAST, AFTER, LIMIT])
+        .returns(List(&FILE)),
+    post(
+        "upload_file",
+        "/api/v1/files",
+        "Store a file; with an Idempotency-Key, it can be sent in parts",
+        files::put_new,
+    )
+    .parameters(&[
+        optional("name", Text, "Display name. A file with a name is kept for at least a week"),
+        optional(
+            "Idempotency-Key",
+            Text,
+            "Any text. Reusing the key within a day resumes the upload, or returns the file if it is already stored",
+        ),
+        CONTENT_RANGE,
+    ])
+    .body(BodyKind::File)
+    .creates(STORED_FILE)
+    .or(&[INCOMPLETE]),
     stream("download_file", "/api/v1/files/{address}", "Download a file or a piece of one", files::get)
         .parameters(&[
             ADDRESS,
             optional("name", Text, "Name of the download. Its extension sets the content type of a picture"),
-            optional("Range", Text, "Only some bytes, such as bytes=0-99"),
+            optional("Range", Text, "Byte range to download, such as bytes=0-99"),
         ])
         .sends(files::CONTENT_TYPES)
         .or(&[Success::Content(206, files::CONTENT_TYPES)]),
@@ -185,7 +192,7 @@ static FILES: &[Route] = &[
         .returns(DELETED),
 ];
 
-/// The calls that belong together. Generated clients have a module or a class for each group.
+/// A group of related calls. Generated clients have a module or a class for each group.
 pub struct RouteGroup {
     pub tag: &'static str,
     pub about: &'static str,

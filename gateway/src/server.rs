@@ -41,7 +41,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_INTERVAL: Duration = Duration::from_secs(10);
 /// How long open requests may continue after SIGTERM or SIGINT.
 const GRACE: Duration = Duration::from_secs(2);
-/// Only the page's own scripts run in it, and no other site can embed it. Proxies pass on logs and events at once.
+/// Headers of every response. They allow only the page's own scripts, forbid embedding by other sites, and stop proxies
+/// from buffering logs and events.
 const HEADERS: [(&str, &str); 5] = [
     ("content-security-policy", "default-src 'self'; frame-ancestors 'none'; base-uri 'none'; form-action 'self'"),
     ("x-content-type-options", "nosniff"),
@@ -63,7 +64,7 @@ struct Gateway {
 pub fn run(config: &Config) -> Result<(), Error> {
     let mut cluster = Cluster::load(&config.cluster)?;
     cluster.masters = node::settings::masters(cluster.masters)?;
-    // Fails only if there is a default already.
+    // Fails only if a default provider is already installed.
     #[expect(deprecated, reason = "the alternative takes longer to build than this whole workspace: it is C")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(serve(config, cluster))
@@ -161,7 +162,7 @@ fn app(gateway: Arc<Gateway>) -> Router {
         .merge(page::routes())
         .fallback(not_found)
         .with_state(gateway.clone());
-    // A layer of the router itself could not change the path any more.
+    // Wrap the router: a layer inside it would run too late to rewrite the path.
     Router::new().fallback_service(router).layer(middleware::from_fn_with_state(gateway, guard))
 }
 
@@ -213,7 +214,8 @@ async fn describe(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> Ap
     reply::json(openapi::document(server.as_deref().unwrap_or("/")))
 }
 
-/// Sets the cookie with which a browser can download files and receive events, to which no script can add the token.
+/// Sets the session cookie. Browsers need it for downloads and events, because scripts cannot add the token to these
+/// requests.
 async fn begin_session(State(gateway): State<Arc<Gateway>>, headers: HeaderMap) -> ApiResult {
     gateway.access.check_token(&gateway.pool, &headers, Scope::Read, false).await?;
     Ok(with_cookie(&gateway, &headers))
@@ -236,7 +238,7 @@ fn while_allowed(gateway: &Arc<Gateway>, headers: HeaderMap, response: Response)
         let (gateway, headers) = (gateway.clone(), headers.clone());
         async move { gateway.access.check_token(&gateway.pool, &headers, Scope::Read, true).await }
     });
-    // Other errors, such as masters without a leader, say nothing about the token.
+    // Other errors, such as a missing leader, do not mean that the token is invalid.
     let refused = checks.filter_map(|check| check.err().filter(|problem| problem.code() == "unauthorized"));
     let refused = refused.map(|problem| Some(Err(axum::Error::new(problem.message().to_owned()))));
     response.map(|body| {
@@ -261,7 +263,7 @@ async fn answer(gateway: &Arc<Gateway>, route: &'static Route, parts: RawPathPar
         body: route.body,
         caller,
     };
-    // A change with a mistyped parameter could affect more than was meant.
+    // Refuse unknown parameters: a change with a mistyped one could affect more than intended.
     if let Some(name) =
         call.query.keys().find(|name| !is_read && route.parameters.iter().all(|known| known.name != *name))
     {
@@ -270,7 +272,7 @@ async fn answer(gateway: &Arc<Gateway>, route: &'static Route, parts: RawPathPar
     receive_body(gateway, &mut call, body).await?;
     let pool = gateway.tokens.of(&caller);
     match route.handler {
-        // Storing a file takes as long as the file is large.
+        // Storing a large file takes long, so it gets its own connection.
         Handler::Masters(handler) if call.file.is_some() => {
             pool.transfer(move |connection| handler(connection, &call)).await
         }
@@ -290,7 +292,7 @@ async fn answer(gateway: &Arc<Gateway>, route: &'static Route, parts: RawPathPar
     }
 }
 
-/// What browsers send for a form, and curl for -F and -d.
+/// The content types that browsers send for forms, and curl for -F and -d.
 const FORM_TYPES: [&str; 2] = ["multipart/form-data", "application/x-www-form-urlencoded"];
 
 async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<(), Problem> {
@@ -314,7 +316,7 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
         BodyKind::File => {
             let kind = call.header(CONTENT_TYPE.as_str()).unwrap_or_default();
             if FORM_TYPES.iter().any(|form| kind.starts_with(form)) {
-                // Its bytes are not those of the file.
+                // A form's body is not the file's content.
                 let problem = Problem::new("content_type_unsupported", format!("a form ({kind}) is not a file"));
                 return Err(problem
                     .hint("Send the file itself: curl -X POST -T FILE, or Content-Type: application/octet-stream"));
@@ -332,7 +334,7 @@ async fn stream_events(gateway: &Arc<Gateway>, call: Call, pool: &Pool) -> ApiRe
     let permit = pool.event_stream()?;
     let last = call.header("last-event-id").or(call.query.get("after").map(String::as_str));
     let last = last.and_then(|last| last.parse().ok());
-    // Subscribed before the missed events are read, so that none between the two is lost.
+    // Subscribe before reading the missed events, so that no event is lost in between.
     let listener = pool.feed.listen(last);
     let missed = match last {
         Some(last) => pool.masters.query(move |connection| Ok(events::events_after(connection, last)?)).await?,

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::problem::Problem;
 
-/// Another gateway may sign at the same time, and its nonce arrive first. Then the command is signed again.
+/// Maximum attempts to sign a command. It is signed again if another gateway's nonce arrives first.
 const TRIES_MAX: usize = 20;
 
 /// Held while a command is sent: nonces have to arrive in order.
@@ -32,7 +32,7 @@ impl Signer {
         let account: Name = GATEWAY_ACCOUNT.parse()?;
         let secret = key::load(&connection.cluster().dir, account).map_err(|error| {
             tracing::error!("cannot load the key of the gateway's account: {error}");
-            Problem::with_status(503, "tasks_unavailable", "tasks need an account for this gateway, and it has none")
+            Problem::with_status(503, "tasks_unavailable", "tasks are unavailable: this gateway has no account")
         })?;
         Ok(Self { account, secret })
     }
@@ -50,6 +50,6 @@ impl Signer {
                 outcome => return Ok(action::result(kind, &outcome?)?),
             }
         }
-        Err(Problem::busy("too many commands of the gateway's account at the same time"))
+        Err(Problem::busy("too many concurrent commands for the gateway's account"))
     }
 }

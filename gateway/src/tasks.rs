@@ -75,7 +75,7 @@ pub static ROUTES: &[Route] = &[
     post(
         "refresh_task",
         "/task/{task_id}/refresh/",
-        "Import the image of a task again, or replace it by another one. If that fails, the task keeps its image and has an error",
+        "Import the image of a task again, or replace it. On failure, the task keeps its image and records the error",
         refresh,
     )
     .parameters(&[TASK_ID])

@@ -1,9 +1,9 @@
 //! Uploads that have not been stored yet, including interrupted ones that the client can resume.
 //!
 //! A file can be sent in parts if it has a name: its UUID, or an idempotency key that the client chose. `Content-Range`
-//! says where each part belongs, as curl sends it when it resumes an upload. What has been received stays in a file in
+//! gives the position of each part, as curl sends it when it resumes an upload. Received data stays in a file in
 //! `upload_dir` for up to a day. When the disk is full, the oldest ones are removed. The file is locked while a request
-//! writes to it, also against other gateways that use the same directory.
+//! writes to it, which also excludes other gateways that use the same directory.
 //!
 //! After a file is stored, its UUID is kept under the same name for a day: a client that did not receive the response
 //! can ask again, and need not send the file again.
@@ -32,13 +32,13 @@ const STORED: &str = "stored";
 /// How often to open a file again that was removed between opening and locking it.
 const TRIES_MAX: u32 = 4;
 
-/// The name of an upload. It depends on the account, so that nobody else can find the upload.
+/// The name of an upload. It depends on the account, so that no other account can find the upload.
 pub fn name(account: Name, key: &str) -> String {
     wire::hex(&content::hash_bytes(format!("{account} {key}").as_bytes()).0)
 }
 
 pub struct UploadDir {
-    /// Has the directories of all accounts.
+    /// Parent of the directories of all accounts.
     root: PathBuf,
     dir: PathBuf,
     /// The maximum size of a file, in bytes.
@@ -51,7 +51,7 @@ pub struct ReceivedFile {
     file: File,
     pub path: PathBuf,
     pub received: u64,
-    /// The length of the whole file; `None` if the client did not say, and has sent all of it.
+    /// The length of the whole file; `None` if the client sent the whole file without specifying it.
     pub length: Option<u64>,
     /// The UUID under which the file was stored by an earlier request. It may have been deleted since.
     pub stored: Option<FileId>,
@@ -137,7 +137,7 @@ impl UploadDir {
             let message = "to send a file in parts, PUT it to its UUID, or POST it with an Idempotency-Key";
             return Err(Problem::field("Content-Range", message));
         }
-        // A client may use a key again, for the next day's file for example. The length tells most such files apart.
+        // A client may use a key again, for the next day's file for example. The length distinguishes most such files.
         let name = name.zip(span.length).map(|(name, length)| format!("{name}-{length}"));
         let mut upload = self.open(name.as_deref(), span.length)?;
         let id = upload.path.with_extension(STORED);

@@ -1,7 +1,7 @@
 //! Runs containers in a Docker Engine, through its API.
 //!
 //! A container is a child of the engine, so it continues when the process that started it dies. Therefore its name
-//! contains the owner and the place where it runs, and the next container in that place removes it.
+//! contains the owner and the place where it runs, and it is removed when the next container starts in that place.
 
 use std::fs;
 use std::future::pending;
@@ -47,7 +47,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 /// How long to wait for the removal of a container. It is short because a slot waits for it.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often to check whether another process has removed the container, and the pause between two checks.
+/// How many times to check whether another process has removed the container, and the pause between two checks.
 const CHECKS_MAX: u32 = 60;
 const CHECK_PAUSE: Duration = Duration::from_millis(50);
 /// The shortest and the longest pause between two requests for a container's usage. Each pause is a fifth longer than
@@ -148,7 +148,7 @@ pub fn remove(socket: &Path, container: &str) -> Result<(), String> {
 /// the engine stopped responding while the container ran, so it may still be running.
 ///
 /// Standard input, output and error are those of this process, and SIGTERM is forwarded. The caller has to `remove` the
-/// container afterwards, also if this process was killed.
+/// container afterwards, even if this process was killed.
 pub fn run(socket: &Path, container: &str) -> Option<i32> {
     let ran = block_on(async {
         let docker = connect(socket, TIMEOUT).await?;

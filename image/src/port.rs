@@ -1,5 +1,5 @@
-//! The port of a container. It has no network but its own loopback, so this process accepts the connections and passes their
-//! bytes on. The container itself cannot open connections to other machines.
+//! Forwards a port to a container. The container has only a loopback network, so this process accepts connections and
+//! relays their bytes. The container itself cannot open connections to other machines.
 
 use std::fs::File;
 use std::io;
@@ -57,7 +57,7 @@ async fn forward(listener: TcpListener, closed: Receiver<()>) -> io::Result<()> 
     let listener = tokio::net::TcpListener::from_std(listener)?;
     tokio::spawn(async move {
         loop {
-            // It fails if this process has too many open files.
+            // Accepting fails if this process has too many open files.
             let Ok((mut outer, _)) = listener.accept().await else {
                 sleep(START_PAUSE).await;
                 continue;

@@ -236,7 +236,7 @@ impl FileTree {
             };
             links += 1;
             if links > LINKS_MAX {
-                return Err("the path has too many links, or a circle of them".into());
+                return Err("the path has too many links, or a link loop".into());
             }
             if target.starts_with(b"/") {
                 at.clear();

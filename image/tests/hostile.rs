@@ -56,9 +56,9 @@ fn nothing_is_written_through_a_link_of_a_lower_layer() {
 }
 
 #[test]
-fn a_circle_of_links_is_refused() {
+fn a_loop_of_links_is_refused() {
     let layer = Layer::default().symlink("a", "b").symlink("b", "a").file("a/x", "");
-    assert!(Site::new().refusal(&image_of(vec![layer])).contains("circle"));
+    assert!(Site::new().refusal(&image_of(vec![layer])).contains("link loop"));
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn a_later_entry_may_have_another_type() {
 }
 
 #[test]
-fn the_configuration_says_how_to_start_programs() {
+fn the_configuration_defines_how_to_start_programs() {
     let site = Site::new();
     let passwd = "root:x:0:0::/root:/bin/sh\nweb:x:33:34::/var/www:/bin/sh\n";
     let layer =

@@ -1,9 +1,9 @@
 //! Checks the guarantees after every event, and panics at the first violation.
 //!
-//! The checkers see everything: the logs on the masters' disks, every message, every program. They keep their own
-//! copy of the replicated state (`history`), and check the acknowledgements to clients (`acknowledgements`), that
-//! nothing is acknowledged before it is durable (`durable`), that each epoch has one primary (`epochs`), and that no
-//! chunk runs again without need (`rerun`).
+//! The checkers have access to the logs on the masters' disks, all messages and all programs. They keep their own copy
+//! of the replicated state (`history`), and check the acknowledgements to clients (`acknowledgements`), that nothing is
+//! acknowledged before it is durable (`durable`), that each epoch has one primary (`epochs`), and that no chunk runs
+//! again unnecessarily (`rerun`).
 
 mod acknowledgements;
 mod durable;

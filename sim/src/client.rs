@@ -132,7 +132,7 @@ pub struct Workload {
 pub struct Client {
     node: NodeId,
     masters: Vec<PeerId>,
-    /// The master to which requests are sent: the leader, as far as is known.
+    /// The master that receives requests: the last known leader.
     leader: usize,
     /// When `leader` last changed.
     switched_at: Instant,
@@ -351,7 +351,7 @@ impl Client {
         let chunk_count = submitted.plan.chunk_count;
         self.acknowledge(pending, index, context.now);
         if context.random.happens(WATCHED_PER_MILLE) {
-            // A job after one that has ended may end in the entry that accepts it.
+            // A job that depends on an ended job may end in the entry that accepts it.
             self.watchers.insert(job, Watcher::new(job, chunk_count, index - 1));
             self.watch(job, context);
         }
@@ -462,15 +462,15 @@ impl Client {
                     // The input was deleted as unused.
                     ClientRequest::Submit { job } if code == Some(ErrorCode::FileUnknown) => {
                         let refused = self.jobs.remove(job).expect("it was submitted here");
-                        let input = refused.plan.input.expect("only a job with an input can fail so");
+                        let input = refused.plan.input.expect("only a job with an input can fail this way");
                         self.files.retain(|known| known.file != input.file);
                         true
                     }
-                    // Fewer workers are registered than the job wants copies.
+                    // Fewer workers are registered than the job's redundancy requires.
                     ClientRequest::Submit { job } if detail.contains("different owners") => {
                         self.jobs.remove(job).is_some_and(|refused| refused.plan.spec.redundancy > 1)
                     }
-                    // The job that it follows was forgotten.
+                    // Its dependency was forgotten.
                     ClientRequest::Submit { job } if code == Some(ErrorCode::UnknownJob) => {
                         let refused = self.jobs.remove(job).expect("it was submitted here");
                         !refused.plan.spec.after.is_empty()

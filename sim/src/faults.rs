@@ -35,7 +35,7 @@ fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
     let end = (at + draw_length(random)).min(FAULTS_UNTIL);
     match random.between(0, 100) {
         0..5 => {
-            // Longer than the election timeout. Then it answers the messages received meanwhile.
+            // Longer than the election timeout. On resuming, the process handles the messages that arrived meanwhile.
             let pause = Duration::from_millis(random.between(800, 4_000));
             let cut = pause + Duration::from_millis(random.between(100, 2_000));
             world.plan(at, Change::Depose { pause, cut });

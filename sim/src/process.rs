@@ -95,7 +95,7 @@ pub struct RunEntry {
     pub worker: NodeId,
     pub boot: BootNonce,
     pub job: JobId,
-    /// The job that programs see: of a copy, it is the original.
+    /// The job id that programs see. For a redundant copy, it is that of the original.
     pub shown_job: JobId,
     pub chunk: u32,
     pub attempt: u32,

@@ -1,7 +1,7 @@
-//! A small cluster without random faults, for tests that tell one story.
+//! A small cluster without random faults, for tests of a single scenario.
 //!
-//! A scenario says what happens to the cluster (`submit`, `cut`, `crash`, ..) and asserts which programs ran and
-//! which messages were sent. The checkers run after every event.
+//! A scenario performs actions on the cluster (`submit`, `cut`, `crash`, ..) and asserts which programs ran and which
+//! messages were sent. The checkers run after every event.
 
 use wire::{
     ChunkRange, ChunkState, Duration, ErrorCode, FixedPart, Inventory, JobId, Kind, WorkerRequest, WorkerStatus,
@@ -194,13 +194,13 @@ impl Cluster {
         self.epoch_of(self.primary()?)
     }
 
-    /// The load balancer with the highest epoch. Another one may still believe to be primary.
+    /// The load balancer with the highest epoch. Another one may still act as primary.
     pub fn primary(&self) -> Option<Host> {
         let has_epoch = |host: &Host| self.epoch_of(*host).is_some();
         self.world.load_balancers().into_iter().filter(has_epoch).max_by_key(|host| self.epoch_of(*host))
     }
 
-    /// The epoch of a load balancer that believes to be primary.
+    /// The epoch of a load balancer that acts as primary.
     pub fn epoch_of(&self, load_balancer: Host) -> Option<u64> {
         match self.world.machine(load_balancer).process.as_ref()? {
             Process::LoadBalancer(shell) => shell.core.epoch(),
@@ -231,7 +231,7 @@ impl Cluster {
         }
     }
 
-    /// True if the first load balancer believes that the worker holds the chunk.
+    /// True if the first load balancer lists the chunk as held by the worker.
     pub fn counts_as_held(&self, worker: Host, job: JobId, chunk: u32) -> bool {
         self.load_balancer().core.held_by(self.world.machine(worker).node, job).contains(chunk)
     }

@@ -30,7 +30,7 @@ pub use machine::Machine;
 /// Wall time at the start.
 const EPOCH_WALL_US: u64 = 1_800_000_000_000_000;
 
-/// More events at the same time mean that a core has a deadline in the past and does nothing about it.
+/// Maximum number of events at one instant. More mean that a core keeps returning a deadline in the past.
 const STEPS_AT_ONCE_MAX: u64 = 100_000;
 
 /// The size of the cluster, and how it is run.
@@ -159,7 +159,7 @@ impl World {
         for client in 1..=settings.clients {
             world.add(Role::Client, format!("c{client}"), Disk::None);
         }
-        // These are added last, so that the other machines always have the same places.
+        // These are added last, so that the other machines keep their indices.
         for master in 2..=settings.masters {
             world.add(Role::Master, format!("m{master}"), Disk::Master(MasterDisk::default()));
         }
@@ -252,7 +252,7 @@ impl World {
         // The deadline of a machine that was paused may have passed.
         let next = self.now.max(next.expect("a cluster always has a deadline"));
         self.steps_now = if next == self.now { self.steps_now + 1 } else { 0 };
-        assert!(self.steps_now < STEPS_AT_ONCE_MAX, "{deadline:?} is due again and again");
+        assert!(self.steps_now < STEPS_AT_ONCE_MAX, "{deadline:?} keeps expiring without progress");
         self.now = next;
         if planned.is_some_and(|at| at <= self.now) {
             let (_, due) = self.schedule.pop_first().expect("it was peeked above");
@@ -369,7 +369,7 @@ impl World {
         for (peer, frames) in sent {
             let (to, to_boot) = network::resolve(peer);
             let boots = u64::from(self.machines[from.0].boots);
-            // A caller knows the server by its address.
+            // A caller identifies the server by its address.
             let sender = if to_boot.is_some() { network::server(from) } else { network::caller(from, boots) };
             let mark = self.trace.sent(self.now, &self.machines[from.0].name, &self.machines[to.0].name, &frames);
             self.checker.on_sent(&self.machines, from, to, &frames[0], self.now);

@@ -1,4 +1,4 @@
-//! No chunk runs again without need.
+//! No chunk runs again unnecessarily.
 
 use sim::client::JobPlan;
 use sim::network::Host;
@@ -102,7 +102,7 @@ fn a_silent_worker_blocks_only_its_own_chunks() {
     assert!(held.iter().all(|chunk| !ran_elsewhere(&cluster, *chunk)), "a chunk of the silent worker was reassigned");
     let open = (0..60).filter(|chunk| cluster.ended(job, *chunk).is_none()).count();
     assert!(open < 60 - 20, "chunks of the other worker did not run");
-    // A new primary does not know which chunks the silent worker holds, but it cannot hold chunks of later jobs.
+    // A new primary has no inventory of the silent worker, but that worker cannot hold chunks of later jobs.
     cluster.crash(LOAD_BALANCER);
     cluster.restart(LOAD_BALANCER);
     cluster.until("there is a primary again", |cluster| cluster.epoch() == Some(2));

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use sim::many;
 use sim::seed::{self, CheckLevel, Report};
 
-/// One seed per line, followed by what was wrong.
+/// One seed per line, followed by a description of the bug.
 const ONCE_FAILED: &str = include_str!("../seeds.txt");
 
 /// Lower limits for the average of many seeds.

@@ -70,9 +70,9 @@ fn a_primary_cut_off_from_all_workers_is_replaced() {
 }
 
 #[test]
-fn a_replaced_primary_that_does_not_know_it_does_no_harm() {
+fn a_stale_primary_does_no_harm() {
     let (mut cluster, job, primary) = a_busy_cluster(SECOND);
-    // It receives no log events, so it does not learn that it was replaced.
+    // It receives no log events, so it does not detect that it was replaced.
     let log = cluster.hold(MASTER, primary, Kind::WatchBatch);
     cluster.world.change(Change::Pause { host: primary });
     until_replaced(&mut cluster, primary);

@@ -13,7 +13,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 pub(crate) const DEFAULT_ACL: &CStr = c"system.posix_acl_default";
 
-/// What exists at a path where a directory is expected.
+/// The state of a path where a directory is expected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DirState {
     Empty,
@@ -75,7 +75,7 @@ impl Snapshot {
     /// Returns `None` if the next change of a directory could get the same `ctime` as its last one: because that was
     /// less than a clock tick ago, or because the file system stores only seconds.
     pub(crate) fn take(paths: impl IntoIterator<Item = PathBuf>) -> Option<Self> {
-        // The clock of these time stamps.
+        // The clock that the kernel uses for file time stamps.
         let now = clock_gettime(ClockId::RealtimeCoarse);
         let is_distinct = |(_, seconds, nanoseconds): &Stamp| {
             *nanoseconds != 0 && (*seconds, *nanoseconds) < (now.tv_sec, now.tv_nsec)
@@ -87,7 +87,7 @@ impl Snapshot {
         stamps.collect::<Option<_>>().map(Self)
     }
 
-    /// True if nothing has changed since.
+    /// True if none of the directories has changed since the snapshot was taken.
     pub(crate) fn is_current(&self) -> bool {
         self.0.iter().all(|(path, known)| stamp(path) == Some(*known))
     }
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_program_left_in_a_directory_is_recognized() {
+    fn leftovers_in_a_directory_are_recognized() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("out");
         assert_eq!(directory_state(&path).expect("readable"), DirState::Absent);

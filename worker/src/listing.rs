@@ -1,7 +1,8 @@
-//! Lists the results of an array that are the input of a job, when a program looks at them.
+//! Lists the results of an array job that are the input of another job. Listing happens on demand, when a program
+//! accesses them.
 //!
-//! The input names the segments of the array's job. They say in which bundle the results of each chunk are, and the index of
-//! the bundle names the files. Both are read for a page of neighbouring chunks at a time.
+//! The input names the segments of the array's job. The segments point to each chunk's bundle, and the bundle's index
+//! lists the files. Both are read for a page of neighbouring chunks at a time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +18,7 @@ use wire::{ChunkRange, Duration, EntryKind, FileAddress, FileId, Hash};
 use crate::lock;
 use crate::supply::{FileCache, Supplier};
 
-/// Chunks that are listed at a time.
+/// Number of chunks per page of a listing.
 pub const PAGE_CHUNKS: u32 = 512;
 
 /// Largest result with holes that can be read, in bytes.
@@ -31,14 +32,14 @@ pub struct Listing {
     results: ArrayResults,
     /// The segment that was read last, with its position.
     segment: Mutex<Option<(usize, Arc<Segment>)>>,
-    /// Listed results with holes, which are stored without them, and where.
+    /// Listed sparse results, with the address of their stored data. Holes are not stored.
     sparse: Mutex<BTreeMap<FileId, (OutputEntry, Option<FileAddress>)>>,
 }
 
 /// A result with its path and its stored bytes.
 pub type Placed = (Vec<u8>, OutputEntry, Option<FileAddress>);
 
-/// Numbers the files that are restored, as uploads to the cache.
+/// Source of upload numbers for files that are restored to the cache.
 static RESTORED: AtomicU64 = AtomicU64::new(1 << 63);
 
 impl Listing {
@@ -122,7 +123,7 @@ impl Listing {
     }
 }
 
-/// Lists what a chunk has made.
+/// Lists the outputs of a chunk.
 pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed>, String> {
     let Some(address) = bundle.index() else { return Ok(Vec::new()) };
     let index = from.read_all(&[address])?.pop().unwrap_or_default();
@@ -259,7 +260,7 @@ impl StoredReader<'_> {
         Ok(bytes)
     }
 
-    /// The hash and length of a file of which a part was read.
+    /// The hash and length of a file that has been read at least in part.
     fn describe(&self, file: FileId) -> Result<(Hash, u64), String> {
         let length = self.supplier.fetch(Wanted { file, hash: None, length: None }, Need::Length, self.timeout);
         let length = length.map_err(|error| error.to_string())?;

@@ -31,7 +31,7 @@ fn main() -> ExitCode {
 fn contain(what: &OsStr, socket: &Path, name: &str) -> ExitCode {
     if what == "run" {
         let Some(code) = image::engine::run(socket, name) else {
-            // End by SIGKILL, as the container's program did or will: the slot process then reports the right end.
+            // Exit by SIGKILL like the container's program, so that the slot process reports the correct cause.
             let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
             return ExitCode::FAILURE;
         };

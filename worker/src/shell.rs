@@ -122,7 +122,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         }
         None => Groups::none(),
     };
-    // After the groups: opening them kills what an earlier worker process left here, which could still start a
+    // Must follow opening the groups, which kills leftovers of an earlier worker process that could still start a
     // container.
     let runtime = ContainerRuntime::find(config.docker_socket.as_deref(), identity.node);
     match &runtime {
@@ -187,7 +187,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     slots.open(0, &directory);
     let level =
         if config.sandbox { slots.find_level(0, &mut sweeper).map_err(slots_failed)? } else { SandboxLevel::None };
-    tracing::info!(%level, "programs run in a sandbox of this level");
+    tracing::info!(%level, "selected the sandbox level for programs");
     for slot in 0..settings.slots {
         slots.open(slot, &directory);
         slots.make_ready(slot, level, None, &mut sweeper).map_err(slots_failed)?;
@@ -262,7 +262,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     // Kills every running program and waits until it has ended.
     drop(slots);
     for (to, frame) in core.farewell() {
-        // Without it, the others notice the silence.
+        // If this message is lost, the peers detect the missing heartbeats.
         let _ = endpoint.send(to, frame);
     }
     images.close();
@@ -289,8 +289,8 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
     }
 }
 
-/// The files and directories of the cluster on this machine, as far as they are known here. Programs must not see keys or
-/// what belongs to other jobs.
+/// The known files and directories of the cluster on this machine. Programs must not see keys or the files of other
+/// jobs.
 fn hidden_paths(config: &Config, directory: &Path, mount: Option<&Mount>) -> Vec<PathBuf> {
     let usual = ["/etc/ziggurat", "/var/lib/ziggurat", "/run/ziggurat"].map(PathBuf::from);
     let own = [Some(directory.to_owned()), Some(config.certificate.clone()), config.certificates_dir.clone()];
@@ -360,7 +360,7 @@ struct Shell {
     images: Arc<Images>,
     disk: DiskMonitor,
     slots: SlotPool,
-    /// How programs are separated from the machine, unless their job wants none of it.
+    /// The sandbox level of programs, unless their job disables the sandbox.
     level: SandboxLevel,
     /// Limit for the outputs of a chunk whose job sets none, in bytes.
     output_size_max: u64,
@@ -374,7 +374,7 @@ struct Shell {
     /// Reserved containers are reached at this address.
     host: IpAddr,
     has_masters: bool,
-    /// Questions of the stagers to the masters.
+    /// Queries from the stagers to the masters.
     questions: QuestionInbox,
     open_questions: OpenQuestions,
     staged: Inbox<Staged>,
@@ -403,7 +403,7 @@ impl Shell {
             self.slots.record_runs(self.clock.wall());
             self.end_unused_sessions();
         }
-        // Ended programs first: they free slots for new chunks.
+        // Handle ended programs first: they free slots for new chunks.
         let ended = self.slots.take_events().map_err(slots_failed)?;
         self.check_inputs(&ended)?;
         for (slot, event) in ended {
@@ -661,7 +661,7 @@ impl Shell {
     fn release(&mut self, job: JobId) {
         self.cache.release(job);
         self.images.clone().release(job, |path| self.discard(path));
-        // Last: this cancels fetches of files that no job needs any more.
+        // This comes last, because it cancels fetches of files that no job needs any more.
         if let Some(mount) = &self.mount {
             mount.withdraw(job);
         }

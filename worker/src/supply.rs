@@ -2,8 +2,7 @@
 //! `content::Supply`; other threads verify and write blocks.
 //!
 //! Requests never block: they carry a callback, which this thread calls when the answer arrives, with the newest block
-//! if it is in memory. So a few threads can answer the kernel for a thousand programs. Callers that can wait use
-//! `fetch`.
+//! if it is in memory. This lets a few threads serve a thousand programs. Callers that can wait use `fetch`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};

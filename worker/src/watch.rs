@@ -1,10 +1,10 @@
 //! The watchdog process of the mount: unmounts it when the worker can no longer answer requests.
 //!
-//! A process that reads from the mount waits for the worker. If the worker is killed, its mount fails every request;
-//! if it is stopped, every process that touches the mount hangs. The worker therefore sends a heartbeat each second.
-//! If the worker exits, the watchdog unmounts at once. If heartbeats stop, it unmounts only if a request is waiting:
-//! a short pause harms nobody while nobody reads. The watchdog never accesses the mount itself, since it would hang
-//! too.
+//! A process that reads from the mount waits for the worker. If the worker is killed, its mount fails every request; if
+//! it is stopped, every process that touches the mount hangs. The worker therefore sends a heartbeat each second. If
+//! the worker exits, the watchdog unmounts at once. If heartbeats stop, it unmounts only if a request is waiting: a
+//! short pause is harmless while no process is reading. The watchdog never accesses the mount itself, since it would
+//! hang too.
 
 use std::fs;
 use std::io;
@@ -38,7 +38,7 @@ pub fn run(path: &Path, source: &str) {
         }
         let is_stopped = missed >= MISSED_MAX;
         if is_stopped && has_waiting_requests(path, source) {
-            tracing::error!(path = %path.display(), "the worker does not respond to processes that read its mount: unmounting");
+            tracing::error!(path = %path.display(), "the worker is not answering reads of its mount: unmounting");
             // If the worker continues, it mounts again and starts another watchdog.
             unmount_all(path, source);
             return remove_directories(path);

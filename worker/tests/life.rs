@@ -192,7 +192,7 @@ fn a_new_time_limit_also_holds_for_running_chunks() {
     worker.wait(3_000 * MS);
     let words = limit(&mut worker, 3, 5_000);
     assert!(words.iter().all(|word| !word.starts_with("terminate")), "{words:?}");
-    // It has run for longer.
+    // The chunk has already run longer than the new limit.
     limit(&mut worker, 4, 1_000);
     let words = worker.tick();
     assert!(words.iter().any(|word| word.starts_with("terminate")), "{words:?}");
@@ -397,7 +397,10 @@ fn output_is_sent_while_the_requested_attempt_runs() {
     assert_eq!(worker.receives(MASTER, read(0, 1, 3, 0, 1)), empty, "there is no such stream");
     worker.exits(job(J1), 0, RunEnd::Code(0));
     assert_eq!(worker.receives(MASTER, read(0, 1, 1, 0, 1)), empty, "its outputs are being collected");
-    assert!(worker.receives(LB1, read(0, 1, 1, 0, 1))[0].contains("takes no read_output"), "only masters may ask");
+    assert!(
+        worker.receives(LB1, read(0, 1, 1, 0, 1))[0].contains("does not accept read_output"),
+        "only masters may ask"
+    );
 }
 
 #[test]

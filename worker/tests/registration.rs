@@ -21,7 +21,7 @@ fn the_first_messages_are_a_hello_and_a_status() {
 #[test]
 fn inventories_are_sent_once_the_leader_has_named_its_log_index() {
     let mut worker = a_worker().not_welcome_yet().build();
-    // A primary requests one. Its epoch counts, but the answer has to wait.
+    // A primary requests an inventory. Its epoch is adopted, but the answer has to wait.
     assert_eq!(worker.ask_inventory(LB1, 3), [""; 0]);
     assert_eq!(worker.worker.epoch(), 3);
     assert_eq!(

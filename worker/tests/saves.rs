@@ -1,4 +1,4 @@
-//! What running programs have written is saved, so that it remains if the worker is lost.
+//! The outputs of running programs are saved, so that they survive the loss of the worker.
 
 mod support;
 
@@ -14,7 +14,7 @@ fn stored(worker: &mut support::Scenario, save: u64) -> Vec<String> {
     worker.step(Event::Uploaded { file: Some(&a_file()), parcels: &parcels })
 }
 
-/// Passes the time while the master leads, and returns what is not about heartbeats.
+/// Advances the time while the master leads, and returns all actions except heartbeats.
 fn wait(worker: &mut support::Scenario, duration: Duration) -> Vec<String> {
     let mut done = Vec::new();
     for _ in 0..duration.as_micros() / SECOND.as_micros() {
@@ -54,7 +54,7 @@ fn a_save_is_repeated_until_it_is_confirmed() {
 }
 
 #[test]
-fn nothing_new_ends_a_save() {
+fn a_save_without_new_output_is_dropped() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 1);
     wait(&mut worker, 30 * SECOND);
@@ -64,7 +64,7 @@ fn nothing_new_ends_a_save() {
 }
 
 #[test]
-fn what_an_earlier_process_left_is_reported() {
+fn runs_left_by_an_earlier_process_are_reported() {
     let (started_at, found_at) = (WallTime(1), WallTime(2));
     let left = LeftRun { job: job(J1), chunk: 4, attempt: 3, started_at, found_at };
     let mut worker = a_worker().with_left(left).build();

@@ -1,5 +1,4 @@
-//! What programs see of their inputs through a real mount, and what happens to the mount when the worker stops, is
-//! stopped, or is killed.
+//! Tests of inputs through a real mount, and of the mount when the worker exits, is suspended, or is killed.
 //!
 //! Tests that need a mount are skipped on machines that cannot mount file systems.
 
@@ -67,7 +66,7 @@ fn stopping_the_worker_unmounts_even_if_the_mount_is_in_use() {
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let job = mounted.begin(&inputs, "cd \"$ZG_INPUT_DIR\"; exec 3<f; echo begun; exec sleep 1000", "said");
     assert_eq!(mounted.listed().len(), 1);
-    // A process that the worker does not know.
+    // A process that the worker did not start.
     let mut stranger =
         reader(&format!("cd {}/fs/job/{job}/zg/work; exec 3<f; echo in; exec sleep 1000", mounted.dir().display()));
     wait_until("the other process has the file open", Duration::from_secs(10), || {
@@ -215,8 +214,9 @@ fn a_cached_input_that_was_changed_is_never_shown() {
         }
         let mut said = mounted.run(&inputs, sum);
         if said.0 == Cause::InputMissing {
-            // Seen in one of 25 runs under load, and not traced: probably what the last program had open is closed only now, and
-            // a change that is found then is held against whoever has the file. The bytes that it has read must be right.
+            // Seen in one of 25 runs under load, and not traced. Probably the last program's file is closed only now,
+            // and a change detected at that point is attributed to every run that uses the file. The bytes that were
+            // read must still be right.
             assert_eq!(said.1, right, "round {round}");
             said = mounted.run(&inputs, sum);
         }
@@ -245,10 +245,10 @@ fn a_failed_read_fails_the_chunk_whatever_its_program_reports() {
 }
 
 #[test]
-fn only_what_is_read_is_fetched() {
+fn unread_blocks_are_not_fetched() {
     let Some(mut mounted) = Mounted::new() else { return };
     let content = bytes(200 * MIB);
-    // Before the worker starts: it would take a peer that is busy for so long for dead.
+    // Store the file before the worker starts: it would consider a peer dead that is busy for so long.
     let inputs = [mounted.input(&content, b"f")];
     let mut running = mounted.site.start_in_cluster();
     let before = mounted.site.bytes_asked;
@@ -295,7 +295,7 @@ fn unresponsive_storage_blocks_reads_only_until_their_timeout() {
     assert!(took < Duration::from_secs(9), "{took:?}");
     assert_eq!(fs::read_to_string(mounted.site.path("said")).expect("it said"), "begun\n5\n");
     mounted.site.is_storage_silent = false;
-    // The job is not to blame. For a while, new requests fail immediately.
+    // The failure is not specific to the job: for a while, new requests fail immediately.
     let begun = clock.now();
     while mounted.run(&inputs, "cat \"$ZG_INPUT_DIR\"/* | wc -c").0 != Cause::None {
         assert!(clock.now().since(begun) < Duration::from_secs(15), "storage answers again");

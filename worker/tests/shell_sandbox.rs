@@ -1,4 +1,4 @@
-//! Programs have a place of their own: as root, and as an ordinary user.
+//! Programs are isolated in a sandbox, whether the worker runs as root or as an ordinary user.
 
 mod site;
 
@@ -145,7 +145,7 @@ fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot() {
 }
 
 #[test]
-fn nothing_of_a_run_is_left_in_memory_and_no_daemon_survives() {
+fn a_run_leaves_no_shared_memory_and_no_daemon() {
     for mut sandboxed in Sandboxed::all() {
         let script =
             "echo x >/dev/shm/x; ipcmk -M 4096 >/dev/null; setsid sh -c 'trap \"\" TERM; sleep 1000' & exec true";
@@ -209,7 +209,7 @@ fn equal_chunks_make_equal_bytes_in_every_slot_and_attempt() {
     assert!(streams.iter().all(|other| *other == streams[0]), "{streams:?}");
     assert_eq!(site.results[&(job, 0)].sandbox, site.results[&(job, 7)].sandbox);
 
-    // An input that is already there is no output, and a program of the job has the same name everywhere.
+    // An existing input is not an output, and a program sent with the job has the same name everywhere.
     let declared = JobSpec { arguments: words(&["./tool"]), array: ArraySpec::plain(1), ..spec };
     let job = site.run(b"#!/bin/sh\necho $0\n", &[file], &declared);
     let result = site.results[&(job, 0)];
@@ -222,7 +222,7 @@ fn equal_chunks_make_equal_bytes_in_every_slot_and_attempt() {
 }
 
 #[test]
-fn a_worker_of_root_runs_programs_as_other_users() {
+fn a_root_worker_runs_programs_as_other_users() {
     if !rustix::process::geteuid().is_root() {
         return;
     }
@@ -240,7 +240,7 @@ fn a_worker_of_root_runs_programs_as_other_users() {
     let expected = "70001\n70002\n70002\nCapEff:\t0000000000000000\nNoNewPrivs:\t1\nreopened\n70001\ndenied\ndenied\n\
                     denied\ndenied\n";
     assert_eq!(said, expected);
-    // The next program is that of root again, and the slot process can still mount.
+    // The next program runs as root again, and the slot process can still mount.
     let start = StartProgram {
         inputs: string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes()),
         ..sandboxed.script("id -u; id -g; cat a.txt")

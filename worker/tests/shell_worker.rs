@@ -53,7 +53,7 @@ fn first_status(site: &mut Site) -> PeerId {
 }
 
 #[test]
-fn a_peer_that_knows_only_the_seeds_structs_has_its_program_run() {
+fn a_peer_that_knows_only_the_seeds_structs_can_run_a_program() {
     let mut site = Site::new();
     let mut running = site.start_alone();
     let worker = first_status(&mut site);

@@ -35,7 +35,7 @@ tests:
         alertname: ZigguratNothingRuns
         exp_alerts:
           - exp_annotations:
-              summary: Chunks wait, but none runs. `zg job explain all` says why.
+              summary: Chunks are waiting, but none is running. Run `zg job explain all` for the reason.
       - eval_time: 20m
         alertname: ZigguratManyFailures
         exp_alerts:

@@ -250,7 +250,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
     let start = || Process::start("zg-gateway", &dev.cluster, "tls.toml", &[]);
     write(&settings);
     let refused = start().last_words(&dev.cluster, "tls.toml");
-    assert!(refused.contains("needs TLS"), "{refused}");
+    assert!(refused.contains("requires TLS"), "{refused}");
 
     let (certificate, key) = (dev.cluster.join("tls.pem"), dev.cluster.join("tls.key"));
     let [certificate, key] = [&certificate, &key].map(|path| path.to_str().expect("text"));

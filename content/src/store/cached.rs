@@ -57,7 +57,7 @@ pub struct Cached {
     shared: Arc<CacheShared>,
 }
 
-/// What all files of a cache share.
+/// State shared by all files of a cache.
 #[derive(Debug)]
 pub(super) struct CacheShared {
     pub(super) disk: Arc<Disk>,
@@ -274,7 +274,7 @@ impl Cached {
         if self.state(block) != BlockState::Held {
             let file = self.writable(&mut state)?;
             let written = self.shared.disk.write(&file, bytes, block * BLOCK);
-            // Also after an error, because part of the block may have been written.
+            // Update the fingerprint even after an error, because part of the block may have been written.
             state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
             written?;
             self.blocks.set(block, BlockState::Held);
@@ -314,7 +314,7 @@ impl Cached {
             self.set_hash(outline, &bytes);
         } else {
             tracing::warn!(file = %self.file, block, "a cached block is wrong and is fetched again");
-            // After the first look only an earlier process can have written the block, and no program has read it.
+            // On the first check, only an earlier process can have written the block, and no program has read it yet.
             if state.resets > 1 {
                 self.modifications.fetch_add(1, Ordering::AcqRel);
             }

@@ -13,7 +13,8 @@ use super::upload::{Commit, Committed, Upload};
 use super::{Expected, Store, lock};
 use crate::Outline;
 
-/// Up to this many directories are synced one by one, with more the whole filesystem. One new file changes up to three.
+/// Up to this many directories are synced one by one; with more, the whole filesystem is synced. One new file changes
+/// up to three.
 const DIRECTORIES_SYNCED_MAX: usize = 3;
 
 /// A complete and verified file under a temporary name.
@@ -119,7 +120,7 @@ impl Store {
                 Err(error) => Err(error.into()),
             });
         }
-        // Also after a failure, because later commits expect existing directories to be durable.
+        // Sync even after a failure, because later commits expect existing directories to be durable.
         if self.sync_directories(&changed).is_err() {
             answers.iter_mut().for_each(|answer| *answer = Err(StoreError::Bad));
         }

@@ -1,4 +1,4 @@
-//! The paths in a store's directory, and what happens to them when the store is opened.
+//! The paths in a store's directory, and their checks and cleanup when the store is opened.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -78,7 +78,7 @@ impl Layout {
     }
 
     fn lock(&self) -> io::Result<File> {
-        // Not a file LOCK: the identity of a node has one, and may be in the same directory.
+        // Lock VERSION and not LOCK: the node's identity uses LOCK, and may be in the same directory.
         let lock = File::open(self.dir.join("VERSION"))?;
         lock.try_lock().map_err(|_| io::Error::other("another process has this store open"))?;
         Ok(lock)

@@ -1,4 +1,4 @@
-//! Which parts of a file a holder is not asked for now.
+//! Exclusions: parts of a file that are temporarily not requested from a holder.
 //!
 //! Wrong data excludes a holder only for that part of that file, and only for a few seconds: its copy may have been
 //! repaired since.
@@ -22,7 +22,7 @@ pub(super) enum Reason {
 /// The exclusions for one file.
 #[derive(Default, Debug)]
 pub(super) struct Exclusions {
-    /// Each with its end.
+    /// Each reason with its expiry time.
     reasons: BTreeMap<(PeerId, Part), (Instant, Reason)>,
     /// Until when a holder counts as one that sent wrong data of the file.
     wrong: BTreeMap<PeerId, Instant>,

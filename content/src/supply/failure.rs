@@ -1,4 +1,4 @@
-//! Wrong data, data that no holder sends, and local failures.
+//! Handles wrong data, unavailable data, and local failures.
 
 use super::holders::FILES_MAX;
 use super::*;
@@ -34,7 +34,7 @@ impl Supply {
         }
     }
 
-    /// The error for data that every holder sent wrong or refused; `None` if a holder may still send it.
+    /// The error if every holder sent wrong data for this part or refused it; `None` if a holder may still send it.
     pub(super) fn why_unavailable(&self, file: FileId, part: Part) -> Option<FetchError> {
         let address = FileAddress { file, piece: None };
         let exclusions = &self.files.get(&file)?.exclusions;
@@ -48,7 +48,7 @@ impl Supply {
                         what.get_or_insert(*wrong);
                         holders.push(self.holders.get(*holder).name.clone());
                     }
-                    // Any other refusal says more than that a holder does not have the file.
+                    // Prefer any other refusal over "file unknown": it is more informative.
                     Reason::Refused(error) => {
                         refusal = refusal.filter(|first| !matches!(first, FetchError::FileUnknown(_))).or(Some(error));
                     }
@@ -74,7 +74,7 @@ impl Supply {
         tickets.into_iter().for_each(|ticket| self.fail(ticket, why.clone()));
     }
 
-    /// Fails all tickets, and reads at once for a while.
+    /// Fails all tickets, and makes further reads fail immediately for a while.
     pub(super) fn on_local_failure(&mut self, file: FileId, why: &str) {
         let error = local_error(file, why);
         self.fail_all(file, &error);

@@ -13,15 +13,15 @@ pub(super) const FILES_MAX: usize = 4;
 #[derive(Default, Debug)]
 pub(super) struct Holder {
     pub(super) name: String,
-    /// When data from it last arrived.
+    /// Time when data last arrived from this holder.
     pub(super) silent_since: Instant,
-    /// Of the last answered request.
+    /// Response time of the last answered request.
     pub(super) response_time: Duration,
-    /// It sent wrong data of several files: until then it is only asked if there is no other.
+    /// Set after wrong data for several files. Until this time, the holder is used only as a last resort.
     pub(super) rests_until: Option<Instant>,
-    /// It is busy: not asked until then.
+    /// Set if the holder is busy. It gets no requests until this time.
     pub(super) pauses_until: Option<Instant>,
-    /// It did not answer in time: until then it is only asked if there is no other.
+    /// Set after a timeout. Until this time, the holder is used only as a last resort.
     pub(super) slow_until: Option<Instant>,
     /// Files that it did not have ready, and when to ask for them again.
     not_ready: BTreeMap<FileId, Instant>,
@@ -92,7 +92,7 @@ impl Holders {
         })
     }
 
-    /// Clears all states whose time is over.
+    /// Clears all expired states.
     pub(super) fn expire(&mut self, now: Instant) {
         for holder in self.by_peer.values_mut() {
             for until in [&mut holder.rests_until, &mut holder.pauses_until, &mut holder.slow_until] {

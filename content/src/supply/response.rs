@@ -102,7 +102,7 @@ impl Supply {
         }
     }
 
-    /// Restarts the timeouts of requests to this holder, and of all tickets but those that wait for another one.
+    /// Restarts the timeouts of requests to this holder, and of all tickets except those that wait for another holder.
     pub(super) fn on_moving(&mut self, from: PeerId) {
         if !self.holders.is_known(from) {
             return;

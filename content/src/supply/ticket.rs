@@ -122,8 +122,8 @@ impl Supply {
         }
     }
 
-    /// Closes files without tickets to make room for another one: those that are not fetched whole, and among them
-    /// first those whose reads do not fail at once. For a file with a ticket also one that is fetched whole.
+    /// Closes files without tickets to make room for another file. Lazily fetched files go first, starting with those
+    /// whose reads do not fail immediately. Files that are fetched whole are closed only if the new file has a ticket.
     fn make_room(&mut self, has_ticket: bool) -> bool {
         let now = self.now;
         let is_muted = |entry: &IncomingFile| entry.muted.as_ref().is_some_and(|(until, _)| now < *until);

@@ -99,7 +99,7 @@ fn a_master_survives_any_message() {
                 }
             }
         }
-        // It still works.
+        // The master must still work.
         while master.write_one() {
             master.step(Event::Tick);
         }

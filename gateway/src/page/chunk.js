@@ -157,7 +157,7 @@ export async function showResult(main, job, number, signal, onChange = () => {})
       screen.clear();
       screen.write(error.message);
       if (attempt) return;
-      // Either the chunk runs again with another output, or it was completed just when the connection broke.
+      // Either the chunk runs again with different output, or it was completed just when the connection broke.
       if (!isCompleted(chunk) || !isLastTry) setTimeout(() => either.aborted || showLog(isCompleted(chunk)), PAUSE_MS);
     });
   }

@@ -1,4 +1,4 @@
-// The jobs of a graph: a drawing of which one follows which, and a list.
+// The jobs of a graph: a drawing of their dependencies, and a list.
 
 import { getPage } from './api.js';
 import { html, render, svg } from './element.js';
@@ -22,7 +22,7 @@ const parentsOf = ({ after }) => after.map((text) => Number(text.split(':')[1]))
 function layout(jobs) {
   const places = new Map();
   const columns = [];
-  // A job only follows jobs with smaller numbers.
+  // A job depends only on jobs with smaller numbers.
   for (const job of jobs) {
     const parents = parentsOf(job).map((number) => places.get(number)).filter(Boolean);
     const column = Math.max(-1, ...parents.map((parent) => parent.column)) + 1;
@@ -61,7 +61,7 @@ function drawing(jobs) {
     );
   };
   const lines = places.flatMap((place) => place.parents.map((parent) => line(parent, place)));
-  return svg.svg({ width, height, role: 'group', 'aria-label': 'The jobs and what they follow' }, lines, places.map(box));
+  return svg.svg({ width, height, role: 'group', 'aria-label': 'The jobs and their dependencies' }, lines, places.map(box));
 }
 
 /** Shows the jobs of `graph` in `main`, and keeps them up to date. */

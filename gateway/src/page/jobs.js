@@ -145,7 +145,7 @@ export async function open(main, { query, signal }) {
     };
     const finding = beforeEvents(find(matcher(field.value, choice.value), before, ROWS, either, onPage));
     const { hasMore } = await finding.catch((error) => {
-      // A later one shows its results.
+      // Ignore the error if a later load has replaced this one.
       if (own === loading) throw error;
       return {};
     });

@@ -139,7 +139,7 @@ export async function open(main, { query, signal }) {
   if (query.get('again')) {
     const { number, spec } = await getJson(jobPath(query.get('again')), signal);
     if (spec) fill(fields, spec);
-    else whole.prepend(p({ class: 'note' }, `The masters no longer know how job ${number} was submitted.`));
+    else whole.prepend(p({ class: 'note' }, `The original request for job ${number} is no longer stored.`));
     more.open = RARE.some(([name]) => fields[name].value) || Boolean(fields.other.value);
   }
   if (query.get('input')) fields.input.value = query.get('input');

@@ -1,4 +1,4 @@
-// When chunks ran on which node: each node has as many lanes as chunks ran there at the same time.
+// A timeline of chunks by node. Each node has one lane per concurrent chunk.
 
 import { html, stretched, svg } from './element.js';
 import { duration, elapsed, toSeconds } from './text.js';

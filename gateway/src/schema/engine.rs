@@ -10,19 +10,19 @@ pub const CHUNK_STATE: FieldType = JOB_STATE;
 objects! {
     pub PROBLEM "Problem" {
         "error": PROBLEM_DETAIL, "Why the request failed";
-        "task_id"?: Integer, "The task that has this repository or name already";
-        "id"?: Text, "The UUID that belongs to the uploaded content";
+        "task_id"?: Integer, "The existing task with this repository or name";
+        "id"?: Text, "The UUID derived from the uploaded content";
     }
     PROBLEM_DETAIL "ProblemDetail" {
         "code": Text, "Error code, such as field_invalid. It does not change between versions";
         "message": Text, "Human-readable description of the error";
-        "hint"?: Text, "What to try next";
+        "hint"?: Text, "Suggested next step";
     }
     pub JOB "Job" {
         "id": Text, "UUID";
         "number": Integer, "Jobs are numbered in the order of their submission";
         "name": Text, "Display name; may be empty";
-        "state": JOB_STATE, "After the end, the first of canceled, aborted, failed and finished that applies to any chunk";
+        "state": JOB_STATE, "Once ended, the first state that any chunk has: canceled, aborted, failed, finished";
         "exit": Nullable(&Integer), "0 if all chunks have finished, otherwise 1. Null until the job has ended";
         "chunks": CHUNK_COUNTS, "Number of chunks in each state";
         "submitted_at": Nullable(&Time), "Time of the submission";
@@ -36,7 +36,7 @@ objects! {
         "waits_for": List(&Integer), "Numbers of the jobs that it still waits for";
         "priority": Integer, "Higher priorities run first";
         "running_max": Nullable(&Integer), "Number of chunks that may run at the same time";
-        "begin_at": Nullable(&Time), "Nothing starts before this time";
+        "begin_at": Nullable(&Time), "Earliest start time";
         "cpus": Float, "CPUs per chunk";
         "memory_bytes": Integer, "Memory per chunk; 0 = no limit";
         "time_limit_s": Nullable(&Float), "Maximum run time of a chunk, in seconds";
@@ -49,12 +49,12 @@ objects! {
     CHUNK_COUNTS "ChunkCounts" {
         "total": Integer, "All chunks";
         "waiting": Integer, "Chunks that have not started, or wait for a retry";
-        "running": Integer, "Chunks that run";
+        "running": Integer, "Running chunks";
         "finished": Integer, "Chunks that have succeeded";
         "failed": Integer, "Chunks that have failed";
         "canceled": Integer, "Chunks that were canceled";
         "aborted": Integer, "Chunks that were dropped because of other failures";
-        "killed": Integer, "Those of the canceled chunks that were running";
+        "killed": Integer, "Canceled chunks that were running at the time";
     }
     pub SUBMITTED "SubmittedJob" {
         "id": Text, "UUID";
@@ -75,14 +75,14 @@ objects! {
     FAILURE_GROUP "FailureGroup" {
         "cause": Text, "The cause, such as exit code 1";
         "count": Integer, "Number of chunks with this cause";
-        "chunk": Integer, "One of them";
-        "stderr_line": Nullable(&Text), "The last line of its standard error";
+        "chunk": Integer, "Number of an example chunk";
+        "stderr_line": Nullable(&Text), "The last line of that chunk's standard error";
     }
     pub JOB_INPUT "JobInput" {
         "path": Text, "Path below $ZG_INPUT_DIR";
         "file": Text, "Address of the stored file";
         "length": Integer, "Bytes";
-        "is_tree": Flag, "The file lists the files of a directory";
+        "is_tree": Flag, "True if the input is a directory tree";
     }
     pub CHUNK "Chunk" {
         "chunk": Integer, "Number in the array";
@@ -100,7 +100,7 @@ objects! {
         "finished_at": Nullable(&Time), "End of the last attempt";
         "stdout": Nullable(&Text), "Address of the standard output. Null if it is empty";
         "stderr": Nullable(&Text), "Address of the standard error. Null if it is empty";
-        "outputs": Nullable(&List(&OUTPUT)), "Files that the chunk has made. Null while storage is not responding";
+        "outputs": Nullable(&List(&OUTPUT)), "Output files of the chunk. Null while storage is not responding";
         "job"?: Integer, "Number of the job. Only list_node_chunks returns it";
     }
     OUTPUT "OutputFile" {
@@ -114,12 +114,12 @@ objects! {
         "blake3": Nullable(&Text), "Hash of the content, in hex";
     }
     pub STORED_FILE "StoredFile" {
-        "id": Text, "UUID, which follows from the content";
+        "id": Text, "UUID, derived from the content";
         "length": Integer, "Bytes";
         "blake3": Text, "Hash of the content, in hex";
     }
     pub FILE "FileRecord" {
-        "id": Text, "UUID, which follows from the content";
+        "id": Text, "UUID, derived from the content";
         "length": Integer, "Bytes";
         "blake3": Text, "Hash of the content, in hex";
         "name": Nullable(&Text), "Display name";
@@ -127,7 +127,7 @@ objects! {
         "copies": Integer, "Number of storage nodes that have it";
         "stored_at": Nullable(&Time), "Time of the upload";
         "needed_by": Integer, "Number of jobs, directories and tasks that use it";
-        "pinned_until": Nullable(&Time), "It is kept until then, even if unused";
+        "pinned_until": Nullable(&Time), "The file is kept until this time, even if unused";
     }
     pub PARTIAL_UPLOAD "PartialUpload" {
         "received": Integer, "Bytes received so far";
@@ -144,14 +144,14 @@ objects! {
         "state": Word(&["up", "draining", "lost"]), "State";
         "endpoint": Nullable(&Text), "Address for other nodes";
         "pid": Nullable(&Integer), "Process ID on its machine";
-        "is_leader": Flag, "It is the leading master";
-        "is_primary": Flag, "It is the primary load balancer";
-        "is_learner": Flag, "It is a master that does not vote yet";
+        "is_leader": Flag, "True for the leading master";
+        "is_primary": Flag, "True for the primary load balancer";
+        "is_learner": Flag, "True for a master that does not vote yet";
         "cpus": Float, "CPUs that a worker offers";
         "memory_bytes": Integer, "Memory that a worker offers";
         "silent_s": Float, "Seconds since its last heartbeat";
         "entries_behind": Integer, "Log entries that it has not received yet";
-        "chunks_running": Integer, "Chunks that run on it";
+        "chunks_running": Integer, "Chunks running on the node";
         "account": Nullable(&Text), "The only account that it works for";
         "sandbox": Nullable(&Text), "For a worker: full, user or none";
     }
@@ -165,7 +165,7 @@ objects! {
         "commit_index": Integer, "Index of the last committed log entry";
         "epoch": Integer, "Grows with each new primary load balancer";
         "primary": Nullable(&Text), "UUID of the primary load balancer";
-        "primary_index": Integer, "Index up to which it has followed the log";
+        "primary_index": Integer, "Index of the last log entry that the primary has followed";
         "jobs": JOB_TOTALS, "Numbers of jobs";
         "chunks": CHUNK_TOTALS, "Numbers of chunks";
         "files": Integer, "Number of stored files";
@@ -184,8 +184,8 @@ objects! {
         "total": Integer, "All jobs";
     }
     CHUNK_TOTALS "ChunkTotals" {
-        "running": Integer, "Chunks that run";
-        "waiting": Integer, "Chunks that wait";
+        "running": Integer, "Running chunks";
+        "waiting": Integer, "Waiting chunks";
         "ended": Integer, "Chunks that have ended";
     }
     WRONG_CLOCK "WrongClock" {

@@ -18,7 +18,7 @@ objects! {
         "height": Integer, "Number of the current block";
         "epoch": Integer, "Time of the ledger, in seconds since 1970";
         "seq": Integer, "Number of the last event";
-        "replayed": Flag, "The same command was executed before, and this is its first reply";
+        "replayed": Flag, "True if the command was already executed; the original reply is returned";
         "result": AnyObject, "The results of the action";
     }
     pub ENCODED "EncodedCommand" {
@@ -69,7 +69,7 @@ objects! {
         "protocols": Text, "Amount earned from research protocols";
         "agreements": Text, "Amount earned in the market";
         "reservations": Text, "Amount earned with reservations";
-        "sum": Text, "The three together";
+        "sum": Text, "Total of the three amounts";
         "due": Text, "The part that is not paid yet";
     }
     pub TOKEN "Currency" {
@@ -127,9 +127,9 @@ objects! {
         "price": Text, "Amount for a block";
         "max_length": LARGE, "Maximum length of an agreement, in blocks";
         "app_type": Text, "Kind of work; empty = any";
-        "tester": Flag, "It tests other workers too";
-        "deposit": Text, "Amount that it can lose";
-        "busy": Flag, "It is part of an agreement";
+        "tester": Flag, "True if it also tests other workers";
+        "deposit": Text, "Deposit that the worker can forfeit";
+        "busy": Flag, "True if it is in an agreement";
         "agreement": Nullable(&Text), "Address of that agreement";
         "uptime": Nullable(&Integer), "Share of the time that it was up, from 0 to 1000";
         "reputation": Map(&Integer), "Counters of its past agreements, and a score from 0 to 1000";
@@ -157,16 +157,16 @@ objects! {
         "port": Integer, "Port of the endpoint";
         "acked_at": Nullable(&Integer), "Block in which it accepted the agreement";
         "blocks_up": Integer, "Number of blocks in which it was up";
-        "chunks_agreed": Integer, "Chunks whose outputs were those of the majority";
-        "chunks_differed": Integer, "Chunks with other outputs";
+        "chunks_agreed": Integer, "Chunks whose outputs matched the majority";
+        "chunks_differed": Integer, "Chunks whose outputs differed from the majority";
         "verdict": Nullable(&Text), "pass or fail";
     }
     TESTER "AgreementTester" {
         "account": Text, "Account of the tester";
         "pubkey": Nullable(&Text), "Its public key, in hex";
         "since": Integer, "Block in which it was chosen";
-        "chunks_agreed": Integer, "Chunks whose outputs were those of the majority";
-        "chunks_differed": Integer, "Chunks with other outputs";
+        "chunks_agreed": Integer, "Chunks whose outputs matched the majority";
+        "chunks_differed": Integer, "Chunks whose outputs differed from the majority";
     }
     pub LETTER "Letter" {
         "id": Text, "Hash of the letter, in hex";
@@ -182,13 +182,13 @@ objects! {
     pub RESERVATION "Reservation" {
         "id": Integer, "Number";
         "json": Text, "The text that the customer has signed";
-        "data_reservation": AnyObject, "The same as an object";
+        "data_reservation": AnyObject, "The signed text, parsed as an object";
         "customer_tid": Integer, "Number of the customer's account";
         "customer_signature": Nullable(&Text), "The customer's signature, in hex";
         "next_action": Word(&NextAction::WORDS), "State";
-        "signatures_provision": List(&SIGNED), "Signatures that allow its provision";
+        "signatures_provision": List(&SIGNED), "Signatures that approve provisioning";
         "signatures_farmer": List(&SIGNED), "Signatures of the farmers";
-        "signatures_delete": List(&SIGNED), "Signatures that allow its deletion";
+        "signatures_delete": List(&SIGNED), "Signatures that approve deletion";
         "epoch": Integer, "Time of the registration, in seconds since 1970";
         "escrow": Text, "Amount that is locked";
         "results": List(&WORKLOAD_RESULT), "The state of each workload on each node";
@@ -205,7 +205,7 @@ objects! {
         "data_json": Text, "Further data as JSON text, such as the endpoint of a container";
         "signature": Text, "The node's signature in hex. Empty if the masters reported the result";
         "state": Word(&ResultState::WORDS), "State";
-        "message": Text, "A sentence for people";
+        "message": Text, "Human-readable message";
         "epoch": Integer, "Time, in seconds since 1970";
     }
     pub WORKLOAD "Workload" {
@@ -216,7 +216,7 @@ objects! {
         "created": Integer, "Time of the reservation, in seconds since 1970";
         "duration": LARGE, "Seconds until the end of the reservation";
         "signature": Text, "Always empty";
-        "to_delete": Flag, "The node has to delete it";
+        "to_delete": Flag, "True if the node must delete the workload";
     }
     pub FARM "Farm" {
         "farm_id": Integer, "Number";

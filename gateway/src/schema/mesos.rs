@@ -14,7 +14,7 @@ objects! {
         "hostname": Text, "Name of the worker";
         "port": Integer, "Port of its endpoint, or 5051";
         "pid": Text, "Its address as Mesos writes it";
-        "active": Flag, "It accepts work";
+        "active": Flag, "True if the worker accepts work";
         "registered_time": Nullable(&Float), "Always null";
         "resources": Map(&Float), "cpus, and mem in MiB. disk and gpus are 0";
         "used_resources": Map(&Float), "cpus in use. The others are 0";
@@ -39,7 +39,7 @@ objects! {
     DISPATCHER "MesosMaster" {
         "id": Text, "UUID of the load balancer";
         "hostname": Text, "Name of the load balancer";
-        "active": Flag, "It is up";
+        "active": Flag, "True if the load balancer is up";
         "attributes": PAIRS, "Its account, if it has one";
         "contributions": List(&CONTRIBUTION), "Its work for each researcher";
     }

@@ -15,7 +15,7 @@ objects! {
         "repository": Text, "The image";
         "name": Text, "Display name";
         "status": Word(&TaskStatus::WORDS), "State of the import";
-        "available": Flag, "It can be run";
+        "available": Flag, "True if the task can be run";
         "owner"?: Text, "The account that registered it. This field and those below are not in lists";
         "digest"?: Nullable(&Text), "BLAKE3 hash of the stored image, in hex";
         "size"?: Integer, "Bytes of the stored image";
@@ -63,7 +63,7 @@ objects! {
         "cpu_us": Nullable(&Integer), "CPU time in microseconds";
         "output_digest": Nullable(&Text), "Hash of the outputs. Null until it has succeeded, and while storage is not responding";
         "error": Nullable(&Text), "Why it failed";
-        "kill_requested": Flag, "It was killed";
+        "kill_requested": Flag, "True if the execution was killed";
     }
     pub STOPPED "StoppedResult" {
         "result_id": Integer, "Number of the result";

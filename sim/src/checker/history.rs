@@ -1,7 +1,7 @@
-//! Applies the entries on the masters' disks to a state of its own, and compares.
+//! Applies the entries on the masters' disks to a reference state, and compares the masters' states with it.
 //!
-//! Every master that has applied as many entries must have an equal state, applied entries must be on its disk, and
-//! ended chunks must stay as they ended.
+//! Masters at the same log index must have equal states, applied entries must be on disk, and an ended chunk must never
+//! change its state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ use crate::world::Machine;
 
 /// The leader considers a worker alive for this long after its last message.
 const GRACE: Duration = Duration::from_secs(5);
-/// The states are compared every so many entries, and after each start of a master.
+/// Number of entries between two comparisons of the states. They are also compared after each start of a master.
 const ENTRIES_PER_COMPARISON: u64 = 256;
 /// A failure lists at most this many of the jobs that have not ended.
 const STUCK_LISTED_MAX: usize = 3;
@@ -33,7 +33,7 @@ const STUCK_LISTED_MAX: usize = 3;
 /// An effect of an entry that allows a second run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// A living worker was declared lost with these chunks.
+    /// A live worker was declared lost while it held these chunks.
     Lost { job: JobId, range: ChunkRange },
     /// A success was accepted that had reached the leader only after its worker's boot had died.
     LateResult { job: JobId, range: ChunkRange },
@@ -51,8 +51,8 @@ struct LeaderTerm {
     /// `lost` messages about workers whose grace period has not ended, and when it ends. By load balancer boot and
     /// request.
     early_losses: BTreeMap<(BootNonce, u64), Instant>,
-    /// `lost` messages that were justified when they arrived first. Their entry may still be on its way into the log
-    /// when they arrive again.
+    /// `lost` messages that were justified when they first arrived. They may be repeated before their entry reaches the
+    /// log.
     accepted_losses: BTreeSet<(BootNonce, u64)>,
 }
 
@@ -80,7 +80,7 @@ pub struct History {
 impl History {
     pub fn on_master_start(&mut self, host: Host, shell: &MasterShell) {
         if self.state.group == 0 {
-            // The founding members are in no entry.
+            // No log entry lists the founding members.
             let founders: Vec<NodeId> = shell.core.state().members.keys().copied().collect();
             self.state = State::founded(&founders);
             self.state.set_copies(self.copies);
@@ -154,8 +154,8 @@ impl History {
         }
         let (index, term) = (shell.core.state().index, shell.core.term());
         for next in self.checked_to.get(&host).copied().unwrap_or(0) + 1..=index {
-            // Entries of a snapshot were applied by others, and the log may still contain the entries that it
-            // replaces.
+            // Entries covered by a snapshot were applied by other masters. The log may still contain the entries that
+            // it replaces.
             if next <= self.state.index && next <= shell.disk.snapshot_index {
                 continue;
             }
@@ -262,7 +262,7 @@ impl History {
                 self.records.on_ended(job, *range);
             }
         }
-        // Copies are deleted as soon as they are compared.
+        // Redundant copies of a job are deleted as soon as they are compared.
         let is_kept = self.state.jobs.contains_key(job);
         for range in ranges.iter().filter(|_| *state == ChunkState::Finished && is_kept) {
             self.check_finished(*job, *range, journal, machines);
@@ -336,7 +336,7 @@ impl History {
         metering::check_end(&self.state, &self.records, journal);
     }
 
-    /// Files with fewer copies than there could be.
+    /// Files with fewer copies than the available storage nodes allow.
     pub fn short_of_copies(&self, machines: &[Machine]) -> impl Iterator<Item = FileId> + '_ {
         let storages = machines.iter().filter(|machine| machine.role == Role::Storage).count();
         let copies = storages.min(self.copies as usize);

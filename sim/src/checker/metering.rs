@@ -1,4 +1,4 @@
-//! Checks the work in the ledger: the time of the accepted attempts of all finished chunks, and nothing else.
+//! Checks that the ledger records exactly the CPU time of the accepted attempts of all finished chunks.
 
 use ledger::ContributorRole;
 use master::core::state::State;

@@ -31,7 +31,7 @@ impl Records {
             .map(|(_, record)| record)
     }
 
-    /// Checks that the records of the masters and in segments are together the known ones.
+    /// Checks that the records on the masters and in segments together equal the recorded ones.
     pub fn check(&self, state: &State, machines: &[Machine]) {
         for (id, known) in &self.by_job {
             let Some(job) = state.jobs.get(id) else { continue };

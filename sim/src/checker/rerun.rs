@@ -1,4 +1,4 @@
-//! Checks that no chunk runs again without need.
+//! Checks that no chunk runs again unnecessarily.
 //!
 //! A second run is allowed in these cases: the worker was declared lost while alive; the result reached the leader
 //! only after the worker's boot had died; or a new primary assigned the chunk elsewhere, because its worker had been
@@ -16,7 +16,7 @@ use crate::process::{Journal, RunEntry};
 use crate::shell::{LoadBalancerShell, Process, WorkerShell};
 use crate::world::Machine;
 
-/// A worker that is silent for this long may be given up.
+/// A worker that is silent for this long may be declared lost.
 const GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
@@ -37,7 +37,7 @@ pub struct Reruns {
 /// The state of one load balancer.
 #[derive(Debug, Default)]
 struct LoadBalancerView {
-    /// Its epoch, and since when it has it. Two may believe to be primary.
+    /// Its epoch, and the time when it acquired it. Two load balancers may act as primary at the same time.
     epoch: Option<(u64, Instant)>,
     /// Log index that it has reached.
     index: u64,
@@ -91,7 +91,7 @@ impl Reruns {
         let (machine, view) = (&machines[from.0], self.views.entry(to).or_default());
         if view.epoch.is_some_and(|(epoch, _)| epoch == inventory.epoch) && machine.boot == inventory.boot {
             let epoch = inventory.epoch;
-            // One that was already used counts as well.
+            // An inventory that was already used also counts.
             if !view.has_inventory(machine, epoch) {
                 view.inventories.insert((from, machine.boots), (epoch, inventory.confirmed_index));
             }
@@ -154,7 +154,7 @@ impl Reruns {
         };
         let twin = journal.of_chunk(job, chunk).find(is_twin);
         assert!(twin.is_none(), "chunk {chunk} of job {job} runs twice at the same time on one worker: {twin:?}");
-        // A worker may not know yet that the job was canceled and forgotten.
+        // A worker may still start a chunk of a job that was canceled and forgotten.
         let is_blocked = history.state.jobs.get(&job).is_some_and(|job| job.dependencies.blocks(chunk));
         assert!(!is_blocked, "chunk {chunk} of job {job} starts before the job that it follows");
         let is_excused = self.may_rerun.contains(&(job, chunk));

@@ -1,4 +1,4 @@
-//! People who come and go: a client invites one after the other, each joins, uses the cluster, and is sent away.
+//! Guests test access control. A client invites one at a time; each joins, uses the cluster, and has its key revoked.
 
 use ledger::Name;
 use wire::{ACCESS_INVITE, ACCESS_JOIN, ACCESS_REVOKE, ChangeAccess, ClientKey, FixedPart, NodeId, Role};
@@ -12,7 +12,7 @@ enum Step {
     Invite,
     /// The guest registers a key.
     Join,
-    /// Somebody else tries the same invitation.
+    /// Another key tries to reuse the invitation.
     JoinAgain,
     /// The guest invites a worker.
     Use,
@@ -65,7 +65,7 @@ impl Guests {
         (fixed.frame(sender, &[]), key)
     }
 
-    /// The request was accepted or refused. Returns false if that is wrong.
+    /// Handles the answer to the current request. Returns false if it is not the expected one.
     pub fn on_answer(&mut self, is_accepted: bool) -> bool {
         self.is_waiting = false;
         let (next, is_allowed) = match self.step {

@@ -105,8 +105,7 @@ impl MasterDisk {
                 Written::Persist(ticket)
             }
             Write::Snapshot { ticket, index, bytes } => {
-                // Keep the newest, whichever was written last: a fetched snapshot may overtake one of the master's
-                // own.
+                // Keep the newest, whichever was written last: a fetched snapshot may overtake a local one.
                 if index >= self.snapshot_index {
                     self.durable.snapshot = Some(bytes);
                     self.snapshot_index = index;
@@ -175,7 +174,7 @@ impl MasterDisk {
         }
         if let Some(Write::Persist(persist)) = self.pending.pop_front() {
             self.torn = self.records(persist);
-            // Never all of it: the number of the write comes last.
+            // The write is never complete: its number comes last.
             self.torn.truncate(random.between(0, self.torn.len() as u64) as usize);
             if random.happens(500) {
                 self.torn.last_mut().into_iter().for_each(garble);

@@ -49,8 +49,8 @@ impl MasterShell {
         let limits = Limits {
             event_bytes_max: identity.event_bytes_max.unwrap_or(context.random.between(1_000, 200_000) as usize),
             log_entries_kept: context.random.between(0, 20),
-            // Small, so that short jobs have segments and the records sometimes exceed their limit. Each master has
-            // its own limits. If less than one batch fitted, the recovery would take too long.
+            // Small, so that short jobs have segments and the records sometimes exceed their limit. Each master has its
+            // own limits. A limit below one batch would make the recovery too slow.
             segment_chunks: context.random.between(2, 40) as u32,
             record_bytes_max: context.random.between(500, 20_000),
             ..Limits::default()
@@ -88,7 +88,7 @@ impl MasterShell {
                 (from, self.identity.nodes[host.0], frames.get(1).map_or(&[][..], |payload| payload));
             return self.step(Event::FromMaster { peer, from, frame, payload }, context);
         }
-        // A storage node, to which this master connected.
+        // The sender is a storage node that this master connected to.
         if network::server(host) == from {
             let storing = self.storing.as_mut().filter(|storing| storing.upload.to == host);
             if let (Some(storing), Ok(message)) = (storing, ToClient::decode(frame)) {

@@ -63,7 +63,7 @@ impl StorageShell {
 
     pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut Context<'_>) {
         let Some((first, content)) = frames.split_first() else { return };
-        // A storage node, to which this one connected.
+        // The sender is a storage node that this node connected to.
         let (host, _) = network::resolve(from);
         if network::server(host) == from && self.copying.iter().any(|copying| copying.to == host) {
             let message = ToClient::decode(first).expect("nodes send valid messages");

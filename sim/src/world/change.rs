@@ -74,7 +74,7 @@ pub enum Change {
 }
 
 impl World {
-    /// Crashes a machine whose program did so, and restarts it soon after.
+    /// Crashes a machine because of its program, and restarts it soon after.
     pub(super) fn crash_and_restart(&mut self, host: Host) {
         self.change(Change::Crash { host });
         self.plan(self.now + Duration::from_millis(500), Change::Restart { host });

@@ -79,7 +79,7 @@ impl Machine {
         }
     }
 
-    /// The disk of a master, also while its process is down.
+    /// The disk of a master, even while its process is down.
     pub fn master_disk(&self) -> Option<&MasterDisk> {
         match (&self.process, &self.disk) {
             (Some(Process::Master(shell)), _) => Some(&shell.disk),
@@ -95,7 +95,7 @@ impl Machine {
         self.is_corrupted = true;
     }
 
-    /// Deletes everything on a master's disk while the process is down, including the number of boots.
+    /// Deletes everything on a master's disk while the process is down, including the boot count.
     pub fn wipe(&mut self) {
         assert!(matches!(self.disk, Disk::Master(_)), "{} is not a stopped master", self.name);
         self.disk = Disk::Master(MasterDisk::default());

@@ -1,9 +1,10 @@
 //! Commands of load balancers: assign, retract, kill, and send an inventory.
 //!
-//! Commands with an older epoch than the newest seen are refused, because their sender is no longer primary. Assignments
-//! and retracts are numbered without gaps within an epoch. The next number is executed, an earlier one is only answered
-//! again, and a later one is ignored until the missing ones have arrived. A chunk that is already here is not queued
-//! again; a higher attempt of it means that the masters have settled the lower one.
+//! Commands with an older epoch than the newest seen are refused, because their sender is no longer primary.
+//! Assignments and retracts are numbered without gaps within an epoch. The next number is executed, an earlier one is
+//! acknowledged again but not executed, and a later one is ignored until the missing ones have arrived. A chunk that
+//! the worker already holds is not queued again. If it arrives with a higher attempt, the masters have settled the
+//! lower one.
 
 use wire::record::{ChunkItem, Seal, holding, records_bytes};
 use wire::running::encode_running;
@@ -81,7 +82,7 @@ impl Worker {
                     self.set_limits(request, now);
                 } else {
                     if let Err((code, detail)) = self.ensure_job(job, range, request, body, now, actions) {
-                        // A malformed job cannot be sent again, so the number counts as executed.
+                        // Resending would not fix a malformed job, so the command counts as executed.
                         if code == ErrorCode::Malformed {
                             self.assignment.seen = sequence;
                         }
@@ -247,7 +248,7 @@ impl Worker {
         if self.slots.within(job, range).next().is_none() {
             self.slots.stop_keeping(job);
         }
-        // Outputs are uploaded and reported even now: the masters keep them as remains of the chunk.
+        // Outputs of killed chunks are still uploaded and reported: the masters keep them as the chunk's remains.
         self.results.drop_range(job, range, |ended| ended.kept.is_none(), &mut self.jobs, now, actions);
         self.end_runs(|run| run.job == job && range.contains(run.chunk), Stop::Canceled, now, actions);
         self.assignment.confirmed_index = self.assignment.confirmed_index.max(kill.index);
@@ -280,7 +281,7 @@ impl Worker {
         }
     }
 
-    /// Sends a list of all chunks that are here. Before the registration, it is sent later.
+    /// Sends a list of all chunks that this worker holds. If it is not registered yet, the list is sent once it is.
     pub(super) fn send_inventory(&mut self, to: PeerId, actions: &mut Vec<Action>) {
         if !self.may_send_inventory(to) {
             return;
@@ -359,13 +360,13 @@ fn running_item(run: &SlotRun) -> ChunkItem {
     ChunkItem::new(run.job, ChunkRange::one(run.chunk), run.attempt, holding::RUNNING)
 }
 
-/// Whether a message with these items fits into one frame. It always does unless a load balancer has ignored the credit.
-/// Such a load balancer gets no answer.
+/// Whether a message with these items fits into one frame. It always does unless a load balancer has ignored the
+/// credit. In that case the message is not sent.
 fn fits_frame<T>(items: &[ChunkItem]) -> bool {
     size_of_val(items) + size_of::<T>() <= wire::limit::FRAME_SIZE_MAX
 }
 
-/// Merges items that continue the one before.
+/// Merges adjacent items that form one range.
 fn merged(items: impl Iterator<Item = ChunkItem>) -> Vec<ChunkItem> {
     let mut merged: Vec<ChunkItem> = Vec::new();
     for item in items {

@@ -10,10 +10,10 @@ use super::settings::{QUEUED_CHUNKS_MAX, UNCONFIRMED_MAX};
 
 /// Duration of the work that is queued for each slot.
 const QUEUED_TIME: Duration = Duration::from_millis(100);
-/// Chunks that are queued for each slot even if they take long.
+/// Minimum number of queued chunks per slot, however long they take.
 const QUEUED_PER_SLOT_MIN: u32 = 2;
-/// Divisors of the step from the mean towards a measurement. The mean rises fast and falls slowly: if it is too high, a
-/// slot may idle for a round trip; if it is too low, hundreds of long chunks are queued here.
+/// Smoothing divisors of the moving average. The mean rises fast and falls slowly: if it is too high, a slot may idle
+/// for a round trip; if it is too low, hundreds of long chunks are queued here.
 const SLOWER_WEIGHT: u64 = 2;
 const FASTER_WEIGHT: u64 = 32;
 
@@ -46,7 +46,7 @@ impl Pace {
         (wanted as u32).max(least)
     }
 
-    /// The credit while `live` chunks are queued or run and `unconfirmed` have ended.
+    /// The credit when `live` chunks are queued or running and `unconfirmed` chunks have ended.
     pub(super) fn credit(&self, slots: u32, live: u64, unconfirmed: usize, takes_more: bool) -> u32 {
         if !takes_more {
             return 0;
@@ -56,7 +56,7 @@ impl Pace {
         room.min(result_room) as u32
     }
 
-    /// An increase of credit by this much is sent at once.
+    /// The smallest increase of credit that is sent without delay.
     pub(super) fn credit_step(&self, slots: u32) -> u32 {
         (self.queue_max(slots) / 8).max(1)
     }

@@ -47,7 +47,7 @@ pub struct Parcel {
     pub is_refused: bool,
 }
 
-/// What the shell needs to run chunks of a job.
+/// The data that the shell needs to run chunks of a job.
 #[derive(Clone, PartialEq, Debug)]
 pub struct JobDetails {
     pub id: JobId,
@@ -134,7 +134,7 @@ pub enum Event<'a> {
         job: JobId,
         is_disk_full: bool,
     },
-    /// How programs have read their inputs so far. Sent with the next heartbeat or result.
+    /// Statistics of input reads so far. Sent with the next heartbeat or result.
     InputsCounted {
         counts: InputCounts,
     },
@@ -142,7 +142,7 @@ pub enum Event<'a> {
     InputMissed {
         run: u64,
     },
-    /// The same for an unknown run of the job.
+    /// Like `InputMissed`, but the affected run of the job is unknown.
     InputUnreadable {
         job: JobId,
     },
@@ -171,7 +171,7 @@ pub enum Event<'a> {
     Overfull {
         run: u64,
     },
-    /// Ask the masters. The shell chooses the number of the request.
+    /// Send a query to the masters. The shell chooses the request number.
     Ask {
         query: Query,
     },
@@ -198,7 +198,7 @@ pub enum Take {
 }
 
 impl Take {
-    /// What is collected of a run that failed.
+    /// Selects the outputs to collect from a failed run.
     pub fn of_failed(keep: Keep) -> Self {
         match keep {
             Keep::All => Self::Remains,
@@ -223,7 +223,7 @@ pub enum Action {
         to: PeerId,
         frame: Vec<u8>,
     },
-    /// The masters have answered or refused the question with this number.
+    /// The masters have answered or refused the query with this number.
     Answered {
         request: u64,
         answer: Result<MasterAnswer, String>,
@@ -239,7 +239,7 @@ pub enum Action {
     Disconnect {
         peer: PeerId,
     },
-    /// Keep the contacts for the next start.
+    /// Persist the contacts for the next start.
     Remember {
         contacts: Contacts,
     },
@@ -269,8 +269,8 @@ pub enum Action {
         /// Memory limit in bytes; 0 = none.
         memory: u64,
     },
-    /// Collect what the program of a run has written so far, while it continues, and upload it under the number `save`.
-    /// Answered by `Uploaded`, without a bundle if there is nothing new.
+    /// Upload a running program's outputs so far under the number `save`. Answered by `Uploaded`, without a bundle if
+    /// nothing has changed.
     Save {
         slot: SlotIndex,
         run: u64,
@@ -309,7 +309,7 @@ pub enum Action {
     Release {
         run: u64,
     },
-    /// Send at most `length` bytes that a run has written from `offset` on, or an empty answer if it has ended.
+    /// Send at most `length` bytes of a run's output from `offset`, or an empty answer if the run has ended.
     SendOutput {
         to: PeerId,
         slot: SlotIndex,
@@ -320,7 +320,7 @@ pub enum Action {
         /// The fixed part of the answer.
         answer: OutputRead,
     },
-    /// Pass input to a command that a user runs beside a run, and answer with its output. A new command is started.
+    /// Pass input to a session command (`zg job shell`) and answer with its output. Starts the command if it is new.
     Converse {
         to: PeerId,
         slot: SlotIndex,

@@ -34,7 +34,7 @@ pub(super) struct WorkerJob {
     pub(super) sandbox: SandboxLevel,
     /// True if the job has no program.
     pub(super) is_noop: bool,
-    /// It is a reserved container.
+    /// True if the job is a reserved container.
     pub(super) is_service: bool,
     pub(super) keep: Keep,
     /// Interval at which output directories are saved.
@@ -82,7 +82,7 @@ impl Jobs {
         job.idle_since = now;
     }
 
-    /// The job that has had no chunks here for the longest time.
+    /// The job that has been idle on this worker the longest.
     pub(super) fn longest_idle(&self) -> Option<JobId> {
         let idle = self.jobs.iter().filter(|(_, job)| job.held.is_empty() && job.staging != StagingState::Fetching);
         idle.min_by_key(|(id, job)| (job.idle_since, **id)).map(|(id, _)| *id)

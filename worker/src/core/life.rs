@@ -22,7 +22,7 @@ const SIGKILL: u8 = 9;
 const ALL_CHUNKS: ChunkRange = ChunkRange { first: 0, count: u32::MAX };
 
 impl Worker {
-    /// Handles a request in the seed's form: chunk 0 of a job with one chunk. Only its sender learns the result.
+    /// Handles a request in the seed's form: chunk 0 of a job with one chunk. The result goes only to the sender.
     pub(super) fn on_seed_request(
         &mut self,
         from: PeerId,
@@ -47,7 +47,7 @@ impl Worker {
             let detail = format!("{JOBS_MAX} jobs have chunks on this worker");
             return self.refuse(from, ErrorCode::Busy, kind, 0, id, &detail, actions);
         }
-        // The job is known if a load balancer has killed its chunk.
+        // The job may still be known, if a load balancer killed its chunk.
         if self.jobs.at(id).is_none() {
             match JobDetails::decode(request, body) {
                 Ok(details) => self.add_job(details, Some(from), now, actions),
@@ -63,8 +63,8 @@ impl Worker {
         actions.push(Action::Send { to, frame: status.seed_frame(self.settings.node, &[]) });
     }
 
-    /// Sends output of a running chunk or of a command beside it, or requeues the chunk. The answer is empty if the
-    /// requested attempt does not run here.
+    /// Sends output of a running chunk or of one of its session commands, or requeues the chunk. The answer is empty if
+    /// the requested attempt does not run here.
     pub(super) fn on_read_output(
         &mut self,
         from: PeerId,
@@ -111,10 +111,10 @@ impl Worker {
 
     pub(super) fn on_stage_failed(&mut self, id: JobId, is_disk_full: bool, now: Instant, actions: &mut Vec<Action>) {
         let Some(job) = self.jobs.at_mut(id) else { return };
-        // The next chunk of the job tries again.
+        // Staging is retried for the job's next chunk.
         job.staging = StagingState::Absent;
         if is_disk_full {
-            // The chunks are not to blame. Load balancers take them back if the disk stays full.
+            // A full disk must not fail the chunks. Load balancers retract them if it stays full.
             self.stage_queued(actions);
         } else {
             self.fail_queued(id, Cause::InputMissing, now, actions);
@@ -182,9 +182,9 @@ impl Worker {
         let job = self.jobs.at(job).expect("a job with chunks is known");
         let Some(limit) = job.time_limit else { return self.stop_time_limit(slot) };
         self.timers.set(Timer::TimeLimit(slot), started_at + limit);
-        // A signal at the start would end a program before it can handle it.
+        // A signal sent right at the start would kill the program before it can install a handler.
         let before = job.signal.map(|signal| Duration::from_millis(signal.before_ms)).filter(|before| *before < limit);
-        // A changed limit repeats the signal only if it postpones it.
+        // After the limit changes, the signal is sent again only if its new time is later.
         match before.map(|before| started_at + (limit - before)).filter(|at| !is_warned || now < *at) {
             Some(at) => self.timers.set(Timer::Signal(slot), at),
             None => self.timers.stop(Timer::Signal(slot)),
@@ -211,7 +211,8 @@ impl Worker {
         })
     }
 
-    /// Requests a tick if chunks without a program can end. Only a tick has the time for their results.
+    /// Requests a tick if chunks without a program are ready. Only a tick carries the wall time that their results
+    /// need.
     pub(super) fn expect_noops(&mut self, now: Instant) {
         if self.next_noop().is_some() {
             self.timers.set_earlier(Timer::Noops, now);
@@ -384,7 +385,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         RunEnd::OutOfMemory | RunEnd::OutputTooLarge => (None, Some(SIGKILL)),
     };
     let cause = match run.stop {
-        // These also hold if the program ended by itself before it was killed.
+        // These causes apply even if the program exited before it was killed.
         Stop::TimedOut => Cause::Timeout,
         Stop::Overfull => Cause::Policy,
         Stop::Requeued => Cause::Requeued,

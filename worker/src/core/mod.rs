@@ -60,7 +60,7 @@ enum Timer {
     Signal(SlotIndex),
     /// The time between SIGTERM and SIGKILL for the run in this slot.
     Grace(SlotIndex),
-    /// Saves what the run in this slot has written so far.
+    /// The next save of the outputs of the run in this slot.
     Save(SlotIndex),
 }
 
@@ -152,7 +152,7 @@ impl Worker {
             self.resend_all_results(now, actions);
         }
         if self.is_disk_low {
-            // Their inputs in the cache may be all that can be deleted.
+            // Drop idle jobs: their cached inputs may be the only space that can be freed.
             while let Some(idle) = self.jobs.longest_idle() {
                 self.remove_job(idle, actions);
             }
@@ -231,7 +231,7 @@ impl Worker {
             // Only peers that this worker has connected to may send the other messages.
             _ if !role.is_some_and(|role| kind.senders().contains(&role)) => {
                 let from_whom = role.map_or("a peer that it did not connect to", Role::word);
-                let detail = format!("a worker takes no {} from {from_whom}", kind.name());
+                let detail = format!("a worker does not accept {} from {from_whom}", kind.name());
                 self.refuse(from, ErrorCode::NotAllowed, Some(kind), 0, JobId::NIL, &detail, actions);
             }
             ToWorker::WorkerRequest(request, body) => self.on_worker_request(from, &request, body, now, actions),
@@ -269,7 +269,7 @@ impl Worker {
         self.send_credit_if_due(now, actions);
     }
 
-    /// A status with the fields about the worker itself. The caller adds those about its subject.
+    /// A status with only the worker's own fields set. The caller fills in the rest.
     fn status(&self) -> WorkerStatus {
         WorkerStatus {
             boot: self.settings.boot,

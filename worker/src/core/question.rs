@@ -1,4 +1,5 @@
-//! Questions of the shell to the masters. The leader gets them, and they are repeated with each heartbeat until it answers.
+//! Queries from the shell to the masters. They are sent to the leader, and repeated with each heartbeat until it
+//! answers.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use wire::{Answer, Error, ErrorCode, Query, bytes_text};
 use super::Worker;
 use super::event::{Action, MasterAnswer};
 
-/// The questions without an answer, by number.
+/// Unanswered queries, by number.
 #[derive(Debug, Default)]
 pub(super) struct Questions(BTreeMap<u64, Query>);
 
@@ -17,7 +18,7 @@ impl Worker {
         self.send_questions(query.request, actions);
     }
 
-    /// Sends the questions from number `first` on.
+    /// Sends the queries numbered `first` and higher.
     pub(super) fn send_questions(&self, first: u64, actions: &mut Vec<Action>) {
         let Some(leader) = self.masters.leader() else { return };
         for query in self.questions.0.range(first..).map(|(_, query)| *query) {
@@ -33,7 +34,7 @@ impl Worker {
         }
     }
 
-    /// A master has refused a question. If it may answer later, the question is repeated.
+    /// Handles a refused query. If the refusal is temporary, the query is repeated.
     pub(super) fn on_question_refused(&mut self, error: &Error, detail: &[u8], actions: &mut Vec<Action>) {
         let code = ErrorCode::from_number(error.code);
         let is_early =

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use wire::record::Seal;
 use wire::{ChunkRange, JobId};
 
-/// The assignment with which a chunk came.
+/// The assignment that delivered a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Origin {
     pub(super) epoch: u64,

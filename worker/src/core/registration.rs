@@ -1,4 +1,4 @@
-//! The servers that a worker talks to: the masters, and every load balancer that the settings or the masters name.
+//! The worker's connections to the masters and to every load balancer listed in the settings or by the masters.
 
 use wire::record::NodeRecord;
 use wire::{
@@ -10,7 +10,7 @@ use super::event::Action;
 use super::settings::{Server, Settings};
 use super::{Timer, Worker};
 
-/// A load balancer that there is, or should be, a connection to.
+/// A load balancer that this worker is connected to, or should be.
 #[derive(Debug)]
 struct Link {
     server: Server,
@@ -19,9 +19,9 @@ struct Link {
     /// The connection that was requested for it, established or not.
     attempt: Option<PeerId>,
     is_requested: bool,
-    /// True if the settings name it, so that it stays when the masters do not list it.
+    /// True if it is listed in the settings. It is then kept even if the masters do not list it.
     is_fixed: bool,
-    /// True if it has to get an inventory once this worker is registered.
+    /// True if an inventory must be sent to it once this worker is registered.
     wants_inventory: bool,
 }
 
@@ -45,7 +45,8 @@ impl LoadBalancers {
         self.links.iter().filter_map(|link| link.peer)
     }
 
-    /// Makes the load balancers those that the masters list, besides those of the settings. Returns the connections to end.
+    /// Updates the load balancers to the masters' list, keeping those from the settings. Returns the connections to
+    /// close.
     fn follow(&mut self, nodes: &[NodeRecord]) -> Vec<PeerId> {
         let listed: Vec<Server> = nodes.iter().filter(|node| node.role == Role::LoadBalancer).map(Server::of).collect();
         let mut left = Vec::new();
@@ -96,10 +97,10 @@ pub(super) fn master_link(settings: &Settings, now: Instant) -> MasterLink {
 }
 
 impl Worker {
-    /// The last messages, for the time when all programs have ended. No answer is expected.
+    /// The messages to send at shutdown, after all programs have ended. No answer is expected.
     ///
-    /// The load balancers learn that the chunks of this worker can run elsewhere. Without chunks, the worker also ends its
-    /// registration: the masters would list it as lost.
+    /// They let the load balancers reassign this worker's chunks. A worker without chunks also deregisters, so that the
+    /// masters do not list it as lost.
     pub fn farewell(&self) -> Vec<(PeerId, Vec<u8>)> {
         if !self.masters.is_registered() {
             return Vec::new();
@@ -123,8 +124,8 @@ impl Worker {
         self.load_balancers.contains(peer).then_some(Role::LoadBalancer)
     }
 
-    /// True if an inventory may go to this load balancer now. Otherwise it gets one after the registration, which says
-    /// up to which log index the results of earlier boots are settled.
+    /// True if an inventory may be sent to this load balancer now. Otherwise it is sent after registration, which
+    /// provides the log index up to which the results of earlier boots are settled.
     pub(super) fn may_send_inventory(&mut self, to: PeerId) -> bool {
         let is_settled = self.masters.is_registered() || self.settings.masters.is_empty();
         if let Some(link) = self.load_balancers.links.iter_mut().find(|link| link.peer == Some(to)) {
@@ -145,7 +146,7 @@ impl Worker {
         let is_it = |link: &&mut Link| link.server.endpoint == endpoint && link.attempt.is_none();
         match self.load_balancers.links.iter_mut().find(is_it) {
             Some(link) => link.attempt = Some(peer),
-            // It has left the masters' list meanwhile.
+            // The masters no longer list this load balancer.
             None => actions.push(Action::Disconnect { peer }),
         }
     }
@@ -211,7 +212,7 @@ impl Worker {
         self.send_to_load_balancers(self.idle_status(0), &[], actions);
     }
 
-    /// Sends the credit at the end of a turn if it has increased: at once if by much, otherwise after a delay.
+    /// Sends increased credit at the end of a turn: a large increase immediately, a small one after a delay.
     pub(super) fn send_credit_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let credit = self.credit();
         if credit <= self.pace.credit_sent {

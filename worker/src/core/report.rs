@@ -8,7 +8,7 @@ use super::{Timer, Worker};
 
 /// This many ready results are sent without waiting for more.
 const READY_COUNT_MIN: u64 = 64;
-/// Unconfirmed batches. Further results wait, and then go into larger batches.
+/// Maximum number of unconfirmed batches. Further results wait, and are then sent in larger batches.
 const BATCHES_MAX: usize = 64;
 
 impl Worker {
@@ -17,8 +17,8 @@ impl Worker {
         if self.results.ready_count == 0 || self.masters.leader().is_none() {
             return;
         }
-        // The first result after a pause and the last one do not wait: only short chunks end in quick succession, and
-        // only while chunks run or are queued.
+        // The first result after a pause and the last result are sent immediately. Waiting pays off only while short
+        // chunks end in quick succession and more are running or queued.
         let is_last = self.running_count() == 0 && self.queued_count() == 0;
         let due = self.results.sent_at.map_or(now, |at| at + self.settings.result_delay);
         if is_last || due <= now || self.results.ready_count >= READY_COUNT_MIN {
@@ -74,7 +74,8 @@ impl Worker {
         }
     }
 
-    /// True if storage may soon delete the files, because they are not in the log yet: they have to be uploaded again.
+    /// True if the receipts are so old that storage may soon delete the unrecorded files, which must then be uploaded
+    /// again.
     fn is_stale(&self, receipts_at: Option<Instant>, now: Instant) -> bool {
         receipts_at.is_some_and(|at| now.since(at) >= self.settings.receipt_age_max)
     }
@@ -118,7 +119,7 @@ impl Worker {
         }
     }
 
-    /// Sends the next two postponed batches, because the leader has accepted one. Its load thus grows step by step.
+    /// Sends the next two postponed batches after the leader has accepted one, so that its load grows gradually.
     fn resume_postponed(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.results.first_postponed().is_none() {
             return;

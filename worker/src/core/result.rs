@@ -74,7 +74,7 @@ impl EndedChunk {
     }
 }
 
-/// What the chunks of a batch have in common: job, state, attempt, epoch.
+/// The fields that all chunks of a batch share: job, state, attempt, epoch.
 pub(super) type BatchKey = (JobId, StatusState, u32, u64);
 
 /// The keys of a job's chunks in `Results::ended`. The range must not be empty.
@@ -86,10 +86,10 @@ fn keys(job: JobId, range: ChunkRange) -> RangeInclusive<(JobId, u32)> {
 #[derive(Debug)]
 pub(super) struct Batch {
     pub(super) job: JobId,
-    /// Those of its chunks whose results are still kept.
+    /// The chunks of the batch whose results are still kept.
     pub(super) chunks: ChunkSet,
     pub(super) frame: Vec<u8>,
-    /// Time at which it is sent again.
+    /// Time of the next resend.
     pub(super) due: Instant,
     pub(super) interval: Duration,
     /// True if its receipts were refused. When it is due, its outputs are uploaded again instead.
@@ -298,7 +298,7 @@ impl Results {
         seals
     }
 
-    /// The rest of the body of a batch of these chunks, and the numbers of files and runs in it.
+    /// Encodes the rest of the batch body for these chunks. Also returns the number of files and of runs in it.
     pub(super) fn encode(&self, job: JobId, chunks: &ChunkSet) -> (Vec<u8>, u32, u32) {
         let mut positions: BTreeMap<FileId, u32> = BTreeMap::new();
         let mut files = Vec::new();

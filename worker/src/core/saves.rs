@@ -1,8 +1,8 @@
-//! What programs have written so far, stored before they end. If the worker is lost, this is what remains of its runs.
+//! Saves: uploads of the partial outputs of running programs. They survive the loss of the worker.
 //!
-//! Standard output and error of a running program are saved every 30 s, and its output directory as often as the job asks
-//! for. When a worker starts again, it saves the files in the slots of its earlier process. The masters keep the latest
-//! save of each attempt until its result arrives.
+//! Standard output and error of a running program are saved every 30 s, and its output directory at the interval that
+//! the job sets. After a restart, a worker also saves the files that its previous process left in the slots. The
+//! masters keep the latest save of each attempt until the attempt's result arrives.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,11 @@ use wire::{
 use super::event::{Action, Parcel, SlotIndex};
 use super::{Timer, Worker};
 
-/// A run is saved again after this many times the duration of its last save, so that saving does not slow it down.
+/// The pause between two saves of a run is at least this multiple of the last save's duration, so that saving does not
+/// slow the run down.
 const PAUSE_FACTOR: u32 = 10;
 
-/// A run that an earlier process of this worker did not end.
+/// A run that was interrupted when the worker's previous process ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LeftRun {
     pub job: JobId,
@@ -33,13 +34,13 @@ pub struct LeftRun {
 #[derive(Clone, Debug)]
 struct Save {
     left: LeftRun,
-    /// The slot and number of a run that has not ended.
+    /// The slot and number of the run, if it is still running.
     running: Option<(SlotIndex, u64)>,
     begun_at: Instant,
     report: Option<Report>,
 }
 
-/// The message about a save whose outputs are stored.
+/// The message that reports a stored save to the masters.
 #[derive(Clone, Debug)]
 struct Report {
     batch: u64,
@@ -49,12 +50,12 @@ struct Report {
 
 #[derive(Debug, Default)]
 pub(super) struct Saves {
-    /// By the number of their outputs, which are numbered like runs.
+    /// Keyed by save number. Saves and runs share one number sequence.
     saves: BTreeMap<u64, Save>,
 }
 
 impl Saves {
-    /// Adds the runs of an earlier process. Their outputs have the numbers from 1 on.
+    /// Creates a save for each run that the previous process left, numbered from 1.
     pub(super) fn new(left: &[LeftRun], now: Instant) -> Self {
         let saves = left.iter().map(|left| Save { left: *left, running: None, begun_at: now, report: None });
         Self { saves: (1..).zip(saves).collect() }
@@ -88,7 +89,7 @@ impl Worker {
         self.saves.saves.insert(self.last_run, Save { left, running, begun_at: now, report: None });
     }
 
-    /// Reports the saves among these outputs, which are stored now.
+    /// Reports the saves among these newly stored outputs to the masters.
     pub(super) fn on_saves_stored(
         &mut self,
         file: Option<&StoredFile>,
@@ -127,7 +128,7 @@ impl Worker {
         self.send_saves(now, actions);
     }
 
-    /// Sends the reports that are not confirmed, each at most once in `resend_interval_min`.
+    /// Sends unconfirmed reports, each at most once per `resend_interval_min`.
     pub(super) fn send_saves(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let Some(leader) = self.masters.leader() else { return };
         for report in self.saves.saves.values_mut().filter_map(|save| save.report.as_mut()) {
@@ -138,7 +139,8 @@ impl Worker {
         }
     }
 
-    /// Handles the answer to a batch, if it is a save. `is_stale` = its outputs may have been deleted since they were stored.
+    /// Handles the masters' answer to a save; other batches are ignored. `is_stale` means that storage may have deleted
+    /// the outputs in the meantime.
     pub(super) fn on_save_answered(&mut self, batch: u64, is_stale: bool, now: Instant, actions: &mut Vec<Action>) {
         let Some(number) = self.saves.in_batch(batch) else { return };
         match self.saves.saves.get_mut(&number).filter(|save| is_stale && save.running.is_none()) {
@@ -162,7 +164,7 @@ impl Worker {
         }
     }
 
-    /// Drops the save of a run that has ended: its own record follows.
+    /// Drops the save of a run that has ended, because the run's result supersedes it.
     pub(super) fn drop_save(&mut self, run: u64, actions: &mut Vec<Action>) {
         let is_its = |(_, save): (&u64, &Save)| save.running.is_some_and(|(_, running)| running == run);
         let number = self.saves.saves.iter().find(|it| is_its(*it)).map(|(number, _)| *number);

@@ -4,15 +4,15 @@ use wire::{BootNonce, ClientKey, Duration, Executor, MasterAddress, NodeId, Peer
 
 use super::saves::LeftRun;
 
-/// Ended chunks whose results are not yet confirmed. At this limit, a worker's credit is 0.
+/// Maximum number of ended chunks with unconfirmed results. At this limit, the worker's credit is 0.
 pub const UNCONFIRMED_MAX: usize = 65_536;
-/// Chunks that a worker asks to queue, however short they are.
+/// Maximum number of queued chunks that a worker grants credit for, however short they are.
 pub const QUEUED_CHUNKS_MAX: u32 = 4096;
-/// Ranges in the queue. A worker answers further requests with `busy`.
+/// Maximum number of ranges in the queue. Further requests are answered with `busy`.
 pub const QUEUED_RANGES_MAX: usize = 8192;
-/// Jobs whose details a worker keeps.
+/// Maximum number of jobs whose details a worker keeps.
 pub const JOBS_MAX: usize = 512;
-/// Unanswered kills.
+/// Maximum number of unanswered kills.
 pub const KILLS_MAX: usize = 1024;
 
 /// A server to connect to.
@@ -38,18 +38,18 @@ pub struct Settings {
     pub slots: u32,
     /// Memory offered to chunks, in bytes.
     pub memory: u64,
-    /// What runs chunks in container images. `None` = this worker cannot run them.
+    /// The executor for chunks with a container image. `None` = this worker cannot run them.
     pub containers: Option<Executor>,
-    /// How other programs are separated from the machine.
+    /// The sandbox level of programs that run without a container.
     pub sandbox: SandboxLevel,
-    /// The connections to the masters of the settings, in their order.
+    /// Connections to the masters listed in the settings, in the same order.
     pub masters: Vec<(PeerId, MasterAddress)>,
     pub load_balancers: Vec<Server>,
     pub heartbeat_interval: Duration,
     /// Unconfirmed results are sent again after this interval, which doubles up to the maximum.
     pub resend_interval_min: Duration,
     pub resend_interval_max: Duration,
-    /// From SIGTERM to SIGKILL.
+    /// Time between SIGTERM and SIGKILL.
     pub kill_grace: Duration,
     /// Small increases of credit are sent to load balancers after this delay, many at once.
     pub room_delay: Duration,
@@ -61,7 +61,7 @@ pub struct Settings {
     pub receipt_age_max: Duration,
     /// Interval at which the standard output and error of running programs are saved.
     pub save_interval: Duration,
-    /// Runs of an earlier process, whose outputs are being uploaded. They have the numbers from 1 on.
+    /// Runs left by the previous process, whose outputs are being uploaded. Numbered from 1.
     pub left: Vec<LeftRun>,
 }
 

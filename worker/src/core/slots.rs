@@ -1,4 +1,4 @@
-//! The slots and their runs. A chunk starts if a slot, and the CPUs and memory that its job declares, are free.
+//! The slots and their runs. A chunk starts when a slot is free and enough CPUs and memory are available for it.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use wire::{ChunkRange, Instant, JobId};
 use super::event::SlotIndex;
 use super::queue::Origin;
 
-/// Slots for each CPU, because a chunk may need only a part of one.
+/// Number of slots per CPU. More than one, because a chunk may need only a fraction of a CPU.
 const RUNS_PER_CPU_MAX: u32 = 4;
 
 /// Resources that a running chunk needs.
@@ -22,12 +22,12 @@ pub(super) struct Need {
 /// Why a run was stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stop {
-    /// It was not stopped.
+    /// The run was not stopped.
     No,
     TimedOut,
-    /// It used the most of a disk that is almost full.
+    /// The disk was almost full, and this run used the most space.
     Overfull,
-    /// Its owner wants it to start again.
+    /// The job's owner requeued the chunk.
     Requeued,
     Canceled,
 }
@@ -43,9 +43,9 @@ pub(super) struct SlotRun {
     pub(super) need: Need,
     pub(super) started_at: Instant,
     pub(super) stop: Stop,
-    /// It has got the signal that precedes its time limit.
+    /// True once the warning signal before the time limit was sent.
     pub(super) is_warned: bool,
-    /// It could not read an input, or may have read wrong bytes.
+    /// True if the run could not read an input, or may have read wrong bytes.
     pub(super) missed_input: bool,
     /// Set when the program has ended, while the outputs are collected and the slot is cleaned.
     pub(super) result: Option<ChunkResult>,
@@ -57,7 +57,7 @@ pub(super) struct Slots {
     runs: Vec<Option<SlotRun>>,
     total: Need,
     used: Need,
-    /// Resources of reserved containers, also while these do not run.
+    /// Resources set aside for reserved containers, even while they are not running.
     kept: BTreeMap<JobId, Need>,
 }
 
@@ -72,12 +72,12 @@ impl Slots {
         self.total
     }
 
-    /// True if it fits on this worker when nothing else runs.
+    /// True if `need` fits on this worker when it is idle.
     pub(super) fn can_ever_fit(&self, need: Need) -> bool {
         need.cpus_milli <= self.total.cpus_milli && need.memory <= self.total.memory
     }
 
-    /// A free slot, if the free resources are enough. A job for which some are kept runs one chunk at a time.
+    /// Returns a free slot if enough resources are available. A job with reserved resources runs one chunk at a time.
     pub(super) fn fits(&self, job: JobId, need: Need) -> Option<SlotIndex> {
         let kept = self.kept.get(&job);
         if kept.is_some() && self.runs().any(|(_, run)| run.job == job) {
@@ -113,7 +113,8 @@ impl Slots {
         self.used.memory -= need.memory;
     }
 
-    /// Keeps resources for the runs of a job: nothing else starts until they are free. They may still be in use.
+    /// Reserves resources for a job's runs, even if other runs still use them. Other chunks start only if they fit
+    /// beside the reservation.
     pub(super) fn keep(&mut self, job: JobId, need: Need) {
         if !self.kept.contains_key(&job) {
             self.take(need);
@@ -121,7 +122,7 @@ impl Slots {
         }
     }
 
-    /// Frees the resources that are kept for a job, which must not run.
+    /// Frees a job's reserved resources. The job must have no running chunk.
     pub(super) fn stop_keeping(&mut self, job: JobId) {
         if let Some(need) = self.kept.remove(&job) {
             self.give_back(need);
@@ -145,7 +146,7 @@ impl Slots {
         self.runs[slot].as_mut().map(|run| (slot as SlotIndex, run))
     }
 
-    /// Marks the selected runs whose programs have not ended.
+    /// Sets `missed_input` on the selected runs whose programs are still running.
     pub(super) fn mark_missed_input(&mut self, is_selected: impl Fn(&SlotRun) -> bool) {
         for run in self.runs.iter_mut().flatten().filter(|run| run.result.is_none() && is_selected(run)) {
             run.missed_input = true;

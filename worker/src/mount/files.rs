@@ -1,4 +1,4 @@
-//! Answers lookups, opens and reads of the kernel, independent of the package that connects to it.
+//! Answers the kernel's lookups, opens and reads, independently of the FUSE library.
 //!
 //! Names and attributes are answered from memory. If a file is complete in the cache, the kernel reads the cache file
 //! directly where possible (passthrough). Otherwise the worker reads the bytes and sends them to the kernel, which
@@ -68,7 +68,7 @@ pub(super) struct FileServer<K: Kernel> {
     supplier: Supplier,
     /// Time limit of a read.
     read_timeout: Duration,
-    /// Processes and jobs that did not read their real inputs. Bounded by the current runs and jobs.
+    /// Processes and jobs that missed an input or may have read wrong data. Bounded by the current runs and jobs.
     pub(super) missed: Mutex<BTreeSet<Missed>>,
     /// Locked while results are listed.
     listing: Mutex<()>,
@@ -206,7 +206,7 @@ impl<K: Kernel> FileServer<K> {
         let file = open_file.content.file;
         let jobs: Vec<Missed> = self.inodes().jobs_with(file).map(Missed::Job).collect();
         {
-            // Both under one lock: a thread that finds the change already detected must also find who is affected.
+            // Hold one lock for both: a thread that sees the change as detected must also see the affected runs.
             let mut missed = lock(&self.missed);
             if open_file.is_changed.swap(true, Ordering::Relaxed) {
                 return;
@@ -229,7 +229,7 @@ impl<K: Kernel> FileServer<K> {
         if content.length == 0 {
             return self.opened(reply, OpenFile::new(inode, content, None, None, None), None);
         }
-        // Before reading the file's state: evicting the file would look like a change.
+        // Pin the file before reading its state: an eviction would look like a change.
         let pin = CachePin::new(&self.cache, content.file);
         if content.is_whole()
             && !self.cache.store().have(content.file)
@@ -389,7 +389,8 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(super) fn release(&self, number: u64) {
-        // Before removing it: a concurrent check of all open files must find either the file or its result.
+        // Check the file before removing it: a concurrent check of all open files must find either the file or its
+        // result.
         let open_file = lock(&self.open).files.get(&number).cloned();
         open_file.iter().for_each(|open_file| self.check_for_change(open_file));
         let Some(open_file) = lock(&self.open).files.remove(&number) else { return };
@@ -531,7 +532,7 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    /// Lists the results of neighbouring chunks, among them the one with this directory.
+    /// Lists the page of results that contains the chunk with this directory.
     fn list(&self, inode: u64, reader: u32) -> Result<(), i32> {
         // Other programs may be waiting for the same page.
         let _one_at_a_time = lock(&self.listing);

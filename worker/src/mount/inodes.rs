@@ -1,4 +1,4 @@
-//! The inodes of the mount: which names exist, and what they refer to.
+//! The inodes of the mount: its names and their targets.
 //!
 //! ```text
 //! 1 /                    2 by-id/<file uuid>          3 job/<job uuid>/<path of an input>
@@ -14,7 +14,7 @@
 //! numbers.
 //!
 //! Programs own their inputs, and run as the users of their accounts. The kernel keeps one owner for each inode, so the
-//! upper bits of the numbers that it gets are the position of the owner in a list.
+//! upper bits of each inode number passed to the kernel hold an index into the list of owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -32,10 +32,10 @@ pub const BY_ID: u64 = 2;
 pub const JOBS: u64 = 3;
 /// Smaller numbers are reserved.
 const FIRST: u64 = 16;
-/// The numbers that the kernel gets have the position of the owner from this bit on.
+/// Bit position of the owner index in the inode numbers passed to the kernel.
 const OWNER_SHIFT: u32 = 48;
 
-/// Splits a number that the kernel has: the bits of the owner, and the inode.
+/// Splits a kernel inode number into the owner bits and the inode.
 fn split(inode: u64) -> (u64, u64) {
     let owner = inode >> OWNER_SHIFT << OWNER_SHIFT;
     (owner, inode ^ owner)
@@ -65,7 +65,7 @@ pub struct PathTaken {
 /// Permission bits of an input that is not executable.
 const PLAIN: u32 = 0o644;
 
-/// The owner of one inode number, or of a range in the case of a tree.
+/// The object behind an inode number, or behind a range of numbers in the case of a tree.
 #[derive(Debug)]
 enum Inode {
     /// Sorted by name.
@@ -88,7 +88,7 @@ enum Inode {
     },
 }
 
-/// What an inode number refers to now.
+/// The current target of an inode number.
 enum Target<'a> {
     Directory(&'a [(Vec<u8>, u64)]),
     File {
@@ -99,7 +99,7 @@ enum Target<'a> {
     TreeEntry(&'a TreeInodes, &'a Entry),
     /// The directory of a chunk that is not listed yet.
     Unlisted,
-    /// With the inode of the first chunk.
+    /// A listing, with the inode of its first chunk.
     Listing(&'a Listing, u64),
 }
 
@@ -115,7 +115,7 @@ struct TreeInodes {
 
 #[derive(Debug)]
 struct JobInodes {
-    /// With the bits of its owner.
+    /// Includes the owner bits.
     inode: u64,
     directories: Vec<u64>,
     trees: BTreeSet<u64>,
@@ -387,7 +387,7 @@ impl InodeTable {
         shown.next().map(|(_, inode)| *inode)
     }
 
-    /// Returns what an inode number refers to, or `None` if it is not visible now.
+    /// Returns the target of an inode number, or `None` if it is not visible now.
     fn find(&self, inode: u64) -> Option<Target<'_>> {
         let (base, owner) = self.inodes.range(..=inode).next_back()?;
         match owner {
@@ -463,7 +463,7 @@ impl InodeTable {
         base
     }
 
-    /// Hides those of these trees that no job has.
+    /// Hides each of these trees unless a job uses it.
     fn hide_unused(&mut self, trees: &BTreeSet<u64>) {
         for base in trees {
             let is_used = self.jobs.values().any(|job| job.trees.contains(base));

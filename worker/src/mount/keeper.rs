@@ -68,7 +68,7 @@ pub enum MountError {
 pub(super) struct CurrentMount {
     /// Counted from 1.
     pub(super) number: u64,
-    /// Has an error once the kernel has closed the connection.
+    /// Polls with an error once the kernel has closed the connection.
     pub(super) device: OwnedFd,
     names: NameInvalidator,
 }
@@ -249,7 +249,7 @@ impl Watchdog {
     fn send_heartbeat(&mut self) -> bool {
         match self.heartbeats.write_all(b".") {
             Ok(()) => true,
-            // The watchdog is stopped. It reads the missed heartbeats when it continues.
+            // The watchdog is suspended. It reads the queued heartbeats when it resumes.
             Err(error) => error.kind() == io::ErrorKind::WouldBlock,
         }
     }

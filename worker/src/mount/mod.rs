@@ -37,8 +37,8 @@ pub use keeper::{MountError, MountSettings};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
 
-/// Withdrawn jobs that may be queued for the keeper. The kernel keeps the names of further ones until they are
-/// published again.
+/// Withdrawn jobs that may be queued for the keeper. If the queue is full, a job's name stays in the kernel's cache
+/// until the job is published again.
 const WITHDRAWN_MAX: usize = 4096;
 
 /// The mounted file system. Dropping it unmounts.
@@ -50,7 +50,7 @@ pub struct Mount {
 }
 
 impl Mount {
-    /// Unmounts what earlier processes left, and mounts.
+    /// Removes mounts left by earlier processes, then mounts the file system.
     pub fn open(settings: MountSettings, cache: Arc<dyn FileCache>, supplier: Supplier) -> Result<Self, MountError> {
         let inodes = InodeTable::new(settings.mtime_s, rustix::process::geteuid().as_raw());
         let server = Arc::new(FileServer::new(inodes, cache, supplier, settings.read_timeout));
@@ -81,8 +81,8 @@ impl Mount {
         self.server.check_open_files();
     }
 
-    /// Returns the processes and jobs that did not read their real inputs since the last call. They are recorded here
-    /// before the program receives the error.
+    /// Returns the processes and jobs that missed an input or may have read wrong data since the last call. They are
+    /// recorded here before the program receives the error.
     pub fn take_missed(&self) -> BTreeSet<Missed> {
         std::mem::take(&mut lock(&self.server.missed))
     }

@@ -32,7 +32,7 @@ fn prefix(node: NodeId) -> String {
     format!("ziggurat:{node}:")
 }
 
-/// Unmounts what earlier processes of the node left, and returns the paths.
+/// Removes mounts left by earlier processes of the node, and returns their paths.
 pub fn unmount_earlier(node: NodeId) -> io::Result<Vec<PathBuf>> {
     let mut removed = Vec::new();
     for _ in 0..STACKED_MAX {
@@ -44,7 +44,7 @@ pub fn unmount_earlier(node: NodeId) -> io::Result<Vec<PathBuf>> {
             removed.push(mount.path);
         }
     }
-    Err(io::Error::other("mounts of an earlier process reappear continuously"))
+    Err(io::Error::other("mounts of an earlier process keep reappearing"))
 }
 
 /// Returns the mount with this source.

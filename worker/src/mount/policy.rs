@@ -44,7 +44,7 @@ pub enum OpenMode {
     Wait,
 }
 
-/// How often a file is open in each mode.
+/// Number of open handles of a file in each mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct OpenCounts {
     pub passthrough: u32,
@@ -91,7 +91,7 @@ impl IdleFiles {
         }
     }
 
-    /// Removes and returns the least recently used one if there are more than `kept_max`.
+    /// Removes and returns the least recently used file if there are more than `kept_max`.
     pub fn pop_over(&mut self, kept_max: usize) -> Option<u64> {
         if self.times.len() <= kept_max {
             return None;

@@ -225,7 +225,7 @@ impl Filesystem for Handler {
 /// A mounted connection. Its threads run until it is unmounted.
 pub(super) struct Connection {
     session: BackgroundSession,
-    /// Has an error once the kernel has closed the connection.
+    /// Polls with an error once the kernel has closed the connection.
     device: OwnedFd,
 }
 
@@ -257,7 +257,7 @@ impl Connection {
         self.session.guard.is_finished()
     }
 
-    /// Returns the descriptor that has an error once the kernel has closed the connection.
+    /// Returns a descriptor that polls with an error once the kernel has closed the connection.
     pub(super) fn device(&self) -> io::Result<OwnedFd> {
         self.device.try_clone()
     }

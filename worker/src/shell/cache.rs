@@ -26,7 +26,7 @@ pub(super) struct Cache {
     needs: Mutex<JobNeeds>,
 }
 
-/// Which jobs need which files.
+/// The files that each job needs.
 struct JobNeeds {
     quota: Quota,
     jobs: BTreeMap<JobId, BTreeSet<FileId>>,
@@ -124,7 +124,7 @@ impl Cache {
                 Some(_) | None => return Err(io::Error::other("the file is not in the cache")),
             }
         }
-        Err(io::Error::other("the file changes continuously"))
+        Err(io::Error::other("the file keeps changing"))
     }
 
     /// Evicts some files that no job needs. Returns false if there are none.

@@ -18,8 +18,8 @@ use super::slots::CurrentRun;
 use crate::core::Take;
 use crate::directory_state::{DirState, directory_state};
 
-/// Moves the outputs of a run to the outbox as far as `take` says. Returns `None` if there are none. The slot must be
-/// cleaned afterwards. `is_untouched` says that the program has left no files in it.
+/// Moves the outputs that `take` selects to the outbox. Returns `None` if there are none. The slot must be cleaned
+/// afterwards. `is_untouched` means that the program left no files in the slot.
 pub(super) fn collect(
     slot: &Path,
     is_untouched: bool,
@@ -59,8 +59,8 @@ pub(super) fn collect(
     (!outputs.is_empty()).then_some(outputs)
 }
 
-/// What a running program has written since its last save, under the number `save`. Its files stay in place: if the run ends
-/// before they are read, the save is dropped.
+/// Collects a running program's output since its last save, under the number `save`. The files stay in place: if the
+/// run ends before they are read, the save is dropped.
 pub(super) fn collect_so_far(
     slot: &Path,
     current: &mut CurrentRun,
@@ -93,7 +93,7 @@ pub(super) fn collect_so_far(
     outputs
 }
 
-/// A line of the worker in a program's standard error.
+/// A line that the worker adds to a program's standard error.
 fn message(text: &str) -> Piece {
     Piece::Bytes(format!("zg: {text}\n").into_bytes())
 }
@@ -155,7 +155,7 @@ impl Collector<'_> {
         }
         let is_declared = !current.run.job.spec.outputs.is_empty();
         outputs.work = match &current.foreign_directory {
-            // Only declared outputs are taken from a directory that others may use too.
+            // Other programs may share this directory, so only declared outputs are taken.
             Some(_) if !is_declared => None,
             Some(foreign) if current.image.is_some() => Some(self.take_container_changes(foreign)?),
             Some(foreign) => {

@@ -32,7 +32,7 @@ const LIMITS: Limits = Limits { bytes_max: 256 << 30, entries_max: 4_000_000 };
 
 /// Directory of a slot that holds the container of its run.
 pub(super) const CONTAINER: &str = "container";
-/// Files in it: the settings for the runtime, and its log. They have the same names for a Docker Engine.
+/// Files in that directory: the runtime's settings and its log. A Docker Engine uses the same names.
 const SETTINGS: &str = engine::REQUEST;
 const LOG: &str = engine::LOG;
 /// Directories of a slot that belong to the user of its container.
@@ -40,7 +40,8 @@ const OWN: [&str; 4] = ["zg", "zg/out", "zg/work", "zg/tmp"];
 
 /// The runtime that is used without a Docker Engine.
 const RUNTIME: &str = "crun";
-/// Its arguments. It runs in the container's directory. It sees no control groups, since the slot has its own.
+/// Arguments of the runtime. It runs in the container's directory and sees no control groups, since the slot has its
+/// own.
 const RUNTIME_ARGUMENTS: [&CStr; 7] =
     [c"crun", c"--cgroup-manager=disabled", c"--root=state", c"--log=log", c"run", c"--bundle=.", c"chunk"];
 /// The runtime's state of a running container.
@@ -410,7 +411,8 @@ impl UnpackedImage {
     }
 }
 
-/// The settings of a process in the container at `at`: those of its program, with these arguments and a further variable.
+/// The settings for an additional process in the container at `at`: those of the main program, with these arguments and
+/// one more variable.
 fn beside(at: &Path, words: &[CString], variable: &CStr, has_terminal: bool) -> io::Result<Vec<u8>> {
     let mut settings: Value = serde_json::from_slice(&fs::read(at.join(SETTINGS))?)?;
     let mut process = settings["process"].take();
@@ -427,7 +429,7 @@ fn slot_name(slot: &Path) -> String {
     slot.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Gives a directory to the user that the container runs as.
+/// Makes the container's user the owner of a directory.
 fn give(path: &Path, user: &User) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     // The previous run may have had another user.
@@ -603,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn the_exit_code_of_the_runtime_tells_how_the_program_ended() {
+    fn the_exit_code_of_the_runtime_shows_how_the_program_ended() {
         let slot = tempfile::tempdir().expect("a directory");
         let ended = |code| program_end(slot.path(), code, None);
         assert_eq!(ended(1), Ok(RunEnd::Code(1)));

@@ -131,7 +131,7 @@ impl Directory {
         self.root.join("outbox").join(run.to_string())
     }
 
-    /// What earlier attempts of a run's chunk left.
+    /// Directory with the files left by earlier attempts of a run's chunk.
     pub(super) fn previous(&self, run: u64) -> PathBuf {
         self.root.join("previous").join(run.to_string())
     }
@@ -194,9 +194,9 @@ pub(super) fn move_away(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Gives a directory its mode again, without a default ACL.
+/// Restores a directory's mode and removes its default ACL.
 pub(super) fn restore_mode(path: &Path, mode: u32) -> io::Result<()> {
-    // Removing an ACL that does not exist costs more than asking.
+    // Checking for the ACL is cheaper than removing one that does not exist.
     if lgetxattr(path, DEFAULT_ACL, &mut [0_u8; 0]).is_ok() {
         let _ = lremovexattr(path, DEFAULT_ACL);
     }

@@ -16,7 +16,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 pub(super) struct DiskMonitor {
     root: PathBuf,
     pub(super) free_bytes_min: u64,
-    /// At the last measurement.
+    /// Free bytes at the last measurement.
     pub(super) free_bytes: u64,
     /// Time of the next measurement.
     pub(super) due: Instant,
@@ -31,7 +31,7 @@ impl DiskMonitor {
         self.free_bytes < self.free_bytes_min
     }
 
-    /// Disk space that a run must use to be killed for it, in bytes. A run that uses less is hardly the cause:
+    /// Minimum disk usage, in bytes, for which a run is killed. A run that uses less is unlikely to be the cause:
     /// another process on the machine may be filling the disk. The minimum shrinks with the free space.
     pub(super) fn held_bytes_min(&self) -> u64 {
         (self.free_bytes / 8).max(1 << 20)

@@ -1,7 +1,8 @@
 //! Mounts inputs, and detects runs that may have read wrong data.
 //!
 //! The mount may refuse a read or be unmounted while programs run, and the kernel reads some files without asking the
-//! worker. Therefore, when a run ends, the shell first checks whether it may have read anything but its real inputs.
+//! worker. Therefore, when a run ends, the shell first checks whether the run may have missed an input or read wrong
+//! data.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -68,8 +69,8 @@ impl Drop for Mounted {
 }
 
 impl Shell {
-    /// Checks whether runs read their real inputs, and reports to the core those that may not have. This happens
-    /// before the core learns that the `ended` runs have ended.
+    /// Reports to the core the runs that may have missed an input or read wrong data. Called before the `ended` runs
+    /// are reported.
     pub(super) fn check_inputs(&mut self, ended: &[(SlotIndex, SlotEvent)]) -> Result<(), ShellError> {
         let Some(mount) = self.mount.clone() else { return Ok(()) };
         let mut missed = Vec::new();
@@ -78,7 +79,7 @@ impl Shell {
             let Some(current) = &self.slots.at(*slot).current else { continue };
             has_inputs |= current.mount.is_some();
             if current.mount.is_some() && current.mount != mount.current() {
-                // It may have found no inputs, or lost them.
+                // The run may have started without its inputs, or lost them.
                 missed.push(Event::InputMissed { run: current.run.id });
             }
         }

@@ -1,7 +1,7 @@
-//! Runs that ended with the worker's process: a killed worker finds their outputs in the slots when it starts again.
+//! Runs interrupted by the death of the worker. After a restart, the worker collects their outputs from the slots.
 //!
-//! `slot/<n>/run` names the run of a slot. It is written about once a second, so that short runs cost nothing. It is only read after a restart. A machine that loses power may lose it, together
-//! with what the program has just written.
+//! `slot/<n>/run` names the run of a slot. It is written about once a second, so that short runs cost nothing. The file
+//! is read only after a restart. A power failure may lose it, along with the program's latest output.
 
 use std::fs::{self, File};
 use std::io;
@@ -80,7 +80,7 @@ pub(super) fn collect_left(directory: &Directory, now: WallTime) -> Vec<(LeftRun
             Ok(Some(read)) => read,
             Ok(None) => continue,
             Err(error) => {
-                tracing::warn!(slot = %slot.display(), %error, "cannot read which run was in this slot");
+                tracing::warn!(slot = %slot.display(), %error, "cannot read the run record of this slot");
                 continue;
             }
         };

@@ -1,4 +1,4 @@
-//! Lets helper threads ask the masters about jobs and their results. The main loop passes on the questions.
+//! Lets helper threads query the masters about jobs and their results. The main loop forwards the queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use wire::{DecodeError, JobId, QUERY_SEAL, Query, Reader, Subject};
 use super::{Shell, ShellError};
 use crate::core::{Event, MasterAnswer};
 
-/// Earlier attempts of a chunk whose files are used.
+/// Maximum number of earlier attempts of a chunk whose files are used.
 const ATTEMPTS_MAX: u32 = 100;
 
 type AnswerSender = mpsc::Sender<Result<MasterAnswer, String>>;
 
-/// A question, and where its answer goes.
+/// A query and the channel for its answer.
 pub(super) struct Question {
     query: Query,
     answer: AnswerSender,
 }
 
-/// Open questions, by number.
+/// Unanswered queries, by number.
 pub(super) type OpenQuestions = BTreeMap<u64, AnswerSender>;
 
 /// The sending end of a helper thread. Its methods wait until the masters have answered.
@@ -45,7 +45,7 @@ impl Masters {
         query: Query,
         decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
     ) -> Result<(Vec<T>, u64), String> {
-        let stops = |_| "the worker stops".to_owned();
+        let stops = |_| "the worker is stopping".to_owned();
         let (answer, answers) = mpsc::channel();
         let request = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
         let question = Question { query: Query { request, ..query }, answer };
@@ -72,7 +72,8 @@ impl Masters {
         Ok(records.pop().filter(|record| record.chunk == chunk))
     }
 
-    /// The segments of a job from the one with this chunk on. The masters also begin to store those that are missing.
+    /// The segments of a job, starting with the one that contains this chunk. The query also makes the masters store
+    /// missing segments.
     pub(super) fn segments(&self, job: JobId, first: u32) -> Result<Vec<SegmentRecord>, String> {
         let mut segments = Vec::new();
         let mut query = Query { flags: QUERY_SEAL, after: first.into(), ..Self::about(Subject::Segments, job) };
@@ -86,7 +87,7 @@ impl Masters {
         }
     }
 
-    /// What the attempts of a chunk before this one left, the earliest first.
+    /// The bundles left by the attempts of a chunk before `attempt`, oldest first.
     pub(super) fn previous(&self, job: JobId, chunk: u32, attempt: u32) -> Result<Vec<Bundle>, String> {
         let query = Query { after: u64::from(chunk) << 32, limit: ATTEMPTS_MAX, ..Self::about(Subject::Remains, job) };
         let (mut records, _) = self.ask(query, ChunkRecord::decode)?;
@@ -97,7 +98,7 @@ impl Masters {
 }
 
 impl Shell {
-    /// Passes the questions of helper threads to the core.
+    /// Passes queries from helper threads to the core.
     pub(super) fn take_questions(&mut self) -> Result<(), ShellError> {
         while let Ok(Question { query, answer }) = self.questions.try_recv() {
             self.open_questions.insert(query.request, answer);

@@ -37,7 +37,7 @@ impl Shell {
         let opens = opens.map(|(read, count)| (labels(&[("read", &read)]), count));
         to.counters(
             "worker_input_opens",
-            "Inputs opened by programs: past the worker (kernel passthrough) or through it.",
+            "Inputs opened by programs, with kernel passthrough or through the worker.",
             opens,
         );
         to.counter("worker_input_failures", "Failed opens and reads of inputs.", counts.reads_failed);

@@ -1,8 +1,9 @@
-//! Outputs of runs until they are confirmed, and how they are packed into a bundle.
+//! Holds the outputs of runs until they are confirmed, and packs them into bundles.
 //!
 //! A bundle consists of an index of the outputs, standard output, standard error, and the contents of the output files.
-//! Outputs are what a program left in its output directory, and what is new or changed in its working directory; with
-//! `--output`, only what the patterns match there. Notes at the end of standard error name what is not kept.
+//! The output files are all files in the output directory, plus new or changed files in the working directory. With
+//! `--output`, only matching files are taken from the working directory. Notes at the end of standard error list the
+//! files that were not kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -20,7 +21,7 @@ use super::outputs::{Output, Outputs, file_entry, names_in};
 use super::program::ChunkRun;
 use crate::slot::SLOT;
 
-/// Maximum number of links that are followed one after the other, as in Linux.
+/// Maximum length of a chain of symbolic links, as in Linux.
 const LINKS_MAX: usize = 40;
 /// Bytes of standard output and error that are kept if storage has no room for more.
 const HEADS_SIZE_MAX: u64 = 32 * 1024;
@@ -54,11 +55,11 @@ pub(super) struct RunOutputs {
     pub(super) out: Option<PathBuf>,
     /// The former working directory, or another directory that contains the declared outputs.
     pub(super) work: Option<PathBuf>,
-    /// The job's inputs, to which links in these directories may lead.
+    /// Directory of the job's inputs. Links among the outputs may point there.
     pub(super) inputs: PathBuf,
     /// True if the program succeeded. Otherwise, declared outputs may be missing.
     pub(super) is_success: bool,
-    /// Files and directories that `work` may contain and the program must not see.
+    /// Paths hidden from the program, which `work` may contain.
     pub(super) hidden: Vec<PathBuf>,
     /// The run's outbox directory, if it exists.
     pub(super) directory: PathBuf,
@@ -80,14 +81,14 @@ pub(super) struct PackedOutputs {
 }
 
 impl PackedOutputs {
-    /// Bytes.
+    /// Length in bytes.
     pub(super) fn length(&self) -> u64 {
         let bundle = &self.bundle;
         bundle.index_length + bundle.stdout_length + bundle.stderr_length + bundle.outputs_length
     }
 }
 
-/// Why outputs are not accepted.
+/// The reason why outputs are refused.
 enum Refusal {
     /// A declared output is missing. The others are kept.
     Incomplete(String),
@@ -118,7 +119,7 @@ impl RunOutputs {
         self.stdout.is_empty() && self.stderr.is_empty() && !self.has_files()
     }
 
-    /// True if there is more than standard output and error, or may be.
+    /// True if there may be output files besides standard output and error.
     pub(super) fn has_files(&self) -> bool {
         self.out.is_some() || self.work.is_some() || self.failure.is_some()
     }
@@ -153,12 +154,12 @@ impl RunOutputs {
         }
     }
 
-    /// Packs only the streams, with a note `why` the rest is missing.
+    /// Packs only the streams. `why` is added as a note that explains the missing files.
     pub(super) fn pack_streams(&self, why: String, output_size_max: u64) -> PackedOutputs {
         self.without_outputs(Vec::new(), why, self.size_max(output_size_max))
     }
 
-    /// Packs only the first part of the streams, with a note `why` the rest is missing.
+    /// Packs only the beginning of each stream. `why` is added as a note that explains the truncation.
     pub(super) fn pack_heads(&self, why: String) -> PackedOutputs {
         self.without_outputs(Vec::new(), why, HEADS_SIZE_MAX)
     }
@@ -177,8 +178,7 @@ impl RunOutputs {
     /// Builds the bundle. `stdout` is the hash of standard output, or `None` if the index is left out.
     fn bundle(&self, mut found: Outputs, stdout: Option<Hash>, is_refused: bool, size_max: u64) -> PackedOutputs {
         let (stdout_length, stderr_length) = (length_of(&self.stdout), length_of(&self.stderr));
-        // A stream gets more than half of the space only if the other one leaves it, so that neither displaces the
-        // other.
+        // Each stream gets at least half of the space, and more only if the other does not need its half.
         let stdout_kept = stdout_length.min(size_max - stderr_length.min(size_max / 2));
         let stderr_kept = stderr_length.min(size_max - stdout_kept);
         for (stream, kept, length) in [("output", stdout_kept, stdout_length), ("error", stderr_kept, stderr_length)] {
@@ -268,7 +268,7 @@ impl RunOutputs {
                 changes = Outputs::default();
             }
         }
-        // What the patterns have found is there twice.
+        // Drop duplicates of the files that the patterns matched.
         changes.outputs.retain(|output| spec.outputs.is_empty() || !found.names.contains(&output.entry.name));
         self.settle_links(found, &changes.outputs)?;
         if let Some(why) = found.excess(streams, size_max) {
@@ -322,8 +322,8 @@ impl RunOutputs {
         Ok(())
     }
 
-    /// Decides what becomes of each link: it stays if its target is kept too, here or in `others`, and becomes the file
-    /// that it leads to otherwise.
+    /// Resolves the links among the outputs. A link stays a link if its target is also kept, in `found` or in `others`.
+    /// Otherwise it is replaced by the file that it points to, if possible.
     fn settle_links(&self, found: &mut Outputs, others: &[Output]) -> io::Result<()> {
         let is_link = |output: &Output| output.entry.kind == EntryKind::Symlink;
         if !found.outputs.iter().any(is_link) {
@@ -351,7 +351,8 @@ impl RunOutputs {
         Ok(())
     }
 
-    /// Returns where the target of a link is now: its directories were moved after the run. `None` if it is elsewhere.
+    /// Returns the current path of a link's target, since the run's directories were moved after it ended. `None` if
+    /// the target is outside them.
     fn target(&self, link: &Path, target: &[u8]) -> Option<PathBuf> {
         let target = Path::new(OsStr::from_bytes(target));
         // Without a sandbox, programs see the slot's real path.
@@ -367,13 +368,13 @@ impl RunOutputs {
         }
     }
 
-    /// Follows links until there is none. Returns only files that the program may have written, and its inputs.
+    /// Follows a chain of links to its end. Returns only inputs and files that the program may have written.
     fn follow(&self, mut path: PathBuf) -> Option<PathBuf> {
         for _ in 0..LINKS_MAX {
             if fs::symlink_metadata(&path).is_err()
                 && let Ok(name) = path.strip_prefix(self.directory.join("work"))
             {
-                // An unchanged input is only in the layer below.
+                // An unchanged input exists only in the overlay's lower layer.
                 path = self.inputs.join(name);
             }
             if !fs::symlink_metadata(&path).ok()?.is_symlink() {
@@ -387,11 +388,11 @@ impl RunOutputs {
     }
 }
 
-/// Finds what is new or changed in the working directory.
+/// Finds new and changed files in the working directory.
 fn find_changes(work: &Path, inputs: &BTreeSet<Vec<u8>>, changes: &mut Outputs) -> io::Result<()> {
     for name in names_in(work)? {
         let path = work.join(OsStr::from_bytes(&name));
-        // Without a sandbox, links show the inputs.
+        // Without a sandbox, inputs appear as symbolic links.
         let is_input = inputs.contains(&name) && fs::symlink_metadata(&path)?.is_symlink();
         if !is_input {
             changes.add(&path, name)?;
@@ -413,7 +414,7 @@ fn clean(path: &Path) -> PathBuf {
     clean
 }
 
-/// The target of a link at `from` that leads to `to`, both relative to the same directory.
+/// The relative target for a link at `from` that points to `to`. Both paths are relative to the same directory.
 fn relative(from: &[u8], to: &[u8]) -> Vec<u8> {
     let names = |path| <[u8]>::split(path, |byte| *byte == b'/').collect::<Vec<_>>();
     let (from, to) = (names(from), names(to));
@@ -588,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_program_leaves_in_its_working_directory_never_makes_it_fail() {
+    fn undeclared_files_in_the_working_directory_never_fail_a_chunk() {
         let dir = tempfile::tempdir().expect("a directory");
         let work = dir.path().join("work");
         fs::create_dir(&work).expect("created");

@@ -141,7 +141,7 @@ impl Outputs {
         Ok(())
     }
 
-    /// Why these outputs cannot be kept, besides `others` bytes.
+    /// Returns the limit that these outputs exceed, if any. `others` is the number of bytes already used.
     pub(super) fn excess(&self, others: u64, size_max: u64) -> Option<String> {
         let length = self.length + others;
         if self.is_too_deep {

@@ -97,7 +97,7 @@ pub(super) struct SlotPlace<'a> {
     pub(super) path: &'a Path,
     /// True if programs see its subdirectory `zg` as `/zg`.
     pub(super) has_sandbox: bool,
-    /// See `StartProgram`.
+    /// See `StartProgram::changes`.
     pub(super) changes: u64,
     pub(super) cpus: &'a [u32],
     pub(super) output_size_max: u64,
@@ -190,7 +190,7 @@ impl BaseEnvironment {
             linked.map_err(|error| format!("cannot link the inputs: {error}"))?;
         }
         if let Some(image) = image {
-            // The client shows the same name: see `container_id` of chunk details.
+            // The client displays the same name as `container_id` in a chunk's details.
             let name = format!("{}.{}.{}", job.number, run.chunk, run.attempt);
             return image.contain(start, spec, &name, slot.path, directory);
         }
@@ -203,8 +203,8 @@ impl BaseEnvironment {
         Ok(start)
     }
 
-    /// Returns the command that a user runs beside this run, with the same files, variables and rights. `slot` is the slot's
-    /// directory, and whether programs see it as `/zg`.
+    /// Returns the session command for this run, with the same files, variables and rights as its program. `slot` holds
+    /// the slot's directory and whether programs see it as `/zg`.
     pub(super) fn join(
         &self,
         run: &ChunkRun,

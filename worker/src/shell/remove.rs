@@ -1,4 +1,4 @@
-//! Deletes directory trees, whatever a program has done to them.
+//! Deletes directory trees, regardless of their depth and permissions.
 
 use std::ffi::OsString;
 use std::fs::{self, Permissions};

@@ -1,4 +1,4 @@
-//! Inputs that other jobs have made. Their stored bytes are shown where they are, and nothing is copied.
+//! Inputs that are results of other jobs. Their stored bytes are used in place, without copying.
 
 use std::thread;
 use std::time::Duration as StdDuration;
@@ -16,16 +16,16 @@ use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{Placed, StoredReader, compose, outputs_of, restore};
 
-/// Pause between two questions whether the masters have stored the records of an array.
+/// Interval of polling the masters until they have stored the records of an array.
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
 
 impl Stager {
-    /// The inputs that other jobs have made, as programs of this job see them. `chunk` is the one that is about to start, if
-    /// each chunk has inputs of its own.
+    /// Returns the results of other jobs that are inputs of this job. If each chunk has its own inputs, `chunk` is the
+    /// one about to start.
     pub(super) fn result_files(&self, job: &JobDetails, chunk: Option<u32>) -> Result<Vec<InputFile>, String> {
         let number = chunk.map(|chunk| job.spec.array.number(chunk));
         let file = |wanted: &ResultInput| {
-            let masters = self.context.masters.as_ref().ok_or("this worker knows no masters")?;
+            let masters = self.context.masters.as_ref().ok_or("this worker has no masters configured")?;
             let other = masters.job(wanted.job)?;
             self.result_file(masters, &other, wanted, number)
                 .map_err(|why| format!("{} of job {}: {why}", bytes_text(&wanted.to), other.number))
@@ -107,7 +107,7 @@ impl Stager {
         record.ok_or_else(|| format!("the record of chunk {chunk} is missing"))
     }
 
-    /// All results of an array. They are listed when a program looks at them.
+    /// All results of an array. They are listed when a program accesses them.
     fn array_results(&self, masters: &Masters, job: &JobRecord, to: &[u8]) -> Result<InputFile, String> {
         loop {
             let (id, array) = (job.job, job.array.clone());

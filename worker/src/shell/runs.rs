@@ -63,12 +63,12 @@ impl Shell {
         let current = CurrentRun { image, foreign_directory, cpus, ..CurrentRun::new(run, level) };
         self.slots.at(index).current = Some(current);
         let Some(order) = order else { return self.try_start(index) };
-        // If they do not arrive in time, the program starts without them.
+        // If the files do not arrive in time, the program starts without them.
         self.retries.insert(index, (self.now + FILES_WAIT, Retry::Start));
         self.run_stager.push(order);
     }
 
-    /// The files of a run are here, or its inputs cannot be fetched.
+    /// Handles the result of staging a run: its files are ready, or its inputs could not be fetched.
     pub(super) fn on_run_staged(&mut self, run: u64, result: Result<bool, String>) -> Result<(), ShellError> {
         let waits = |slot: &SlotIndex| matches!(self.retries.get(slot), Some((_, Retry::Start)));
         let Some(slot) = self.slots.slot_of(run).filter(waits) else {
@@ -260,7 +260,7 @@ impl Shell {
             self.slots.current(index).note = Some(note.to_owned());
         }
         if end != RunEnd::Code(0) {
-            // It may have failed because it filled the disk.
+            // The run may have failed because it filled the disk.
             self.check_disk()?;
         }
         self.exited(run, end, usage)
@@ -281,7 +281,7 @@ impl Shell {
             let pause = TRY_PAUSE * (1 << current.tries.min(TRIES_MAX));
             current.tries += 1;
             current.not_started = Some(message);
-            // It may lead to a container that has not started.
+            // Close the port: its container has not started.
             current.port = None;
             self.retries.insert(slot, (self.now + pause, Retry::Start));
             return Ok(());
@@ -318,7 +318,7 @@ impl Shell {
             slot.touch();
         }
         if is_recorded && let Some(Err(error)) = slot.record.as_ref().map(RunRecord::clear) {
-            tracing::warn!(%error, "cannot write which run is in a slot");
+            tracing::warn!(%error, "cannot record the run of a slot");
             slot.record = None;
         }
         let is_kept = outputs.is_some();
@@ -336,7 +336,7 @@ impl Shell {
         self.clean(index, run, is_kept);
     }
 
-    /// Uploads what a running program has written so far, under the number `save`.
+    /// Uploads a running program's outputs so far under the number `save`.
     pub(super) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
         let slot = self.slots.at(index);
         let current = slot.current.as_mut().expect("only a run in a slot is saved");

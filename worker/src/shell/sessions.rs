@@ -1,8 +1,8 @@
-//! Commands that users run beside the program of a chunk (`zg job shell`).
+//! Sessions: commands that users run alongside a chunk's program (`zg job shell`).
 //!
-//! Such a command has a terminal of its own if its user has one, and otherwise pipes, so that all bytes pass unchanged.
-//! Their buffers in the kernel hold input and output until the program or the user asks for more, so a session needs no
-//! thread. A repeated request changes nothing: it names the positions of its input and of the output that it wants.
+//! A command gets a terminal if its client has one. Otherwise it gets pipes, so that all bytes pass unchanged. The
+//! kernel buffers input and output until they are read, so a session needs no thread. Requests are idempotent: each
+//! carries the offset of its input and the offset of the output to return.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -25,11 +25,11 @@ use wire::{
 use super::Shell;
 use crate::core::SlotIndex;
 
-/// Sessions that a worker has at once.
+/// Maximum number of concurrent sessions on a worker.
 const SESSIONS_MAX: usize = 64;
-/// Time without requests after which a session ends: its client is gone.
+/// A session ends after this time without a request, because its client is assumed to be gone.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// How long output is awaited after the end of a command.
+/// How long to wait for more output after a command has ended.
 const REST_TIME: Duration = Duration::from_millis(200);
 
 /// All sessions, by number.
@@ -56,13 +56,13 @@ struct Session {
     input: Option<File>,
     /// Standard output and error, or the terminal.
     outputs: Vec<SessionOutput>,
-    /// The program's end of the terminal, until the program has opened it. The terminal would count as closed.
+    /// The program's end of the terminal. Held until the program has opened it, or the terminal would count as closed.
     other: Option<OwnedFd>,
     /// Named pipes that the program has not opened yet.
     pipes: NamedPipes,
     has_started: bool,
     size: (u16, u16),
-    /// Number of input bytes taken.
+    /// Number of input bytes passed to the command.
     taken: u64,
     exit_code: Option<u8>,
     /// Time of the first request after the command has ended.
@@ -73,13 +73,13 @@ struct Session {
 #[derive(Debug)]
 struct SessionOutput {
     file: File,
-    /// What the client may not have received, and its position.
+    /// Output that the client has not acknowledged yet, and its offset.
     unread: Vec<u8>,
     position: u64,
 }
 
 impl Shell {
-    /// Returns the answer to a request of a session, and starts its command if it is new.
+    /// Answers a session request, and starts the command if the session is new.
     pub(super) fn converse(
         &mut self,
         (slot, run): (SlotIndex, u64),
@@ -90,7 +90,7 @@ impl Shell {
     ) -> Vec<u8> {
         let node = answer.worker_uuid;
         let is_new = !self.sessions.by_number.contains_key(&request.session);
-        // Otherwise the worker has restarted, or the client was silent for too long.
+        // An unknown session without this flag means that the worker has restarted or the session has timed out.
         let may_start = request.flags & SESSION_STARTS != 0;
         if !self.slots.is_running(slot, run) || (is_new && !may_start) {
             return OutputRead { request: answer.request, ..OutputRead::DEFAULT }.frame(node, b"");
@@ -159,11 +159,11 @@ impl Sessions {
         now: Instant,
     ) -> Result<SessionStreams, String> {
         if self.by_number.len() >= SESSIONS_MAX {
-            // Their clients may never read the rest of their output.
+            // Drop ended sessions: their clients may never read the remaining output.
             self.by_number.retain(|_, session| session.exit_code.is_none());
         }
         if self.by_number.len() >= SESSIONS_MAX {
-            return Err(format!("{SESSIONS_MAX} sessions are open on this worker"));
+            return Err(format!("too many sessions on this worker: the limit is {SESSIONS_MAX}"));
         }
         let (session, streams) = match request.rows {
             0 => Session::with_pipes(&directory.join(format!("session-{}", request.session)), (slot, run), now),
@@ -174,7 +174,7 @@ impl Sessions {
         Ok(streams)
     }
 
-    /// Takes input and returns output. `answer` is completed.
+    /// Passes input to the command, returns its output, and fills in `answer`.
     fn converse(
         &mut self,
         request: &ReadOutput,
@@ -190,7 +190,7 @@ impl Sessions {
         let output = &mut session.outputs[position];
         let is_closed = output.read(request.offset);
         let ended_at = session.exit_code.map(|_| *session.ended_at.get_or_insert(now));
-        // Processes that the command has left may keep its output open.
+        // Background processes of the command may keep its output open.
         let is_complete = is_closed || ended_at.is_some_and(|at| now.since(at) >= REST_TIME);
         let length = output.position + output.unread.len() as u64;
         let asked = output.unread.len().min(request.length as usize);
@@ -199,7 +199,7 @@ impl Sessions {
         (OutputRead { length, taken: session.taken, ended, ..answer }, output.unread[..asked].to_vec())
     }
 
-    /// The command has started, or ended with an exit code.
+    /// Records that the command has started or, if there is an exit code, ended.
     pub(super) fn on_joined(&mut self, session: u64, exit_code: Option<u8>) {
         if let Some(session) = self.by_number.get_mut(&session) {
             session.has_started = true;
@@ -225,14 +225,14 @@ impl Session {
     fn with_pipes(name: &Path, place: (SlotIndex, u64), now: Instant) -> io::Result<(Self, SessionStreams)> {
         let pipes = ["in", "out", "err"].map(|stream| name.with_extension(stream));
         let named = NamedPipes(pipes.to_vec());
-        // Opened for both directions, so that this does not wait for the program.
+        // Open for reading and writing, so that the call does not block until the program opens the pipe.
         let both = |path: &Path| File::options().read(true).write(true).open(path);
         let mut held = Vec::new();
         for pipe in &pipes {
             mknodat(CWD, pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0)?;
             held.push(both(pipe)?);
         }
-        // Outputs are then only read, since they end when no program has them open for writing.
+        // Reopen the outputs read-only: a pipe reports its end only when no process has it open for writing.
         let outputs = vec![File::open(&pipes[1])?, File::open(&pipes[2])?];
         let path = |path: &Path| CString::new(path.as_os_str().as_bytes()).map_err(io::Error::other);
         let streams = SessionStreams { input: path(&pipes[0])?, outputs: [path(&pipes[1])?, path(&pipes[2])?] };
@@ -264,12 +264,13 @@ impl Session {
         if self.size != size {
             self.size = size;
             let (ws_row, ws_col) = size;
-            // Without it, the program assumes a usual size.
+            // If this fails, the program assumes a default size.
             let _ = tcsetwinsize(&self.outputs[0].file, Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 });
         }
     }
 
-    /// Takes those of the bytes from `offset` on that are new and that the program's input has room for.
+    /// Writes `input`, which starts at `offset`, to the command. Skips bytes that were already written, and stops when
+    /// the buffer is full.
     fn take(&mut self, input: &[u8], offset: u64, is_end: bool) {
         let Some(file) = &mut self.input else { return };
         let known = usize::try_from(self.taken.saturating_sub(offset)).unwrap_or(usize::MAX);
@@ -282,7 +283,7 @@ impl Session {
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
-                // It is full.
+                // The buffer is full.
                 Ok(_) | Err(_) => return,
             }
         }
@@ -294,7 +295,7 @@ impl Session {
 }
 
 impl SessionOutput {
-    /// Forgets output before `offset`, and reads more. Returns true if there will be no more output.
+    /// Discards output before `offset` and reads more. Returns true at the end of the output.
     fn read(&mut self, offset: u64) -> bool {
         let received = offset.saturating_sub(self.position).min(self.unread.len() as u64);
         self.unread.drain(..received as usize);
@@ -320,7 +321,7 @@ struct NamedPipes(Vec<PathBuf>);
 
 impl Drop for NamedPipes {
     fn drop(&mut self) {
-        // What cannot be removed here is removed with the other files of the slot.
+        // Pipes that cannot be removed here are removed when the slot is cleaned.
         self.0.iter().for_each(|pipe| drop(fs::remove_file(pipe)));
     }
 }

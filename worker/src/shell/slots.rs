@@ -32,9 +32,9 @@ use crate::directory_state::{Snapshot, is_untouched};
 use crate::lock;
 use crate::slot::{Groups, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string};
 
-/// Consecutive times that a slot process may die before it is ready for a run. The worker then exits: this machine can
-/// run nothing, and other workers get its chunks. Deaths during a run do not count, or a single bad job would stop
-/// worker after worker.
+/// Maximum consecutive deaths of a slot process before it is ready for a run. The worker then exits, because this
+/// machine cannot run anything, and other workers get its chunks. Deaths during a run do not count, or a single bad job
+/// would stop one worker after another.
 const DEATHS_MAX: u32 = 5;
 /// Slots handled per `epoll_wait` call.
 const READY_MAX: usize = 64;
@@ -52,21 +52,21 @@ pub(super) struct CurrentRun {
     pub(super) foreign_directory: Option<PathBuf>,
     /// The open port of a reserved container.
     pub(super) port: Option<Port>,
-    /// Why it could not be started.
+    /// The reason why the program could not be started.
     pub(super) not_started: Option<String>,
     /// Appended to its standard error.
     pub(super) note: Option<String>,
     /// Failed attempts to start it because the machine lacked resources.
     pub(super) tries: u32,
-    /// Why it was killed, if it filled the disk.
+    /// The reason for killing the run, if it filled the disk.
     pub(super) overfull: Option<String>,
     /// True once its program has started: from then on the spool files contain its output.
     pub(super) has_started: bool,
     /// Number of the mount that its inputs are in.
     pub(super) mount: Option<u64>,
-    /// How often it waited because there was no mount.
+    /// Number of times that the start was postponed because there was no mount.
     pub(super) mount_tries: u32,
-    /// How its program is separated from the machine.
+    /// The sandbox level of the program.
     pub(super) level: SandboxLevel,
     /// The CPUs that it may use; none = all.
     pub(super) cpus: Vec<u32>,
@@ -74,7 +74,7 @@ pub(super) struct CurrentRun {
     pub(super) saved: (u64, u64),
     /// The number of the save that is being uploaded, with these lengths.
     pub(super) saving: Option<(u64, (u64, u64))>,
-    /// True once `RunRecord` names it.
+    /// True once the run is written to the slot's `RunRecord`.
     pub(super) is_recorded: bool,
 }
 
@@ -110,15 +110,16 @@ pub(super) struct Slot {
     pub(super) current: Option<CurrentRun>,
     /// True if its directories are ready for the next program.
     pub(super) is_clean: bool,
-    /// The directories that programs see when they were last clean, if a change since then can be noticed.
+    /// Snapshot of the directories that programs see, taken when they were last clean. `None` if a later change could
+    /// go undetected.
     clean_state: Option<Snapshot>,
-    /// The user who owns these directories, as long as they are in this state.
+    /// The owner of these directories. Valid while they match `clean_state`.
     owner: Option<u32>,
     /// Consecutive deaths of its process before it was ready for a run.
     deaths: u32,
     /// Number of the mount that its process sees, if a run has needed it.
     mount: Option<u64>,
-    /// Number of changes that the worker has made to what programs see as `/zg`.
+    /// Number of times that the worker has changed the directory that programs see as `/zg`.
     pub(super) changes: u64,
     /// Set if the slot process died during a container run: the container may still be running and writing here.
     pub(super) leftover_container: Option<Arc<UnpackedImage>>,
@@ -149,8 +150,8 @@ impl SlotPool {
         Ok(Self { epoll, slots: BTreeMap::new(), gate, hidden, cpus, groups })
     }
 
-    /// Finds out how programs can be separated from this machine, by opening the slot at `index` in each way. Its
-    /// process stays ready.
+    /// Finds the best sandbox level that works on this machine by trying each in the slot at `index`. The slot process
+    /// keeps running.
     pub(super) fn find_level(&mut self, index: SlotIndex, sweeper: &mut Sweeper) -> io::Result<SandboxLevel> {
         let best = if geteuid().is_root() { SandboxLevel::Full } else { SandboxLevel::User };
         for level in [best, SandboxLevel::None] {
@@ -161,7 +162,7 @@ impl SlotPool {
             }
             self.at(index).link = None;
         }
-        Err(io::Error::other("the process of a slot ends before it is ready"))
+        Err(io::Error::other("a slot process exited before it was ready"))
     }
 
     /// Returns the slot, which may not be ready yet.
@@ -217,7 +218,7 @@ impl SlotPool {
         }
     }
 
-    /// Writes down the runs that have started since the last call. Those that have ended by now cost nothing.
+    /// Records the runs that have started since the last call. Runs that have already ended are never written.
     pub(super) fn record_runs(&mut self, now: WallTime) {
         self.slots.values_mut().for_each(|slot| slot.record(now));
     }
@@ -256,7 +257,7 @@ impl SlotPool {
         if is_outdated || slot.link.as_ref().is_none_or(|link| link.level() != level) {
             slot.link = None;
             slot.mount = mount;
-            // The new process does not know that they contain output of an earlier run.
+            // The new process would not truncate the spool files of an earlier run.
             for name in ["stdout", "stderr"] {
                 remove_tree(&slot.path.join("spool").join(name))?;
             }
@@ -290,7 +291,7 @@ impl SlotPool {
         Ok(is_started)
     }
 
-    /// Starts a command beside the program that runs in the slot. Returns false if the command is too long.
+    /// Starts a session command alongside the slot's program. Returns false if the command is too long.
     pub(super) fn join(&mut self, index: SlotIndex, session: u64, start: StartProgram) -> io::Result<bool> {
         let is_started = self.at(index).link.as_mut().is_some_and(|link| link.join(session, start).is_ok());
         self.update_epoll(index)?;
@@ -320,11 +321,11 @@ impl SlotPool {
                 match &event {
                     SlotEvent::Reported(_) => slot.deaths = 0,
                     SlotEvent::Died { died_before_ready, .. } => {
-                        // Immediately: handling an event of another slot may start a run in this one.
+                        // Clear the link now: handling another slot's event may start a run in this slot.
                         slot.link = None;
                         slot.deaths = if *died_before_ready { slot.deaths + 1 } else { 0 };
                         if slot.deaths > DEATHS_MAX {
-                            let why = format!("the process of slot {index} dies repeatedly before it is ready");
+                            let why = format!("the process of slot {index} keeps dying before it is ready");
                             return Err(io::Error::other(why));
                         }
                     }
@@ -357,7 +358,7 @@ impl AsFd for SlotPool {
 }
 
 impl Slot {
-    /// Writes down which run is here, in case that this process is killed.
+    /// Records the slot's run on disk, in case the worker is killed.
     fn record(&mut self, at: WallTime) {
         let Some(current) = self.current.as_mut().filter(|current| current.has_started && !current.is_recorded) else {
             return;
@@ -369,7 +370,7 @@ impl Slot {
         };
         match record.and_then(|record| record.set(&current.run, at).map(|()| record)) {
             Ok(record) => self.record = Some(record),
-            Err(error) => tracing::warn!(%error, "if this worker is killed, the outputs of a run are lost"),
+            Err(error) => tracing::warn!(%error, "cannot record a run: its outputs are lost if this worker is killed"),
         }
     }
 
@@ -397,7 +398,7 @@ impl Slot {
         Ok(())
     }
 
-    /// Kills a command beside the program of a run.
+    /// Kills a session command of a run.
     pub(super) fn leave(&mut self, run: u64, session: u64) {
         self.link.iter_mut().for_each(|link| link.leave(run, session));
     }
@@ -414,7 +415,7 @@ impl Slot {
         self.link.iter_mut().for_each(|link| link.kill(run));
     }
 
-    /// Gives the slot's directories to the user (id and group) of the next program; `None` = that of the worker.
+    /// Makes the next program's user (id and group) the owner of the slot's directories. `None` = the worker's user.
     pub(super) fn give_to(&mut self, user: Option<(u32, u32)>) -> io::Result<()> {
         if !geteuid().is_root() {
             return Ok(());
@@ -440,17 +441,17 @@ impl Slot {
         self.clean_state.is_some()
     }
 
-    /// The slot's directories are used for something else than a program: they must be cleaned.
+    /// Marks the slot's directories as changed by something other than a program, so that they are cleaned.
     pub(super) fn touch(&mut self) {
         self.clean_state = None;
     }
 
     /// Empties the slot's directories for the next program. A program may have done anything to them and to the disk:
-    /// what cannot be moved to the trash is deleted immediately.
+    /// anything that cannot be moved to the trash is deleted immediately.
     pub(super) fn clean(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
         if let Err(error) = self.clean_by_renaming(sweeper) {
             tracing::warn!(slot = %self.path.display(), %error, "cannot clean a slot by renaming: deleting its files now");
-            // Its process would go on showing the deleted directories.
+            // Restart the slot process, or it would keep the deleted directories mounted.
             self.link = None;
             sweeper.empty_trash()?;
             remove_tree(&self.path.join(CONTAINER))?;
@@ -471,7 +472,7 @@ impl Slot {
         }
         for name in ["stdout", "stderr"] {
             let path = spool.join(name);
-            // The next run could not write to a special file or would hang, and the slot may stay unused for long.
+            // A special file would make the next run fail or hang, and the slot may stay unused for a long time.
             if metadata(&path)?.is_some_and(|file| !file.is_file() || file.len() > READ_SIZE_MAX) {
                 sweeper.discard(&path)?;
             }

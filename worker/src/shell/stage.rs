@@ -53,7 +53,7 @@ const NAMELESS: &[u8] = b"program";
 /// An order to the stager threads.
 pub(super) enum StageOrder {
     Job(Arc<JobDetails>),
-    /// Prepare the files of a run: its own inputs, and what earlier attempts left.
+    /// Prepare the files of a run: its own inputs, and the files left by earlier attempts.
     Run(ChunkRun),
 }
 
@@ -122,7 +122,7 @@ impl StagingContext {
 /// One stager thread.
 pub(super) struct Stager {
     pub(super) context: StagingContext,
-    /// For which the files are kept: the job, or the inputs of a run.
+    /// The id under which the files are pinned: that of the job, or that of a run's own inputs.
     pub(super) job: JobId,
 }
 
@@ -177,7 +177,7 @@ impl Stager {
         });
         Ok(written.unwrap_or_else(|why| {
             let run = run.id;
-            tracing::warn!(run, why, "cannot fetch what earlier attempts left: the program starts without it");
+            tracing::warn!(run, why, "cannot fetch the files of earlier attempts: the program starts without them");
             false
         }))
     }
@@ -367,7 +367,7 @@ impl Stager {
     /// Waits until the cache has the required part of the file, and returns the length of the whole file.
     fn fetch(&self, file: FileId, hash: Option<Hash>, length: Option<u64>, need: Need) -> Result<u64, String> {
         if !self.context.may_learn_storage && self.context.storage.addresses().is_empty() {
-            return Err("this worker knows no storage node".into());
+            return Err("this worker has no storage node configured".into());
         }
         match self.context.supplier.fetch(Wanted { file, hash, length }, need, self.context.timeout) {
             Ok(length) => Ok(length),
@@ -391,7 +391,7 @@ impl Stager {
         self.write_file(path, input.is_executable, write).map_err(|error| error.to_string())
     }
 
-    /// Writes the files that earlier attempts left. If several have one of the same name, the newest is written.
+    /// Writes the files that earlier attempts left. If names collide, the newest file wins.
     fn write_previous(&self, run: u64, bundles: &[Bundle]) -> Result<(), String> {
         let root = self.context.directory.previous(run);
         let failed = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
@@ -417,7 +417,7 @@ impl Stager {
                 }
             }
         }
-        // Last, so that no file is written through a link.
+        // Create links last, so that no file is written through one.
         for (path, target) in links {
             match symlink(OsStr::from_bytes(&target), &path) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(&path, error)),

@@ -58,7 +58,7 @@ impl Sweeper {
         Ok(())
     }
 
-    /// Deletes the whole trash now: on a full disk it may be what blocks progress.
+    /// Deletes the whole trash now: on a full disk, it may hold the space that is needed.
     pub(super) fn empty_trash(&self) -> io::Result<()> {
         remove_tree(&self.trash)?;
         fs::create_dir_all(&self.trash)

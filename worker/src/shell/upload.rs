@@ -3,9 +3,9 @@
 //! Each file costs the storage node an fsync, however small it is. The slower storage is, the more chunks share a
 //! file.
 //!
-//! If storage has no room, the outputs wait while smaller ones are uploaded. They are dropped, and their chunk fails,
-//! if they may themselves occupy the missing space: because this worker's disk is almost full too, or is the same
-//! disk.
+//! If storage is full, large outputs wait while smaller ones are uploaded. Waiting outputs are dropped, and their chunk
+//! fails, if this worker's disk is almost full too or is shared with the storage node: the outputs may then occupy the
+//! very space that is missing.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,21 +29,21 @@ use crate::core::Parcel;
 
 /// Runs that may be queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;
-/// A file of this size takes no more chunks, in bytes.
+/// No more chunks are added to a file once it has this size, in bytes.
 const FILE_SIZE_MIN: u64 = 64 << 20;
 /// Storage class of results.
 const CLASS_RESULT: u8 = 1;
 /// Time without progress after which an upload is restarted, if there is only one storage node.
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same if there are other storage nodes to try.
+/// Like `PUT_TIMEOUT`, if there are other storage nodes to try.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a storage node that made no progress is tried last.
 const REST: Duration = Duration::from_secs(10);
-/// How often content may change after it was hashed.
+/// Maximum number of retries if content changes after it was hashed.
 const CHANGES_MAX: u32 = 3;
 /// Pause after all storage nodes have been tried.
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
-/// Pause before outputs are retried that storage had no room for.
+/// Pause before retrying outputs that storage had no room for.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
 /// Number of such attempts if the outputs may occupy the missing space. Other outputs are confirmed and deleted
 /// meanwhile.
@@ -134,7 +134,7 @@ impl Uploader {
             return Ok(());
         }
         for (outputs, tries) in std::mem::take(&mut self.postponed) {
-            // Otherwise the shell has released them, and nobody needs them.
+            // If this is the last reference, the shell has released the outputs.
             if Arc::strong_count(&outputs) > 1 {
                 self.store_one(outputs, tries)?;
             }
@@ -162,7 +162,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads what a running program has written so far. If that fails, the next save has it too.
+    /// Uploads a running program's outputs so far. If that fails, the next save includes them.
     fn save(&mut self, outputs: &RunOutputs) -> Result<(), ()> {
         let run = outputs.run.id;
         let size = outputs.out.as_ref().map_or(0, |out| held_by_tree(out));
@@ -174,7 +174,7 @@ impl Uploader {
             self.upload_file(file).map_err(|error| error.to_string())
         };
         let uploaded = uploaded.unwrap_or_else(|why| {
-            tracing::warn!(run, why, "cannot save what a running program has written");
+            tracing::warn!(run, why, "cannot save the outputs of a running program");
             Uploaded { file: None, parcels: vec![Parcel { run, bundle: None, is_refused: false }] }
         });
         self.done.send(uploaded).map_err(drop)
@@ -183,8 +183,8 @@ impl Uploader {
     fn finish(&mut self, file: ResultFile, together: &[Arc<RunOutputs>]) -> Result<(), ()> {
         match self.upload_file(file) {
             Ok(uploaded) => self.done.send(uploaded).map_err(drop),
-            // One of them is unreadable, still changing, or too large for the free space. The others must not suffer
-            // from it, so each is uploaded by itself.
+            // One of the outputs is unreadable, still changing, or too large for the free space. Upload each
+            // separately, so that the others succeed.
             Err(_) => together.iter().try_for_each(|outputs| self.store_one(outputs.clone(), 0)),
         }
     }
@@ -267,8 +267,8 @@ impl Uploader {
                 match put {
                     Ok(stored) => return Ok(stored),
                     Err(error @ PutError::Local { .. }) => return Err(error),
-                    // A process still writes to an output, for example through a hard link. Its current content is as
-                    // good.
+                    // A process still writes to an output, for example through a hard link. Upload its current content
+                    // instead.
                     Err(error @ PutError::Refused { code: ErrorCode::HashMismatch, .. }) => {
                         changes += 1;
                         if changes > CHANGES_MAX {

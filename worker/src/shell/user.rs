@@ -16,7 +16,7 @@ use crate::core::JobDetails;
 
 /// Home directory of users that exist only in the cluster: the private one of the run.
 pub(super) const HOME: &[u8] = b"/tmp";
-/// Their name in the variable `USER`. Without it, programs look for a name in the user database, and fail.
+/// The value of `USER` for these users. Without it, programs would fail to find a name in the user database.
 pub(super) const NAME: &[u8] = b"ziggurat";
 /// Size of the buffer for an entry of the user database.
 const ENTRY_SIZE: usize = 16 * 1024;
@@ -30,7 +30,8 @@ pub(super) struct UnixUser {
 }
 
 impl UnixUser {
-    /// The user for programs of this job. `None` = that of the worker, or for operators that of the container image.
+    /// The user that runs this job's programs. `None` = the worker's user or, for operators, the container image's
+    /// user.
     pub(super) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, String> {
         let id = job.user_id;
         let (has_image, is_operator) = (job.spec.image_input.is_some(), id == USER_ID_FIRST);
@@ -61,7 +62,7 @@ pub(super) fn owner_of_inputs(job: &JobDetails, level: SandboxLevel) -> u32 {
     user.map_or_else(|| geteuid().as_raw(), |user| user.id)
 }
 
-/// Gives a file or a directory with its contents to a user. Does nothing if it has them already.
+/// Changes the owner of a file, or of a directory and its contents. Does nothing if the user already owns it.
 pub(super) fn give(path: &Path, user: u32) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     if metadata.uid() != user {

@@ -44,7 +44,7 @@ fn volume_of(at: &Path) -> &Path {
     at.parent().expect("it is in the directory of the volume")
 }
 
-/// Notes the end of the reservation, in microseconds since 1970, and one more job that uses the volume.
+/// Records the end of the reservation, in microseconds since 1970, and adds a job to the volume's users.
 fn note_user(at: &Path, job: JobId, until: WallTime) -> Result<(), String> {
     let users = volume_of(at).join("users");
     let before = fs::read_to_string(&users).unwrap_or_else(|_| format!("{}\n", until.0));
@@ -64,7 +64,7 @@ fn make(at: &Path, size: u64) -> Result<(), String> {
     let disk = volume.join("disk");
     if !disk.exists() {
         let new = volume.join("disk.new");
-        // Without holes: a volume that is filled later must not take the disk space of others.
+        // Allocate the whole file now, so that filling the volume later takes no disk space from others.
         let allocated = File::create(&new).map_err(failed)?;
         fallocate(&allocated, FallocateFlags::empty(), 0, size).map_err(|errno| failed(errno.into()))?;
         execute(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0", "-E", "nodiscard"]).arg(&new))?;

@@ -1,9 +1,9 @@
 //! Control groups, which limit the memory, the CPU time and the number of a slot's processes, and find all of them.
 //!
 //! The worker creates one group per slot below its own group (`zg-NODE/SLOT`). The slot process enters it first, and
-//! every process that it starts inherits the membership. So runs pay nothing for it, except that a changed limit must
-//! be written. A slot process removes its group when it exits, the worker removes what is left, and the
-//! worker's next start removes what neither could.
+//! every process that it starts inherits the membership. The only cost per run is writing a changed limit. A slot
+//! process removes its group when it exits. The worker removes remaining groups when it stops, and again at its next
+//! start.
 //!
 //! The kernel has two versions: version 1 with a hierarchy for each controller, and version 2 with one hierarchy for
 //! all. In version 2 a group that enables controllers for its children cannot contain processes itself, so the worker
@@ -59,7 +59,7 @@ struct ParentGroup {
 pub struct Group(Vec<PathBuf>);
 
 impl Groups {
-    /// Creates the parent group for the worker `node`, and kills what an earlier process of it left there.
+    /// Creates the parent group for the worker `node`, and kills processes that an earlier worker left in it.
     pub fn open(node: NodeId) -> io::Result<Groups> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo")?;
@@ -243,7 +243,7 @@ impl Group {
 #[derive(Debug)]
 pub(super) struct CpuTime {
     file: fs::File,
-    /// The text after the time in the file.
+    /// The suffix that follows the quota in the limit file.
     period: String,
     unlimited: &'static str,
     /// Current limit in thousandths of a CPU; 0 for none, `None` if unknown.
@@ -448,7 +448,7 @@ fn kill_members(directory: &Path) -> bool {
     // 0 stands for members outside of this process id namespace.
     let pids = members.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?));
     for pid in pids.filter(|pid| *pid != getpid()) {
-        // Ids are assigned in a circle, so an id that was just read does not belong to another process yet.
+        // Process ids are assigned cyclically, so an id that was just read has not been reused yet.
         let _ = kill_process(pid, Signal::KILL);
         is_any = true;
     }

@@ -154,17 +154,18 @@ impl SlotLink {
         Ok(())
     }
 
-    /// Starts a command beside the program of a run. `Joined` reports its start and end, unless the slot process dies.
+    /// Starts a session command alongside a run's program. `Joined` reports its start and end, unless the slot process
+    /// dies.
     pub fn join(&mut self, session: u64, start: StartProgram) -> Result<(), TooLong> {
         self.send(&SlotCommand::Join { session, start })
     }
 
-    /// Kills such a command.
+    /// Kills a session command.
     pub fn leave(&mut self, run: u64, session: u64) {
         self.send_if_unfinished(run, &SlotCommand::Leave { run, session });
     }
 
-    /// Sends SIGTERM to all processes of a run. The run's report tells how it ended.
+    /// Sends SIGTERM to all processes of a run. The run's report shows how it ended.
     pub fn terminate(&mut self, run: u64) {
         self.send_if_unfinished(run, &SlotCommand::Terminate { run });
     }
@@ -179,7 +180,7 @@ impl SlotLink {
         self.send_if_unfinished(run, &SlotCommand::Kill { run });
     }
 
-    /// Tells the slot process to kill its run and exit. Dropping the link waits for it.
+    /// Signals the slot process to kill its run and exit. Dropping the link waits for it.
     pub fn close(&self) {
         // The slot process exits when it reads the end of the stream.
         let _ = self.socket.shutdown(Shutdown::Write);
@@ -326,7 +327,7 @@ impl SlotLink {
             Some(group) => group.kill(),
             None => tree::kill_session(pid_t::try_from(self.child.id()).expect("a process id is a positive pid_t")),
         }
-        self.child.wait().expect("a child that nobody else reaps can be waited for")
+        self.child.wait().expect("only this link reaps the child")
     }
 }
 

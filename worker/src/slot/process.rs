@@ -1,11 +1,11 @@
 //! The main loop of a slot process: receives commands, starts programs, reaps processes, and sends reports.
 //!
-//! A short program takes one read, two pipes, one `posix_spawn`, calls of `wait4` until no child is left, and one write.
-//! `/proc` is walked only if processes remain after the main process has ended; they are killed before the end is
-//! reported.
+//! Running a short program costs one read, two pipes, one `posix_spawn`, calls of `wait4` until no child is left, and
+//! one write. `/proc` is walked only if processes remain after the main process has ended; they are killed before the
+//! end is reported.
 //!
-//! While opening a file or starting a program hangs, because a mount does not respond, no command is read. The worker
-//! unblocks it by aborting its mount, which it must do anyway to end a process that is stuck there.
+//! If a mount does not respond, opening a file or starting a program hangs and no commands are read. The worker then
+//! aborts its mount, which it must do anyway to end any process that is stuck there.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{CStr, CString, OsStr};
@@ -41,7 +41,7 @@ use crate::core::{RunEnd, Usage};
 /// How long a `Started` report waits for the end of its run, so that a short run wakes the worker once and not twice.
 const STARTED_DELAY: Duration = Duration::from_millis(4);
 
-/// How long the output of a new run is left in its pipes: that of a short run is then read once, after its end.
+/// How long the output of a new run stays in its pipes, so that a short run's output is read only once, after it ends.
 const OUTPUT_DELAY: Duration = Duration::from_millis(1);
 
 /// How long to wait for killed processes. Those that remain hang in the kernel, most likely on a dead mount: the run
@@ -58,7 +58,7 @@ const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
 /// this one, and the rest of the run must not continue without it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Limits that programs inherit from this process, and can change in it because it belongs to the same user.
+/// Resource limits that programs inherit from this process. A program that runs as the same user can change them here.
 const LIMITS: [Resource; 16] = [
     Resource::Cpu,
     Resource::Fsize,
@@ -78,7 +78,7 @@ const LIMITS: [Resource; 16] = [
     Resource::Rttime,
 ];
 
-/// What programs inherit: the limits, and the niceness.
+/// The resource limits and the niceness that programs inherit.
 type Inherited = ([Rlimit; LIMITS.len()], i32);
 
 fn inherited() -> io::Result<Inherited> {
@@ -106,7 +106,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     let directories = settings.group.iter().map(|path| OsStr::from_bytes(path.to_bytes()).into()).collect();
     *group = Group::at(directories);
     group.as_ref().map_or(Ok(()), Group::enter)?;
-    // Its files stay open where the sandbox hides them.
+    // Open the controller's files now: the sandbox hides them.
     let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
     let cpu_time = group.as_ref().and_then(Group::cpu_time);
     let sandbox = match Sandbox::enter(&settings)? {
@@ -118,7 +118,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
         Entered::Inside(sandbox) => sandbox,
     };
     if settings.level != SandboxLevel::None {
-        // The process outside leaves the group.
+        // The process outside the sandbox is responsible for removing the group.
         *group = None;
     }
     let mut slot = SlotProcess::new(link, incoming, memory, cpu_time, sandbox)?;
@@ -154,7 +154,7 @@ impl RunningProgram {
 struct SlotProcess {
     link: UnixStream,
     launcher: Launcher,
-    /// Starts commands that have a terminal, beside a program.
+    /// Starts session commands that have a terminal.
     joiner: Launcher,
     null: OwnedFd,
     /// `None` if memory is not limited here.
@@ -172,14 +172,14 @@ struct SlotProcess {
     /// True if `outgoing` contains more than a `Started` report, which may wait.
     is_urgent: bool,
     inherited: Inherited,
-    /// The last program had the user of this process, so it could change what this process has: its limits and CPUs.
+    /// True if the last program ran as this process's user, and so could have changed its limits and CPU affinity.
     is_exposed: bool,
     /// The CPUs that this process is restricted to; empty = all.
     cpus: Vec<u32>,
-    /// True once a program has changed what the next one would inherit: only a new process can undo that.
+    /// True once a program has changed settings that the next one would inherit. Only a new slot process can undo that.
     is_spoiled: bool,
     running: Option<RunningProgram>,
-    /// The commands beside the running program, with their run and session.
+    /// The running session commands, with their run and session numbers.
     joined: BTreeMap<pid_t, (u64, u64)>,
     waiting: VecDeque<StartProgram>,
     /// The sweeper command of the previous run, if it has not succeeded yet.
@@ -268,7 +268,7 @@ impl SlotProcess {
             tv_nsec: libc::c_long::from(timeout.subsec_nanos()),
         });
         let timeout = timeout.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
-        // SAFETY: all that is pointed to lives until the call returns.
+        // SAFETY: all pointers stay valid until the call returns.
         let ready = unsafe { libc::ppoll(files.as_mut_ptr(), count, timeout, &self.waiting_mask) };
         if ready < 0 {
             let error = io::Error::last_os_error();
@@ -344,7 +344,7 @@ impl SlotProcess {
         Ok(())
     }
 
-    /// Starts a command beside the running program.
+    /// Starts a session command alongside the running program.
     fn join(&mut self, session: u64, start: &StartProgram) {
         let run = start.run;
         let exit_code = match self.is_running(run).then(|| self.launch_beside(start)) {
@@ -416,7 +416,7 @@ impl SlotProcess {
         let started = now();
         if self.is_exposed && inherited().ok() != Some(self.inherited) {
             self.is_spoiled = true;
-            // The worker tries again, in a new process.
+            // The worker retries the run in a new slot process.
             let message = "a program has changed the limits of its slot".to_owned();
             let error = StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno: libc::EAGAIN, message };
             return self.report(&SlotReport::Failed { run, error });
@@ -472,7 +472,7 @@ impl SlotProcess {
             _ => open("cannot read standard input from", &self.sandbox, &start.stdin, OFlags::RDONLY)?,
         };
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
-        // The user also owns the pipes, and can open them again as /dev/stdout.
+        // Create the pipes as the user, so that the program can reopen them as /dev/stdout.
         let acting = AsUser::of(start).map_err(as_user)?;
         let mut output = |what: &str, spool: &CStr, file: &CStr| {
             if file.is_empty() {
@@ -494,10 +494,11 @@ impl SlotProcess {
         started
     }
 
-    /// Restricts this process, and with it the next program, to the CPUs and the time on them that it may use.
+    /// Applies the next program's CPU affinity and CPU time limit to this process, from which the program inherits
+    /// them.
     fn use_cpus(&mut self, start: &StartProgram) -> io::Result<()> {
         if let Some(cpu_time) = &mut self.cpu_time {
-            // A program cannot use more than all of its CPUs.
+            // With whole CPUs, the affinity alone enforces the limit.
             cpu_time.limit(if start.cpus_milli.is_multiple_of(1000) { 0 } else { start.cpus_milli })?;
         }
         if !self.is_exposed && self.cpus == start.cpus {
@@ -521,7 +522,7 @@ impl SlotProcess {
         }
         self.kill_all();
         let overflow = self.streams.end();
-        // Given too late to kill anything.
+        // Discard a late alarm: the run has already ended.
         self.streams.take_alarm();
         let Some(RunningProgram { run, usage, memory_max, end: Some(end), .. }) = self.running.take() else {
             unreachable!("kill_all sets the end of the current run");
@@ -536,12 +537,12 @@ impl SlotProcess {
         // The worker collects the outputs meanwhile. If it has closed the link, the next read notices.
         let _ = self.flush();
         if let Err(error) = self.sandbox.clean_memory() {
-            eprintln!("zg-worker slot: cannot delete what a run left in shared memory: {error}");
+            eprintln!("zg-worker slot: cannot clean up the shared memory of a run: {error}");
         }
     }
 
-    /// Returns true if the kernel has killed a process of the run for lack of memory, or if the run exceeds its limit and
-    /// there is no control group by which the kernel would notice.
+    /// Returns true if the kernel has killed a process of the run for lack of memory, or, without a control group, if
+    /// the run exceeds its limit.
     fn has_run_out_of_memory(&mut self) -> bool {
         let Some(running) = &mut self.running else { return false };
         running.is_out_of_memory |= match &mut self.memory {

@@ -133,14 +133,14 @@ pub(super) fn own_pid() -> pid_t {
     pid_t::try_from(std::process::id()).expect("a process id is a positive pid_t")
 }
 
-/// Which child of this process a process descends from.
+/// The child of this process from which another process descends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// It is this child, or a descendant of it.
+    /// The process is this child, or a descendant of it.
     Child(u32),
-    /// None, as far as can be determined.
+    /// The process is not a descendant, as far as can be determined.
     Other,
-    /// It has ended.
+    /// The process has ended.
     Ended,
 }
 
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn descendants_of_a_child_are_distinguished_from_strangers_and_the_dead() {
+    fn descendants_of_a_child_are_distinguished_from_unrelated_and_ended_processes() {
         use std::io::{BufRead, BufReader};
         use std::process::{Command, Stdio};
         let mut child = Command::new("sh")

@@ -51,7 +51,7 @@ const START_SIZE: usize = 9 + 8 + 3 * 8 + 1 + 7 * 4;
 /// Number of strings in a `StartProgram` before its arguments.
 const FIXED_STRINGS: usize = 11;
 
-/// What a slot process must know before it is ready. Paths are those of the machine.
+/// The settings that a slot process needs before it is ready. Paths are those of the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotSettings {
     pub level: SandboxLevel,
@@ -63,7 +63,7 @@ pub struct SlotSettings {
     pub group: Vec<CString>,
 }
 
-/// The command to start a program. Files are named as on the machine, unless a field says that the program sees them.
+/// The command to start a program. Paths are those of the machine, unless a field is documented as seen by the program.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct StartProgram {
     /// Number of the run. A link reuses it only after the run was reported as failed.
@@ -97,13 +97,13 @@ pub struct StartProgram {
     /// The user and group that the program runs as; 0 = those of the slot process.
     pub user_id: u32,
     pub group_id: u32,
-    /// Rises whenever the worker has changed the slot's directory.
+    /// Incremented whenever the worker changes the slot's directory.
     pub changes: u64,
     /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and `root`. The program
     /// starts in it and sees an overlay mounted at `root`: `lower` and `points` below its own changes, which go to
     /// `upper`. Empty for other runs.
     pub container: CString,
-    /// The `argv` of a command that removes what the run left outside of this slot, or empty. It runs after all
+    /// The `argv` of a command that removes the run's leftovers outside this slot, or empty. It runs after all
     /// processes of the run have ended, for whatever reason, and before the end is reported.
     pub sweeper: Vec<CString>,
     /// Memory limit for all processes of the run together, in bytes; 0 for none.
@@ -127,10 +127,11 @@ pub enum SlotCommand {
     Terminate { run: u64 },
     /// Send SIGKILL to all processes of a run until none is left. A waiting run is dropped.
     Kill { run: u64 },
-    /// Start a command beside the program of `start.run`. It reads `start.stdin` and writes to `start.stdout` and
-    /// `start.stderr`, or uses `stdin` as its terminal if these are empty. It ends with the run at the latest.
+    /// Start a session command alongside the program of `start.run`. It reads `start.stdin` and writes to
+    /// `start.stdout` and `start.stderr`, or uses `stdin` as its terminal if these are empty. It ends with the run at
+    /// the latest.
     Join { session: u64, start: StartProgram },
-    /// Kill such a command, with what it started in the same process group.
+    /// Kill a session command and its process group.
     Leave { run: u64, session: u64 },
     /// Send a signal to the program of a run, or to the processes that it has started.
     Signal { run: u64, number: u8, is_for_children: bool },
@@ -149,9 +150,9 @@ pub enum SlotReport {
     Exited {
         run: u64,
         end: RunEnd,
-        /// Usage of all processes of the run. The kernel does not account children that a program lets it discard
-        /// (SIGCHLD ignored), so those are missing. The resident set is never below that of the slot process, from
-        /// which the program was started.
+        /// Usage of all processes of the run. Children of a program that ignores SIGCHLD are missing, because the
+        /// kernel discards their usage. The resident set is never below that of the slot process, from which the
+        /// program was started.
         usage: Usage,
         /// Peak memory of all processes of the run together if they exceeded its limit, otherwise 0.
         memory_peak_bytes: u64,
@@ -160,7 +161,7 @@ pub enum SlotReport {
         run: u64,
         error: StartError,
     },
-    /// A command beside the program of this run has started, or ended with this exit code.
+    /// A session command of this run has started, or ended with this exit code.
     Joined {
         run: u64,
         session: u64,
@@ -186,14 +187,14 @@ pub fn c_string(bytes: impl Into<Vec<u8>>) -> Result<CString, String> {
     })
 }
 
-/// The command does not fit into a frame. For the owner of the program this is the same as the kernel's E2BIG.
+/// The command does not fit into a frame. To the user, this is equivalent to the kernel's E2BIG.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("arguments and environment take {size} bytes, more than a program can receive")]
 pub struct TooLong {
     pub size: usize,
 }
 
-/// The link contains bytes that neither end writes.
+/// The link contains bytes that are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed frame on a slot's link")]
 pub struct Malformed;

@@ -15,8 +15,8 @@
 //! that a program writes go to the slot's directory. To start programs quickly, the overlay stays mounted for the next
 //! run of the same job, unless something was written.
 //!
-//! Root has all privileges that the set-up needs. Other users get them in a user namespace, in which only their own id
-//! exists. Programs must not have them: with `CAP_SYS_ADMIN` they could uncover `/.host`.
+//! Root has all privileges that the setup needs. Other users get them in a user namespace that maps only their own id.
+//! Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could uncover `/.host`.
 
 use std::ffi::{CStr, CString, OsStr};
 use std::fmt::Display;
@@ -49,7 +49,8 @@ const HOST: &str = "/.host";
 /// The new root directory is assembled here, because programs do not see the machine's `/tmp` anyway.
 const NEW_ROOT: &str = "/tmp";
 
-/// Privileges that programs of root lose: with these they could leave the sandbox or control the machine.
+/// Capabilities dropped for programs that run as root, which could use them to leave the sandbox or control the
+/// machine.
 const DROPPED: &[CapabilitySet] = &[
     CapabilitySet::SYS_ADMIN,
     CapabilitySet::SYS_PTRACE,
@@ -65,7 +66,7 @@ const DROPPED: &[CapabilitySet] = &[
     CapabilitySet::MAC_ADMIN,
     CapabilitySet::SYSLOG,
     CapabilitySet::SETPCAP,
-    // The worker could not delete immutable files.
+    // A program could create immutable files, which the worker cannot delete.
     CapabilitySet::LINUX_IMMUTABLE,
 ];
 
@@ -93,7 +94,7 @@ pub(super) struct Sandbox {
     /// The machine's root directory; `None` at level `none`.
     host: Option<OwnedFd>,
     queues: Option<QueueDirectory>,
-    /// The directory of shared memory when it was last empty.
+    /// Snapshot of `/dev/shm` when it was last empty.
     memory_state: Option<Snapshot>,
     view: View,
     /// Mount points of the current view, in the order in which they were mounted.
@@ -145,10 +146,10 @@ impl Sandbox {
         sandbox.host = Some(make_root(&sandbox.slot, &sandbox.hidden)?);
         sandbox.queues = QueueDirectory::open().ok();
         sandbox.try_overlay()?;
-        // Programs that belong to root, like sudo, must not give privileges to others.
+        // Setuid programs such as sudo must not grant privileges.
         set_no_new_privs(true)?;
         for capability in DROPPED {
-            // Older kernels do not know all of them.
+            // Older kernels do not support all of these capabilities.
             let _ = remove_capability_from_bounding_set(*capability);
         }
         Ok(Entered::Inside(sandbox))
@@ -165,7 +166,7 @@ impl Sandbox {
         }
     }
 
-    /// Mounts what this run needs. Keeps the mounts of the previous run if they are the same.
+    /// Creates the mounts for a run. Reuses those of the previous run if they are the same.
     pub(super) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
         if self.host.is_none() {
             return Ok(());
@@ -182,7 +183,7 @@ impl Sandbox {
         // The worker deletes the mount point of a directory below `/tmp` after each run.
         if self.view != view || view.directory.is_some() {
             self.hide()?;
-            // Equal to no other view: if a mount fails, the next run must not reuse the incomplete mounts.
+            // This value matches no real view: if a mount fails, the next run must not reuse the incomplete mounts.
             self.view = View { changes: u64::MAX, ..View::default() };
             self.show(&view)?;
             self.view = view;
@@ -215,8 +216,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Shows a directory of the machine that the private `/tmp` hides. If it is missing or must not be seen, this is
-    /// reported when the program starts.
+    /// Mounts a directory of the machine that the private `/tmp` would hide. If the directory is missing or forbidden,
+    /// the error is reported when the program starts.
     fn show_below_tmp(&mut self, directory: &Path) -> io::Result<()> {
         let Ok(found) = open_path(&self.on_host(directory)) else { return Ok(()) };
         if self.hides(&found) {
@@ -225,7 +226,7 @@ impl Sandbox {
         let at = Path::new("/zg/tmp").join(below_tmp(directory).expect("other directories are visible"));
         fs::create_dir_all(&at)?;
         self.bind(&c_path(directory), at.clone())?;
-        // The directory may be a link. The covers disappear with the mount that they are in.
+        // The directory may be a link. Mounts that hide paths inside it are removed together with it.
         let real = path_on_machine(&found).unwrap_or_else(|| directory.to_owned());
         self.hidden.iter().filter_map(|path| path.strip_prefix(&real).ok()).try_for_each(|path| cover(&at.join(path)))
     }
@@ -327,7 +328,7 @@ fn unshare(level: SandboxLevel) -> io::Result<()> {
     // SAFETY: only unsharing the descriptor table would be unsafe.
     unsafe { unshare_unsafe(flags) }.map_err(|error| failed("create", "namespaces", error))?;
     if level == SandboxLevel::User {
-        // The user keeps its id. As root, programs would behave differently.
+        // Map the user to its own id: programs would behave differently as root.
         fs::write("/proc/self/setgroups", "deny")?;
         fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
         fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
@@ -357,12 +358,12 @@ fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
         mount_shared_memory(&root.join("dev/shm"))?;
     }
     if root.join("dev/pts").is_dir() {
-        // Those of the machine show what other people type.
+        // Use private terminals: those of the machine would expose other users' input.
         let options = c"newinstance,ptmxmode=0666,mode=0620";
         mount("devpts", root.join("dev/pts"), "devpts", PRIVATE | MountFlags::NOEXEC, options)
             .map_err(|error| failed("mount", "/dev/pts", error))?;
     }
-    // Programs of root could read the files of the cluster from the disk itself.
+    // Hide block devices: a program that runs as root could read the cluster's files from the raw disk.
     for directory in ["dev", "dev/mapper"] {
         for device in fs::read_dir(root.join(directory)).into_iter().flatten().flatten() {
             if device.file_type().is_ok_and(|kind| kind.is_block_device()) {
@@ -370,7 +371,8 @@ fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
             }
         }
     }
-    // Programs of root could raise their own limits. Only mount points can be remounted: one, or one per controller.
+    // Make control groups read-only, or a program that runs as root could raise its own limits. Only mount points can
+    // be remounted: one, or one per controller.
     let groups = root.join("sys/fs/cgroup");
     let controllers = fs::read_dir(&groups).into_iter().flatten().flatten().map(|entry| entry.path());
     for at in controllers.chain([groups.clone()]) {
@@ -446,7 +448,7 @@ fn mount_shared_memory(at: &Path) -> io::Result<()> {
     mount("zg", at, "tmpfs", PRIVATE, c"mode=1777").map_err(|error| failed("mount", "/dev/shm", error))
 }
 
-/// The directory of the POSIX message queues of this IPC namespace, which is mounted nowhere.
+/// The POSIX message queue directory of this IPC namespace, as a detached mount.
 #[derive(Debug)]
 struct QueueDirectory {
     directory: OwnedFd,
@@ -472,7 +474,7 @@ fn has_entries(directory: &Path) -> bool {
     matches!(directory_state(directory), Ok(DirState::Filled))
 }
 
-/// Returns true if this IPC namespace has shared memory, semaphores or message queues of System V.
+/// Returns true if this IPC namespace has System V shared memory, semaphores or message queues.
 fn has_ipc_objects() -> bool {
     // Larger than `shm_info`, `seminfo` and `msginfo`, which the calls write. Their fields `used_ids`, `semusz` and
     // `msgpool` are the numbers of objects.

@@ -1,4 +1,4 @@
-//! The beginning of a slot process: what it changes about itself, and the settings that it receives.
+//! Startup of a slot process: prepares the process and receives its settings.
 
 use std::io::{self, ErrorKind, Read};
 use std::mem::MaybeUninit;
@@ -24,8 +24,8 @@ pub(super) fn prepare() -> io::Result<UnixStream> {
     // The worker opens files with close-on-exec, but a library that it uses might not.
     // SAFETY: this process has not opened a file yet, so no owner of one loses it.
     check(unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) } as i32)?;
-    // A separate session keeps terminal signals for the worker away. Fails only if this process already leads a process
-    // group, which is as good.
+    // A separate session shields this process from terminal signals meant for the worker. Fails only if this process
+    // already leads a process group, which has the same effect.
     let _ = setsid();
     set_child_subreaper(Some(getpid()))?;
     rustix::thread::set_name(c"zg-slot")?;

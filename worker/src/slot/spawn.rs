@@ -89,7 +89,7 @@ impl Launcher {
             Errno::LOOP => not_startable("cannot enter", &start.directory, errno),
             errno => explain(start, errno),
         })?;
-        // The worker's own executable is no secret.
+        // The worker's own executable need not be hidden.
         let is_own = program.to_bytes() == WORKER_EXECUTABLE.as_bytes();
         if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
             return Err(not_startable("cannot run", &start.program, Errno::LOOP));
@@ -143,8 +143,8 @@ impl Launcher {
     }
 }
 
-/// While this exists, this thread of root opens files with the rights of a user, and the programs that it starts run as
-/// this user. They cannot get their privileges back.
+/// While this guard exists, the current root thread opens files with a user's rights, and the programs that it starts
+/// run as that user. They cannot regain privileges.
 pub(super) struct AsUser;
 
 impl AsUser {

@@ -131,14 +131,15 @@ impl Streams {
     pub(super) fn watch(&mut self) -> io::Result<()> {
         if !self.has_thread {
             if let Err(error) = self.start_thread() {
-                // The run may have all processes that the slot is allowed. The next call tries again.
+                // The run may have used up the slot's process limit. The next call tries again.
                 eprintln!("zg-worker slot: cannot start a thread yet: {error}");
                 return Ok(());
             }
             self.has_thread = true;
         }
         let Some(streams) = self.current.take() else { return Ok(()) };
-        // Locked first: bytes that are already in a pipe wake the thread only once, and it must then find the streams.
+        // Take the lock first: bytes that are already in a pipe wake the thread only once, and it must then find the
+        // streams.
         let mut watched = lock(&self.watched);
         for pipe in &streams.pipes {
             let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn the_thread_stores_output_while_a_program_runs_and_gives_the_alarm_at_the_limit() {
+    fn the_thread_stores_output_while_a_program_runs_and_raises_the_alarm_at_the_limit() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("stdout");
         let mut streams = Streams::new().expect("created");

@@ -15,13 +15,13 @@ pub trait FileCache: Send + Sync + 'static {
     fn store(&self) -> &Store;
     /// Called when a file uses more disk space than before.
     fn update_size(&self, file: FileId);
-    /// Keeps a file that a program has opened, until `closed` is called as often.
+    /// Pins a file that a program has opened. Each call must be matched by a call of `closed`.
     fn pin(&self, file: FileId);
     fn unpin(&self, file: FileId);
     /// Evicts unneeded files, but not this one, because the disk is full. Concurrent callers wait.
     fn make_room(&self, file: FileId);
-    /// Calls `cancel` if no job needs the file. A job that comes to need it concurrently waits until `cancel` has
-    /// returned, so that its own request for the file follows.
+    /// Calls `cancel` if no job needs the file. A job that needs the file concurrently waits until `cancel` returns, so
+    /// that its request is not canceled.
     fn if_unneeded(&self, file: FileId, cancel: &dyn Fn());
 }
 

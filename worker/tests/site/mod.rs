@@ -274,7 +274,7 @@ impl Site {
         }
     }
 
-    /// A worker that was stopped for long is connected anew, and asks again: that it hears the answer is not sure.
+    /// A worker that was suspended for long reconnects and repeats its request, so an answer may not reach it.
     fn on_storage(&mut self, came: &Came) {
         let node = self.storage.node;
         let answer: Vec<Vec<u8>> = match Message::decode(&came.frames[0]).expect("a worker speaks well") {

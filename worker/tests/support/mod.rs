@@ -64,7 +64,7 @@ impl Builder {
         self
     }
 
-    /// An earlier process of this worker did not end this run.
+    /// Adds a run that the worker's previous process left unfinished.
     pub fn with_left(mut self, left: LeftRun) -> Self {
         self.settings.left.push(left);
         self
