@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::Duration as StdDuration;
 
-use content::{ComposeTree, Part, PlacedResult, Source, compose_tree, hash_bytes, temporary_file};
+use content::{ComposeTree, PlacedResult, Source, SourcePart, compose_tree, hash_bytes, temporary_file};
 use wire::array_results::ArrayResults;
 use wire::record::JobRecord;
 use wire::tree::Tree;
@@ -48,7 +48,7 @@ impl Connection {
             })?;
         }
         let length = file.metadata().map_err(|error| ClientError::local("a temporary file", error))?.len();
-        let mut content = Source::new(vec![Part::Open { file, length }]);
+        let mut content = Source::new(vec![SourcePart::Open { file, length }]);
         let staged = whole(content.hash().map_err(put_failed)?, length);
         self.store(content, &staged)?;
         Ok(staged)
@@ -58,7 +58,7 @@ impl Connection {
     pub fn compose_results(&mut self, results: &[ResultEntry]) -> Result<Staged, ClientError> {
         let placed = results.iter().map(|it| PlacedResult { path: &it.path, entry: &it.entry, place: it.place });
         let placed: Vec<PlacedResult<'_>> = placed.collect();
-        let (bytes, listed) = compose_tree(&placed, &mut Composing { connection: self, results })?;
+        let (bytes, listed) = compose_tree(&placed, &mut ClientComposer { connection: self, results })?;
         // The names come from workers.
         Tree::decode(&bytes[..]).map_err(|error| ClientError::Protocol(error.to_string()))?;
         let staged = Staged { is_tree: true, ..whole(hash_bytes(&bytes), bytes.len() as u64) };
@@ -88,12 +88,12 @@ impl Connection {
     }
 }
 
-struct Composing<'a> {
+struct ClientComposer<'a> {
     connection: &'a mut Connection,
     results: &'a [ResultEntry],
 }
 
-impl ComposeTree for Composing<'_> {
+impl ComposeTree for ClientComposer<'_> {
     type Error = ClientError;
 
     fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, ClientError> {

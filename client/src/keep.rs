@@ -24,7 +24,7 @@ pub struct Checked {
 
 /// The verified files, and the names of the nodes that did not answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Check {
+pub struct FileCheck {
     pub files: Vec<Checked>,
     pub silent: Vec<String>,
 }
@@ -71,10 +71,10 @@ impl Connection {
     }
 
     /// Makes every storage node verify its copies of these files. Damaged copies are replaced from others.
-    pub fn check_files(&mut self, records: Vec<FileRecord>) -> Result<Check, ClientError> {
+    pub fn check_files(&mut self, records: Vec<FileRecord>) -> Result<FileCheck, ClientError> {
         let nodes = self.storage_nodes()?;
         let files = records.into_iter().map(|record| Checked { record, right: 0 }).collect();
-        let mut check = Check { files, silent: Vec::new() };
+        let mut check = FileCheck { files, silent: Vec::new() };
         self.begin_transfer(check.files.iter().map(|file| file.record.length * u64::from(file.record.copies)).sum());
         for node in &nodes {
             if node.state == NodeState::Lost || !self.check_node(node, &mut check.files)? {

@@ -130,7 +130,7 @@ pub struct ResultEntry {
 
 /// Which files to list for a chunk that has not finished.
 #[derive(Debug, Clone, Copy)]
-pub enum Remains {
+pub enum RemainsChoice {
     Nothing,
     /// If a single chunk is selected, the files of this attempt. `None` = its last attempt.
     Attempt(Option<u32>),
@@ -141,7 +141,7 @@ pub enum Remains {
 pub struct ResultPages<'a> {
     job: &'a JobRecord,
     selector: &'a ResultSelector,
-    remains: Remains,
+    remains: RemainsChoice,
     is_single: bool,
     /// Index of the next chunk.
     next: u32,
@@ -153,7 +153,7 @@ pub struct ResultPages<'a> {
 
 impl<'a> ResultPages<'a> {
     /// `Err` contains the missing chunk.
-    pub fn new(job: &'a JobRecord, selector: &'a ResultSelector, remains: Remains) -> Result<Self, u64> {
+    pub fn new(job: &'a JobRecord, selector: &'a ResultSelector, remains: RemainsChoice) -> Result<Self, u64> {
         let single = selector.single();
         let next = match single {
             Some(number) => job.array.index(number).ok_or(number)?,
@@ -186,7 +186,7 @@ impl<'a> ResultPages<'a> {
             let is_finished = chunk.state == ChunkState::Finished;
             self.unfinished += u64::from(!is_finished);
             runs.extend(match self.remains {
-                Remains::Attempt(attempt) if is_single => connection.attempt_of(self.job.job, &chunk, attempt)?,
+                RemainsChoice::Attempt(attempt) if is_single => connection.attempt_of(self.job.job, &chunk, attempt)?,
                 _ => Some(chunk).filter(|_| is_finished),
             });
         }

@@ -23,7 +23,7 @@ pub struct ResultFilter {
 
 /// How to stop a result.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stop {
+pub enum TaskStop {
     /// Stops only waiting details.
     Cancel,
     /// Stops running details too.
@@ -152,7 +152,7 @@ impl Connection {
     }
 
     /// Stops the details of a result that have not ended.
-    pub fn stop_result(&mut self, id: &str, how: Stop) -> Result<Value, ClientError> {
+    pub fn stop_result(&mut self, id: &str, how: TaskStop) -> Result<Value, ClientError> {
         let run = self.run_of(id)?;
         let progress = self.progress(&run)?;
         if progress.ended_us != 0 {
@@ -161,8 +161,8 @@ impl Connection {
         let job = self.job_of(&run)?;
         let mut affected = 0;
         match how {
-            Stop::Kill => affected = self.cancel(job.job, None)?,
-            Stop::Cancel => {
+            TaskStop::Kill => affected = self.cancel(job.job, None)?,
+            TaskStop::Cancel => {
                 let mut waiting = ChunkSet::full(job.counts.total() as u32);
                 for record in self.chunk_states(job.job)? {
                     waiting.subtract(&record.chunks);
@@ -177,12 +177,12 @@ impl Connection {
     }
 
     /// Stops one detail. `Cancel` is for a waiting detail, `Kill` for a running one.
-    pub fn stop_detail(&mut self, id: &str, detail: &str, how: Stop) -> Result<Value, ClientError> {
+    pub fn stop_detail(&mut self, id: &str, detail: &str, how: TaskStop) -> Result<Value, ClientError> {
         let (run, job, chunk) = self.find_detail(id, detail)?;
         let status = detail_json(&run, &job, &chunk, None)["status"].as_str().unwrap_or_default().to_owned();
         let (needed, code) = match how {
-            Stop::Cancel => ("QUEUED", "detail_not_queued"),
-            Stop::Kill => ("RUNNING", "detail_not_running"),
+            TaskStop::Cancel => ("QUEUED", "detail_not_queued"),
+            TaskStop::Kill => ("RUNNING", "detail_not_running"),
         };
         if status != needed {
             return refused(code, format!("detail {detail} is {status}"));
@@ -194,7 +194,7 @@ impl Connection {
             "detail_id": after["detail_id"],
             "affected": affected,
             "status": after["status"],
-            "kill_requested": how == Stop::Kill,
+            "kill_requested": how == TaskStop::Kill,
         }))
     }
 

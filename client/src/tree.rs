@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
-use content::{Hasher, Part, Source, WriteTree, entry_path, finish_entry, hash_bytes, write_entry, write_tree};
+use content::{Hasher, Source, SourcePart, WriteTree, entry_path, finish_entry, hash_bytes, write_entry, write_tree};
 use wire::tree::{
     DEPTH_MAX, ENTRIES_MAX, Entry, EntryKind, EntryTime, PACK_SIZE_MAX, PACKED_SIZE_MAX, SIZE_MAX, Tree, TreeFile,
     TreeWriter,
@@ -36,7 +36,7 @@ pub struct LocalTree {
     parents: Vec<u32>,
     tree: Tree<Vec<u8>>,
     hash: Hash,
-    contents: Vec<Content>,
+    contents: Vec<JoinedContent>,
 }
 
 /// A selection of paths in a directory, keyed by their first component. `None` = everything below that name.
@@ -72,7 +72,7 @@ pub struct TreeOptions {
 
 /// A file to store: the concatenated contents of some entries.
 #[derive(Debug)]
-struct Content {
+struct JoinedContent {
     hash: Hash,
     length: u64,
     entries: Vec<u32>,
@@ -118,11 +118,11 @@ impl LocalTree {
         self.contents.iter().map(|content| content.length).sum::<u64>() + self.staged().length
     }
 
-    fn source(&self, content: &Content) -> Source {
+    fn source(&self, content: &JoinedContent) -> Source {
         let part = |entry: &u32| {
             let name = |at: usize| self.tree.name(&self.tree.entries()[at]);
             let path = entry_path(&self.root, &self.parents, name, *entry as usize);
-            Part::File { path, offset: 0, length: self.tree.entries()[*entry as usize].length() }
+            SourcePart::File { path, offset: 0, length: self.tree.entries()[*entry as usize].length() }
         };
         Source::new(content.entries.iter().map(part).collect())
     }
@@ -237,7 +237,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Reads all files, assigns them to packs, and returns the files to store. Equal files are stored once.
-    fn pack_all(&mut self) -> Result<Vec<Content>, ClientError> {
+    fn pack_all(&mut self) -> Result<Vec<JoinedContent>, ClientError> {
         let mut packing = Packing::default();
         for entry in 0..self.to.len() {
             if self.to.entry(entry).kind() == EntryKind::File {
@@ -253,11 +253,11 @@ impl<'a> Walk<'a> {
 /// Assigns files to packs.
 #[derive(Default)]
 struct Packing {
-    contents: Vec<Content>,
+    contents: Vec<JoinedContent>,
     /// The stored file and offset of each content.
     places: BTreeMap<Hash, (u32, u64)>,
     /// The pack being filled, with its index among the tree's files.
-    open: Option<(u32, Hasher, Content)>,
+    open: Option<(u32, Hasher, JoinedContent)>,
 }
 
 impl Packing {
@@ -274,7 +274,7 @@ impl Packing {
             }
             let hash = source.hash().map_err(put_failed)?;
             let place = *self.places.entry(hash).or_insert_with(|| {
-                self.contents.push(Content { hash, length, entries: vec![entry as u32] });
+                self.contents.push(JoinedContent { hash, length, entries: vec![entry as u32] });
                 (to.add_stored(hash, length), 0)
             });
             to.set_content(entry, hash, Some(place));
@@ -295,7 +295,7 @@ impl Packing {
             self.close(to);
         }
         let (stored, hasher, pack) = self.open.get_or_insert_with(|| {
-            let pack = Content { hash: Hash::NIL, length: 0, entries: Vec::new() };
+            let pack = JoinedContent { hash: Hash::NIL, length: 0, entries: Vec::new() };
             (to.add_stored(Hash::NIL, 0), Hasher::default(), pack)
         });
         hasher.update(&bytes);
@@ -348,18 +348,18 @@ impl Connection {
     pub fn get_tree(&mut self, tree: &Tree<Vec<u8>>, root: &Path) -> Result<(), ReadError> {
         let total = tree.files().iter().map(|file| file.length.get()).sum();
         self.begin_transfer(total);
-        let written = write_tree(tree, root, &mut Fetching { connection: self });
+        let written = write_tree(tree, root, &mut EntryFetcher { connection: self });
         self.end_transfer();
         written
     }
 }
 
 /// Fetches the contents of entries from storage.
-struct Fetching<'a> {
+struct EntryFetcher<'a> {
     connection: &'a mut Connection,
 }
 
-impl Fetching<'_> {
+impl EntryFetcher<'_> {
     fn fetch(&mut self, file: &TreeFile, into: &mut dyn Write) -> Result<(), ReadError> {
         self.connection.read_whole(file.hash, file.length.get(), into)?;
         self.connection.add_transferred(file.length.get());
@@ -367,7 +367,7 @@ impl Fetching<'_> {
     }
 }
 
-impl WriteTree for Fetching<'_> {
+impl WriteTree for EntryFetcher<'_> {
     type Error = ReadError;
 
     fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, ReadError> {

@@ -7,8 +7,8 @@ use wire::limit::BLOCK_SIZE;
 use wire::{Duration, FileAddress, FileId, FileRequest, FixedPart, Hash, Instant, NodeId, PeerId, ToClient};
 
 use crate::{
-    BlockState, Expected, FetchError, Need, Outcome, Outline, Supply, SupplyAction, SupplyEvent, SupplySettings, Task,
-    Ticket, Wanted, blocks,
+    BlockState, Expected, FetchError, NeededData, Outcome, Outline, Supply, SupplyAction, SupplyEvent, SupplySettings,
+    SupplyTask, SupplyTicket, Wanted, blocks,
 };
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -90,7 +90,7 @@ impl Download {
     pub fn set_holders(&mut self, holders: &[(PeerId, String)], now: Instant) {
         self.step(SupplyEvent::Holders(holders), None, now);
         if self.outline.is_none() {
-            self.ask(Need::Range { offset: 0, length: 0 }, now);
+            self.ask(NeededData::Range { offset: 0, length: 0 }, now);
         }
     }
 
@@ -101,7 +101,7 @@ impl Download {
         }
         if self.requested != Some(self.next) {
             self.requested = Some(self.next);
-            self.ask(Need::Range { offset: self.next * BLOCK, length: BLOCK }, now);
+            self.ask(NeededData::Range { offset: self.next * BLOCK, length: BLOCK }, now);
         }
         let block = self.blocks.remove(&self.next)?;
         self.next += 1;
@@ -181,9 +181,9 @@ impl Download {
         self.supply.next_deadline()
     }
 
-    fn ask(&mut self, need: Need, now: Instant) {
+    fn ask(&mut self, need: NeededData, now: Instant) {
         self.tickets += 1;
-        let (ticket, wanted) = (Ticket(self.tickets), self.wanted);
+        let (ticket, wanted) = (SupplyTicket(self.tickets), self.wanted);
         self.step(SupplyEvent::Asked { ticket, wanted, need, timeout: Duration::MAX }, None, now);
     }
 
@@ -218,10 +218,10 @@ impl Download {
         }
     }
 
-    fn perform(&mut self, task: Task, payload: &mut Option<Frame>) -> Outcome {
+    fn perform(&mut self, task: SupplyTask, payload: &mut Option<Frame>) -> Outcome {
         let decode = |bytes| Outline::decode(bytes, self.length, Expected::Hash(self.wanted.hash?)).ok();
         let is_right = match task {
-            Task::Open(_) => {
+            SupplyTask::Open(_) => {
                 // A file of one block has an empty outline.
                 self.outline = self.outline.take().or_else(|| decode(&[]));
                 let state = |block| match self.blocks.contains_key(&block) {
@@ -231,11 +231,11 @@ impl Download {
                 let has_outline = self.outline.is_some() || self.address.piece.is_some();
                 return Outcome::Opened { blocks: (0..blocks(self.length)).map(state).collect(), has_outline };
             }
-            Task::Outline { .. } => {
+            SupplyTask::Outline { .. } => {
                 self.outline = decode(&self.outline_bytes);
                 self.outline.is_some()
             }
-            Task::Fill { block, from } => {
+            SupplyTask::Fill { block, from } => {
                 let bytes = payload.take().expect("a fill follows a received block");
                 let is_right = self.outline.as_ref().is_none_or(|outline| outline.holds(block, &bytes));
                 if is_right {
@@ -244,7 +244,7 @@ impl Download {
                 }
                 is_right
             }
-            Task::Check { .. } | Task::Seal => true,
+            SupplyTask::Check { .. } | SupplyTask::Seal => true,
         };
         if is_right { Outcome::Right } else { Outcome::Wrong }
     }

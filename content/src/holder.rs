@@ -241,7 +241,7 @@ impl Holder {
 
 /// The identity with which a process connects to holders.
 #[derive(Clone, Debug)]
-pub struct Ourselves {
+pub struct LocalIdentity {
     pub node: NodeId,
     pub boot: BootNonce,
     pub certificate: Certificate,
@@ -249,19 +249,19 @@ pub struct Ourselves {
 
 /// The open connections of one thread to holders.
 pub struct Holders {
-    ourselves: Ourselves,
+    ourselves: LocalIdentity,
     /// By endpoint.
     open: BTreeMap<String, Holder>,
 }
 
 impl Holders {
-    pub fn new(ourselves: Ourselves) -> Self {
+    pub fn new(ourselves: LocalIdentity) -> Self {
         Self { ourselves, open: BTreeMap::new() }
     }
 
     pub fn to(&mut self, address: &HolderAddress) -> Result<&mut Holder, EndpointError> {
         if !self.open.contains_key(&address.endpoint) {
-            let Ourselves { node, boot, certificate } = self.ourselves.clone();
+            let LocalIdentity { node, boot, certificate } = self.ourselves.clone();
             let holder = Holder::connect(node, boot, certificate, address)?;
             self.open.insert(address.endpoint.clone(), holder);
         }

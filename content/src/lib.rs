@@ -18,17 +18,18 @@ mod tree;
 pub use compose::{ComposeTree, PlacedResult, compose_tree};
 pub use download::{Download, take_payload};
 pub use hash::{Expected, Hasher, hash_bytes, hash_file};
-pub use holder::{Holder, HolderAddress, Holders, Ourselves};
+pub use holder::{Holder, HolderAddress, Holders, LocalIdentity};
 pub use outline::{Outline, OutlineError, OutlineHasher, blocks, outline_file, outline_size};
-pub use put::{Part, Put, PutAction, PutContent, PutError, Source, temporary_file, upload_number};
+pub use put::{Put, PutAction, PutContent, PutError, Source, SourcePart, temporary_file, upload_number};
 pub use quota::Quota;
 pub use receipt::{
     SealedRange, bulk_address, load_receipt_key, new_receipt_key, receipt, save_receipt_key, seal, seal_key,
     verify_bulk_token, verify_receipt,
 };
-pub use serve::{Ask, AskRange, Refusal, Served};
-pub use store::{Belief, BlockState, Cached, Commit, Committed, SEALED_AT, Stat, Store, StoreError};
+pub use serve::{Ask, AskRange, ServeRefusal, Served};
+pub use store::{BlockState, Cached, Commit, Committed, Observation, SEALED_AT, Stat, Store, StoreError};
 pub use supply::{
-    FetchError, Fetching, Need, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, Task, Ticket, Wanted, Work,
+    FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, SupplyTask,
+    SupplyTaskId, SupplyTicket, Wanted,
 };
 pub use tree::{WriteTree, entry_path, finish_entry, set_link_time, time as entry_time, write_entry, write_tree};

@@ -12,7 +12,7 @@ use wire::{
 };
 
 mod source;
-pub use source::{Part, Source, temporary_file};
+pub use source::{Source, SourcePart, temporary_file};
 
 /// Maximum blocks in flight, whatever credit the receiver grants: each one takes memory here.
 const CREDIT_MAX: u32 = 64;

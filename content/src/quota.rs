@@ -12,7 +12,7 @@ pub struct Quota {
     high: u64,
     low: u64,
     used: u64,
-    files: BTreeMap<FileId, Usage>,
+    files: BTreeMap<FileId, QuotaUsage>,
     /// Files without pins, the least recently used first.
     idle: BTreeSet<(u64, FileId)>,
     /// Number of uses so far, which serves as the clock.
@@ -20,7 +20,7 @@ pub struct Quota {
 }
 
 #[derive(Debug, Default)]
-struct Usage {
+struct QuotaUsage {
     bytes: u64,
     used_at: u64,
     pins: u32,

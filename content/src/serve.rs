@@ -44,12 +44,12 @@ pub enum AskRange {
 /// Why a request is refused, as reported to the peer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}: {detail}")]
-pub struct Refusal {
+pub struct ServeRefusal {
     pub code: ErrorCode,
     pub detail: String,
 }
 
-impl From<StoreError> for Refusal {
+impl From<StoreError> for ServeRefusal {
     fn from(error: StoreError) -> Self {
         Self { code: error.code(), detail: error.to_string() }
     }
@@ -97,7 +97,7 @@ impl Ask {
     }
 
     /// The `error` message that refuses the request.
-    pub fn refusal(&self, sender: NodeId, refusal: &Refusal) -> Vec<u8> {
+    pub fn refusal(&self, sender: NodeId, refusal: &ServeRefusal) -> Vec<u8> {
         wire::error_frame(sender, refusal.code, Some(Kind::FileRequest), self.request, JobId::NIL, &refusal.detail)
     }
 
@@ -115,7 +115,7 @@ impl Ask {
 
     /// Reads the requested data. The pages are loaded here, on the caller's thread: a page fault on the I/O thread
     /// of the sockets would delay all peers.
-    pub fn read(&self, store: &Store) -> Result<Served, Refusal> {
+    pub fn read(&self, store: &Store) -> Result<Served, ServeRefusal> {
         let file_length = match store.length(self.file) {
             Err(StoreError::FileUnknown(_)) if self.allows_damage => return self.read_damaged(store),
             length => length?,
@@ -127,7 +127,7 @@ impl Ask {
                      (a file_request with offset and length, 65 bytes)",
                     self.file
                 );
-                return Err(Refusal { code: ErrorCode::TooLarge, detail });
+                return Err(ServeRefusal { code: ErrorCode::TooLarge, detail });
             }
             AskRange::Whole => 0..file_length,
             AskRange::Part { offset, length } => self.range(offset, length, file_length, "file")?,
@@ -140,14 +140,14 @@ impl Ask {
             AskRange::Unknown { part } => {
                 let detail =
                     format!("unknown part {part} of file {}: use 0 for the content or 1 for the outline", self.file);
-                return Err(Refusal { code: ErrorCode::InvalidRequest, detail });
+                return Err(ServeRefusal { code: ErrorCode::InvalidRequest, detail });
             }
         };
         Ok(Served { file_length, frames: frames(store.map(self.file)?, range.start, range.end - range.start) })
     }
 
     /// Reads a part of a damaged copy, which is not mapped, because its pages may be unreadable.
-    fn read_damaged(&self, store: &Store) -> Result<Served, Refusal> {
+    fn read_damaged(&self, store: &Store) -> Result<Served, ServeRefusal> {
         let (file, file_length) = store.damaged(self.file)?;
         let AskRange::Part { offset, length } = self.range else {
             return Err(StoreError::FileUnknown(self.file).into());
@@ -159,14 +159,14 @@ impl Ask {
     }
 
     /// The requested range, cut at `size`.
-    fn range(&self, offset: u64, length: u64, size: u64, of: &str) -> Result<Range<u64>, Refusal> {
+    fn range(&self, offset: u64, length: u64, size: u64, of: &str) -> Result<Range<u64>, ServeRefusal> {
         if length > BLOCK_SIZE as u64 || offset > size {
             let detail = format!(
                 "invalid range {offset}+{length} of {of} {} with {size} bytes: a range must begin within it and have at \
                  most {BLOCK_SIZE} bytes",
                 self.file
             );
-            return Err(Refusal { code: ErrorCode::InvalidRequest, detail });
+            return Err(ServeRefusal { code: ErrorCode::InvalidRequest, detail });
         }
         Ok(offset..offset + length.min(size - offset))
     }

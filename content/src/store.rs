@@ -56,10 +56,10 @@ pub use cached::Cached;
 use disk::Disk;
 pub use disk::SEALED_AT;
 pub use error::StoreError;
-pub use fingerprint::Belief;
 use fingerprint::Fingerprint;
-use layout::Layout;
-use upload::Upload;
+pub use fingerprint::Observation;
+use layout::StoreLayout;
+use upload::StoreUpload;
 pub use upload::{Commit, Committed};
 
 /// How long a damaged copy is kept, because it may hold the last copy of some results.
@@ -82,13 +82,13 @@ pub struct Stat {
 /// A store in one directory. Every method may be called from any thread.
 #[derive(Debug)]
 pub struct Store {
-    layout: Layout,
+    layout: StoreLayout,
     disk: Arc<Disk>,
     /// With their lengths.
     files: Mutex<BTreeMap<FileId, u64>>,
     /// Computed hashes of unmodified files, for filesystems without user attributes.
     hashes: Mutex<BTreeMap<FileId, Hash>>,
-    uploads: Mutex<BTreeMap<u64, Arc<Mutex<Upload>>>>,
+    uploads: Mutex<BTreeMap<u64, Arc<Mutex<StoreUpload>>>>,
     /// The files returned by `cached`.
     cached: Mutex<BTreeMap<FileId, Arc<Cached>>>,
     cache_shared: Arc<CacheShared>,
@@ -103,7 +103,7 @@ pub struct Store {
 impl Store {
     /// Opens the store of `node` in `dir`, or creates it. Unfinished uploads are deleted.
     pub fn open(dir: &Path, node: NodeId) -> Result<Self, StoreError> {
-        let (layout, lock) = Layout::open(dir, node)?;
+        let (layout, lock) = StoreLayout::open(dir, node)?;
         let unusable = |error: io::Error| StoreError::Unusable { path: dir.to_path_buf(), why: error.to_string() };
         layout.sweep_staging().map_err(unusable)?;
         layout.sync_all().map_err(unusable)?;
@@ -226,7 +226,7 @@ impl Store {
             let _ = self.disk.remove(&path);
             return Err(error.into());
         }
-        let new = Upload { file, path, length, held: 0, hasher: OutlineHasher::default(), is_ending: false };
+        let new = StoreUpload { file, path, length, held: 0, hasher: OutlineHasher::default(), is_ending: false };
         lock(&self.uploads).insert(upload, Arc::new(Mutex::new(new)));
         Ok(0)
     }

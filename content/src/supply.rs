@@ -27,9 +27,12 @@ mod ticket;
 mod work;
 
 pub use error::FetchError;
-pub use event::{Fetching, Need, Outcome, SupplyAction, SupplyEvent, SupplySettings, Task, Ticket, Wanted, Work};
+pub use event::{
+    Fetching, NeededData, Outcome, SupplyAction, SupplyEvent, SupplySettings, SupplyTask, SupplyTaskId, SupplyTicket,
+    Wanted,
+};
 use exclusion::{Exclusions, Reason};
-use holders::Holders;
+use holders::HolderViews;
 use incoming::{BLOCK, BlockProgress, FileStage, IncomingFile, Priority};
 
 /// A part of a file: the unit of requests and exclusions.
@@ -60,13 +63,13 @@ struct SentRequest {
 struct PendingWork {
     /// `None` if the file was closed or restarted since: the outcome is ignored.
     file: Option<FileId>,
-    task: Task,
+    task: SupplyTask,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct PendingTicket {
     file: FileId,
-    need: Need,
+    need: NeededData,
     timeout: Duration,
     deadline: Instant,
 }
@@ -75,12 +78,12 @@ struct PendingTicket {
 #[derive(Debug)]
 pub struct Supply {
     settings: SupplySettings,
-    holders: Holders,
+    holders: HolderViews,
     files: BTreeMap<FileId, IncomingFile>,
-    tickets: BTreeMap<Ticket, PendingTicket>,
+    tickets: BTreeMap<SupplyTicket, PendingTicket>,
     /// By request number.
     requests: BTreeMap<u64, SentRequest>,
-    works: BTreeMap<Work, PendingWork>,
+    works: BTreeMap<SupplyTaskId, PendingWork>,
     /// Files whose length or outline has to be requested.
     metadata_queue: VecDeque<FileId>,
     /// Queued blocks for each `Priority`.
@@ -125,7 +128,7 @@ impl Supply {
     pub fn new(first_request: u64, settings: SupplySettings) -> Self {
         Self {
             settings,
-            holders: Holders::default(),
+            holders: HolderViews::default(),
             files: BTreeMap::new(),
             tickets: BTreeMap::new(),
             requests: BTreeMap::new(),
@@ -189,7 +192,7 @@ impl Supply {
     }
 
     /// Whether the outcome of a task is still needed.
-    pub fn is_wanted(&self, work: Work) -> bool {
+    pub fn is_wanted(&self, work: SupplyTaskId) -> bool {
         self.works.get(&work).is_some_and(|pending| pending.file.is_some())
     }
 
@@ -203,14 +206,14 @@ impl Supply {
     }
 
     fn time_out(&mut self) {
-        let is_over = |(_, pending): &(&Ticket, &PendingTicket)| pending.deadline <= self.now;
-        let over: Vec<Ticket> = self.tickets.iter().filter(is_over).map(|(ticket, _)| *ticket).collect();
+        let is_over = |(_, pending): &(&SupplyTicket, &PendingTicket)| pending.deadline <= self.now;
+        let over: Vec<SupplyTicket> = self.tickets.iter().filter(is_over).map(|(ticket, _)| *ticket).collect();
         for ticket in over {
             let PendingTicket { file, need, .. } = self.tickets[&ticket];
             let entry = self.files.get_mut(&file).expect("a ticket's file exists");
             let held = (entry.held * BLOCK).min(entry.length().unwrap_or(0));
             let error = FetchError::Deadline { address: FileAddress { file, piece: None }, held };
-            if let Need::Range { .. } = need {
+            if let NeededData::Range { .. } = need {
                 entry.muted = Some((self.now + MUTE_TIME, error.clone()));
             }
             self.fail(ticket, error);

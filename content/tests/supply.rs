@@ -7,7 +7,7 @@ mod random;
 #[path = "supply/wrong_data.rs"]
 mod wrong_data;
 
-use content::{BlockState, Fetching, Need, Outcome};
+use content::{BlockState, Fetching, NeededData, Outcome};
 use harness::{A, B, a_supply};
 use wire::{Duration, ErrorCode};
 
@@ -31,14 +31,14 @@ fn a_file_of_one_block_needs_no_outline() {
     assert_eq!(supply.opened(&[BlockState::Absent], false), ["A: block 0"]);
     assert_eq!(supply.sends(A, 0), ["fill 0"]);
     assert_eq!(supply.done("fill 0", Outcome::Right), ["answer 1", "seal"]);
-    assert_eq!(supply.asks(2, Need::Whole, S(9)), [] as [&str; 0]);
+    assert_eq!(supply.asks(2, NeededData::Whole, S(9)), [] as [&str; 0]);
     assert_eq!(supply.done("seal", Outcome::Right), ["answer 2", "close"]);
 }
 
 #[test]
 fn a_reported_length_of_zero_is_confirmed_by_the_empty_block() {
     let mut supply = a_supply().length(0).unknown_length().build();
-    assert_eq!(supply.asks(1, Need::Length, S(2)), ["A: length"]);
+    assert_eq!(supply.asks(1, NeededData::Length, S(2)), ["A: length"]);
     assert_eq!(supply.reports_length(A, 0), ["open"]);
     assert_eq!(supply.opened(&[BlockState::Absent], false), ["A: block 0"]);
     assert_eq!(supply.sends(A, 0), ["fill 0"]);
@@ -247,7 +247,7 @@ fn a_file_with_all_blocks_claimed_is_verified_and_sealed() {
 fn a_local_failure_fails_all_tickets_of_the_file() {
     let mut supply = a_supply().blocks(3).ready();
     supply.reads(1, 1, 1);
-    supply.asks(2, Need::Whole, S(60));
+    supply.asks(2, NeededData::Whole, S(60));
     supply.sends(A, 1);
     assert_eq!(
         supply.done("fill 1", Outcome::Failed("no room on the disk".into())),
@@ -305,9 +305,9 @@ fn slow_responses_reduce_the_window() {
 fn a_contradicting_hash_or_length_fails() {
     let mut supply = a_supply().blocks(3).ready();
     let other = content::Wanted { length: Some(7), ..supply.wanted() };
-    assert_eq!(supply.asks_for(1, other, Need::Length, S(2)), ["fail 1: Mismatch"]);
+    assert_eq!(supply.asks_for(1, other, NeededData::Length, S(2)), ["fail 1: Mismatch"]);
     let other = content::Wanted { hash: Some(content::hash_bytes(b"other")), ..supply.wanted() };
-    assert_eq!(supply.asks_for(2, other, Need::Length, S(2)), ["fail 2: Mismatch"]);
+    assert_eq!(supply.asks_for(2, other, NeededData::Length, S(2)), ["fail 2: Mismatch"]);
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn a_file_with_a_ticket_replaces_one_that_is_only_prefetched() {
     let other = content::hash_bytes(b"other");
     let other = content::Wanted { file: wire::FileId::of(other), hash: Some(other), length: Some(5) };
     assert_eq!(supply.wants_file(other, Fetching::Whole), [] as [&str; 0]);
-    assert_eq!(supply.asks_for(1, other, Need::Length, S(2)), ["close", "open", "answer 1"]);
-    assert_eq!(supply.asks(2, Need::Whole, S(2)), ["close", "open"]);
-    assert_eq!(supply.asks_for(3, other, Need::Whole, S(2)), ["fail 3: Local"], "the other file has a ticket");
+    assert_eq!(supply.asks_for(1, other, NeededData::Length, S(2)), ["close", "open", "answer 1"]);
+    assert_eq!(supply.asks(2, NeededData::Whole, S(2)), ["close", "open"]);
+    assert_eq!(supply.asks_for(3, other, NeededData::Whole, S(2)), ["fail 3: Local"], "the other file has a ticket");
 }

@@ -37,9 +37,9 @@ const COOKIE_NAME: &str = "zg_session";
 
 /// An access token: the secret key of the connections that act for its owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Token(pub Secret);
+pub struct AccessToken(pub Secret);
 
-impl fmt::Debug for Token {
+impl fmt::Debug for AccessToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Token")
     }
@@ -47,14 +47,14 @@ impl fmt::Debug for Token {
 
 /// The owner of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Caller {
+pub struct TokenOwner {
     pub account: Name,
     /// True if the token acts for the operators.
     pub is_operator: bool,
     pub scope: Scope,
     /// Zero = never.
     ends_at: WallTime,
-    pub token: Token,
+    pub token: AccessToken,
 }
 
 pub struct AccessControl {
@@ -67,7 +67,7 @@ pub struct AccessControl {
     /// The origin of the page at a reverse proxy.
     proxy_origin: Option<String>,
     /// The owners of tokens, with the time when the masters were asked.
-    cache: Mutex<BTreeMap<Token, (Instant, Caller)>>,
+    cache: Mutex<BTreeMap<AccessToken, (Instant, TokenOwner)>>,
 }
 
 impl AccessControl {
@@ -114,9 +114,9 @@ impl AccessControl {
         headers: &HeaderMap,
         scope: Scope,
         is_read: bool,
-    ) -> Result<Caller, Problem> {
+    ) -> Result<TokenOwner, Problem> {
         let token = match bearer(headers) {
-            Some(text) => key::parse(text).map(Token).ok_or_else(unknown)?,
+            Some(text) => key::parse(text).map(AccessToken).ok_or_else(unknown)?,
             None => {
                 let required = || Problem::new("unauthorized", "token required").hint("Create one with: zg token new");
                 cookie(headers).filter(|_| is_read).and_then(|cookie| self.open(cookie)).ok_or_else(required)?
@@ -135,7 +135,7 @@ impl AccessControl {
 
     /// Returns the cookie for a request with a token; without a token, one that removes the cookie.
     pub fn new_cookie(&self, headers: &HeaderMap) -> String {
-        let sealed = bearer(headers).and_then(key::parse).and_then(|token| self.seal(Token(token)));
+        let sealed = bearer(headers).and_then(key::parse).and_then(|token| self.seal(AccessToken(token)));
         let (value, end) = sealed.map_or_else(|| (String::new(), "; Max-Age=0"), |sealed| (sealed, ""));
         let is_tls_at_proxy = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
         let secure = if self.has_tls || is_tls_at_proxy { "; Secure" } else { "" };
@@ -143,18 +143,18 @@ impl AccessControl {
         format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict{secure}{end}")
     }
 
-    fn seal(&self, Token(token): Token) -> Option<String> {
+    fn seal(&self, AccessToken(token): AccessToken) -> Option<String> {
         Some(hex(&self.secret.public_key().seal(&mut OsRng, &token).ok()?))
     }
 
     /// The token in a cookie, if a gateway of this cluster has made it.
-    fn open(&self, cookie: &str) -> Option<Token> {
+    fn open(&self, cookie: &str) -> Option<AccessToken> {
         let sealed: [u8; SEALED_SIZE] = from_hex(cookie)?;
-        Some(Token(self.secret.unseal(&sealed).ok()?.try_into().ok()?))
+        Some(AccessToken(self.secret.unseal(&sealed).ok()?.try_into().ok()?))
     }
 
     /// Returns the owner of a token. The masters know only its public key.
-    async fn caller(&self, pool: &Pool, token: Token) -> Result<Caller, Problem> {
+    async fn caller(&self, pool: &Pool, token: AccessToken) -> Result<TokenOwner, Problem> {
         let cached = self.cache.lock().expect("no panic while locked").get(&token).copied();
         if let Some((_, caller)) = cached.filter(|(at, _)| self.clock.now().since(*at) < CACHE_TIME) {
             return Ok(caller);
@@ -165,7 +165,7 @@ impl AccessControl {
         let KeyRecord { scope, ends_at, .. } = *keys.first().ok_or_else(unknown)?;
         let is_operator = account == 0;
         let account = if is_operator { OPERATOR.parse()? } else { Name(account) };
-        let caller = Caller { account, is_operator, scope, ends_at, token };
+        let caller = TokenOwner { account, is_operator, scope, ends_at, token };
         let mut cache = self.cache.lock().expect("no panic while locked");
         if cache.len() >= CACHED_TOKENS_MAX {
             cache.clear();
@@ -219,7 +219,7 @@ mod tests {
         assert!(set.ends_with("; HttpOnly; SameSite=Strict") && !set.contains(&token), "{set}");
         let sent = headers(&[("cookie", set.split(';').next().unwrap())]);
         let value = cookie(&sent).unwrap();
-        assert_eq!(access([1; 32], "").open(value), Some(Token([0xab; 32])));
+        assert_eq!(access([1; 32], "").open(value), Some(AccessToken([0xab; 32])));
         assert_eq!(other.open(value), None);
         assert!([&token, "", &value[2..]].iter().all(|forged| own.open(forged).is_none()));
         let over_tls = access([1; 32], "certificate = 'a'\nkey = 'b'").new_cookie(&HeaderMap::new());

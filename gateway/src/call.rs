@@ -10,7 +10,7 @@ use ledger::{Name, text};
 use serde_json::Value;
 use wire::Scope;
 
-use crate::access::Caller;
+use crate::access::TokenOwner;
 use crate::field::{ApiField, FieldType, JsonBody, LIMIT_MAX};
 use crate::pool::Pool;
 use crate::problem::Problem;
@@ -172,7 +172,7 @@ pub struct Call {
     /// The body, if it is a file.
     pub file: Option<ReceivedFile>,
     pub body: BodyKind,
-    pub caller: Caller,
+    pub caller: TokenOwner,
 }
 
 impl Call {

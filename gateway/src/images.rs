@@ -133,7 +133,8 @@ impl Importer {
     /// Unpacks the image once, so that a broken one is reported here and not by each of its runs.
     fn check(&self, archive: &NamedTempFile) -> Result<(), Error> {
         let folder = tempfile::tempdir()?;
-        let limits = image::Limits { bytes_max: self.size_max.min(room(folder.path())), entries_max: ENTRIES_MAX };
+        let limits =
+            image::UnpackLimits { bytes_max: self.size_max.min(room(folder.path())), entries_max: ENTRIES_MAX };
         image::unpack(archive.as_file(), &folder.path().join("image"), limits)?;
         Ok(())
     }

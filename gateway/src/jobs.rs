@@ -7,7 +7,7 @@ use std::path::Path;
 
 use axum::http::header::CONTENT_DISPOSITION;
 use client::{
-    ClientError, Connection, OutputCursor, ReadOutcome, Remains, ResultPages, ResultSelector, Submitted, shape,
+    ClientError, Connection, OutputCursor, ReadOutcome, RemainsChoice, ResultPages, ResultSelector, Submitted, shape,
 };
 use serde_json::{Value, json};
 use wire::record::{ChunkRecord, JobRecord};
@@ -232,7 +232,7 @@ fn write_results(
     selector: &ResultSelector,
     writer: &mut dyn Write,
 ) -> Result<(), Problem> {
-    let mut pages = ResultPages::new(job, selector, Remains::Attempt(None)).expect("the selected chunk exists");
+    let mut pages = ResultPages::new(job, selector, RemainsChoice::Attempt(None)).expect("the selected chunk exists");
     let failed = |error: io::Error| Problem::internal(error.to_string());
     let mut archive = tar::Builder::new(writer);
     while let Some(page) = pages.next(connection)? {

@@ -318,7 +318,7 @@ fn is_argument(argument: &str, parameter: &str) -> bool {
 }
 
 /// The arguments of a command that are not in its path.
-pub fn body_arguments(kind: Kind, route: &Route) -> impl Iterator<Item = &'static action::Field> {
+pub fn body_arguments(kind: Kind, route: &Route) -> impl Iterator<Item = &'static action::ActionField> {
     let arguments = kind.action().arguments.iter();
     arguments.filter(move |(name, _)| !route.path_parameters().any(|parameter| is_argument(name, parameter)))
 }

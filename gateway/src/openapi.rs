@@ -215,7 +215,7 @@ fn path_argument(name: &'static str) -> ApiField {
 }
 
 /// The schema of the arguments of a signed command.
-fn arguments_object(kind: Kind, arguments: &[action::Field]) -> Value {
+fn arguments_object(kind: Kind, arguments: &[action::ActionField]) -> Value {
     let mut schema = object_of(arguments.iter().map(|(name, of)| {
         // The command line reads these from files, and has defaults of its own.
         let about = match *name {

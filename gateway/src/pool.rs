@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::access::{Caller, Token};
+use crate::access::{AccessToken, TokenOwner};
 use crate::events::Feed;
 use crate::problem::Problem;
 
@@ -26,15 +26,15 @@ const TOKENS_MAX: usize = 64;
 /// Maximum number of queries that wait for each kind of shared connection.
 const QUEUE_MAX: usize = 256;
 /// Concurrency limits for one token.
-struct Limits {
+struct TokenLimits {
     /// Shared connections of each kind.
     connections: usize,
     /// Transfers, each with a connection of its own.
     transfers: usize,
     event_streams: usize,
 }
-const OPERATORS: Limits = Limits { connections: 8, transfers: 64, event_streams: 256 };
-const OTHERS: Limits = Limits { connections: 2, transfers: 16, event_streams: 32 };
+const OPERATORS: TokenLimits = TokenLimits { connections: 8, transfers: 64, event_streams: 256 };
+const OTHERS: TokenLimits = TokenLimits { connections: 2, transfers: 16, event_streams: 32 };
 /// Maximum number of response pieces buffered for a client.
 const PIECES_MAX: usize = 8;
 const PIECE_SIZE: usize = 256 << 10;
@@ -67,7 +67,7 @@ impl Pool {
         Self::with_limits(cluster, &OPERATORS)
     }
 
-    fn with_limits(cluster: Cluster, limits: &Limits) -> Self {
+    fn with_limits(cluster: Cluster, limits: &TokenLimits) -> Self {
         let cluster = Arc::new(cluster);
         Self {
             masters: SharedConnections::start(&cluster, limits.connections, CHANGE_TIMEOUT),
@@ -143,7 +143,7 @@ impl Pool {
 /// any other client. The gateway itself has no access to the data of accounts.
 pub struct TokenPools {
     cluster: Cluster,
-    pools: Mutex<BTreeMap<Token, Pool>>,
+    pools: Mutex<BTreeMap<AccessToken, Pool>>,
 }
 
 impl TokenPools {
@@ -151,7 +151,7 @@ impl TokenPools {
         Self { cluster, pools: Mutex::default() }
     }
 
-    pub fn of(&self, caller: &Caller) -> Pool {
+    pub fn of(&self, caller: &TokenOwner) -> Pool {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         if pools.len() >= TOKENS_MAX && !pools.contains_key(&caller.token) {
             pools.retain(|_, pool| pool.is_busy());

@@ -6,7 +6,7 @@
 use axum::http::header::LOCATION;
 use axum::http::{Method, StatusCode};
 use client::Connection;
-use client::task::{ResultFilter, STATUSES, Stop};
+use client::task::{ResultFilter, STATUSES, TaskStop};
 use ledger::tasks::TIMES_MAX;
 use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};
@@ -319,8 +319,8 @@ fn detail(connection: &mut Connection, call: &Call) -> ApiResult {
     reply::json(connection.detail(call.part("result_id"), call.part("detail_id"))?)
 }
 
-fn stop_kind(call: &Call) -> Result<Stop, Problem> {
-    Ok(if operation(call, &["CANCEL", "KILL"], None)? == "KILL" { Stop::Kill } else { Stop::Cancel })
+fn stop_kind(call: &Call) -> Result<TaskStop, Problem> {
+    Ok(if operation(call, &["CANCEL", "KILL"], None)? == "KILL" { TaskStop::Kill } else { TaskStop::Cancel })
 }
 
 fn stop(connection: &mut Connection, call: &Call) -> ApiResult {

@@ -32,7 +32,7 @@ use crate::pack::pack_tree;
 pub const REQUEST: &str = "config.json";
 /// The file where `run` writes why the container was not started.
 pub const LOG: &str = "log";
-/// The file where `run` writes the container's `Usage`, as JSON.
+/// The file where `run` writes the container's `ContainerUsage`, as JSON.
 pub const USAGE: &str = "usage";
 const NEW_USAGE: &str = "usage.new";
 
@@ -67,7 +67,7 @@ pub struct Engine {
 
 /// The resources that a container has used, according to the last measurement.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Usage {
+pub struct ContainerUsage {
     pub cpu_us: u64,
     pub memory_bytes: u64,
     pub is_out_of_memory: bool,
@@ -241,13 +241,13 @@ async fn remove_image(docker: &Docker, name: &str) -> Result<(), Error> {
 }
 
 /// The output and input of a container, and the SIGTERMs to forward to it.
-struct Streams {
+struct ContainerStreams {
     output: Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>,
     input: Option<Pin<Box<dyn AsyncWrite + Send>>>,
     terminations: Signal,
 }
 
-async fn start(docker: &Docker, name: &str) -> Result<Streams, Error> {
+async fn start(docker: &Docker, name: &str) -> Result<ContainerStreams, Error> {
     let request: ContainerCreateBody = serde_json::from_slice(&fs::read(REQUEST)?)?;
     let has_input = request.open_stdin == Some(true);
     let terminations = signal(SignalKind::terminate())?;
@@ -263,12 +263,12 @@ async fn start(docker: &Docker, name: &str) -> Result<Streams, Error> {
     let attached = AttachContainerOptionsBuilder::new().stdin(has_input).stdout(true).stderr(true).stream(true).build();
     let AttachContainerResults { output, input } = docker.attach_container(name, Some(attached)).await?;
     docker.start_container(name, None).await?;
-    Ok(Streams { output, input: has_input.then_some(input), terminations })
+    Ok(ContainerStreams { output, input: has_input.then_some(input), terminations })
 }
 
 /// Forwards input, output and SIGTERM, and measures the usage, until the container has ended.
-async fn attend(docker: &Docker, name: &str, streams: Streams) -> Result<i32, Error> {
-    let Streams { mut output, mut input, mut terminations } = streams;
+async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Result<i32, Error> {
+    let ContainerStreams { mut output, mut input, mut terminations } = streams;
     let write_output = async {
         let mut first_error = None;
         while let Some(Ok(piece)) = output.next().await {
@@ -299,7 +299,7 @@ async fn attend(docker: &Docker, name: &str, streams: Streams) -> Result<i32, Er
                 docker.kill_container(name, Some(KillContainerOptionsBuilder::new().signal("SIGTERM").build())).await;
         }
     };
-    let mut usage = Usage::default();
+    let mut usage = ContainerUsage::default();
     let measure = async {
         let (mut pause, pause_max) = PAUSES;
         loop {
@@ -343,7 +343,7 @@ async fn attend(docker: &Docker, name: &str, streams: Streams) -> Result<i32, Er
     }
 }
 
-fn write_usage(usage: &Usage) -> io::Result<()> {
+fn write_usage(usage: &ContainerUsage) -> io::Result<()> {
     fs::write(NEW_USAGE, serde_json::to_vec(usage)?)?;
     fs::rename(NEW_USAGE, USAGE)
 }

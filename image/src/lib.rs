@@ -22,6 +22,6 @@ pub use engine::Engine;
 pub use error::ImageError;
 pub use pack::pack;
 pub use port::Port;
-pub use runtime::{Container, Mount, PATH_DEFAULT};
-pub use unpack::{Image, Limits, unpack};
+pub use runtime::{BindMount, Container, PATH_DEFAULT};
+pub use unpack::{Image, UnpackLimits, unpack};
 pub use user::User;

@@ -15,7 +15,7 @@ pub const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 
 /// A file or directory of the machine that is mounted in a container.
 #[derive(Clone, Debug)]
-pub struct Mount {
+pub struct BindMount {
     pub source: String,
     /// Where the container sees it.
     pub path: String,
@@ -34,7 +34,7 @@ pub struct Container<'a> {
     /// The working directory, created if it does not exist.
     pub directory: &'a str,
     pub user: &'a User,
-    pub mounts: &'a [Mount],
+    pub mounts: &'a [BindMount],
 }
 
 /// The capabilities of root in a container: Docker's defaults without those for devices, raw sockets, the audit log and
@@ -98,7 +98,7 @@ impl Container<'_> {
     pub fn request(&self, image: &str, memory: u64, processes: u32, has_input: bool) -> Vec<u8> {
         let User { uid, gid, groups, home: _ } = self.user;
         let groups: Vec<String> = groups.iter().map(u32::to_string).collect();
-        let mount = |mount: &Mount| json!({ "Type": "bind", "Source": mount.source, "Target": mount.path, "ReadOnly": !mount.is_writable });
+        let mount = |mount: &BindMount| json!({ "Type": "bind", "Source": mount.source, "Target": mount.path, "ReadOnly": !mount.is_writable });
         let request = json!({
             "Image": image,
             "Hostname": self.name,

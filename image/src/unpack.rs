@@ -19,7 +19,7 @@ use crate::user::{self, User};
 
 /// Limits for an unpacked image, so that a small archive cannot fill the disk or the memory.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct UnpackLimits {
     /// The maximum size of all uncompressed layers together, and of the disk space that they need.
     pub bytes_max: u64,
     /// The maximum number of files, directories and links in all layers together.
@@ -63,7 +63,7 @@ struct Unpacking {
     entries: u64,
     /// The disk space that the contents of files need, in bytes.
     contents_size: u64,
-    limits: Limits,
+    limits: UnpackLimits,
     can_chown: bool,
 }
 
@@ -72,7 +72,7 @@ struct Unpacking {
 ///
 /// Owners are set if the process has the permission to. Devices, extended attributes, and setuid and setgid bits are
 /// dropped. The archive may be compressed with gzip or zstd.
-pub fn unpack(archive: &File, into: &Path, mut limits: Limits) -> Result<Image, ImageError> {
+pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<Image, ImageError> {
     let plain = decompressed(archive, into, limits.bytes_max)?;
     // Both the copy and the files take room on the disk.
     limits.bytes_max -= plain.as_ref().map_or(0, |(_, length)| *length);
@@ -164,7 +164,7 @@ impl Unpacking {
 
     /// Checks the limits before anything is written.
     fn check_limits(&self) -> Result<(), ImageError> {
-        let Limits { bytes_max, entries_max } = self.limits;
+        let UnpackLimits { bytes_max, entries_max } = self.limits;
         let entries = self.entries + self.tree.implied;
         let bytes = self.contents_size.saturating_add(entries * DISK_BLOCK_SIZE);
         let bounds = [

@@ -8,7 +8,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use image::{ImageError, Limits};
+use image::{ImageError, UnpackLimits};
 use support::{LIMITS, Layer, Site, config, image_of, saved};
 use tar::EntryType;
 
@@ -107,19 +107,20 @@ fn an_archive_that_expands_beyond_the_limit_is_refused() {
     assert!(packed.len() < 64 << 10);
     let archive = saved(&config(&[layer], "{}"), std::slice::from_ref(&packed));
     let site = Site::new();
-    let refused = site.unpack_within(&archive, Limits { bytes_max: 1 << 20, ..LIMITS }).expect_err("it is refused");
+    let refused =
+        site.unpack_within(&archive, UnpackLimits { bytes_max: 1 << 20, ..LIMITS }).expect_err("it is refused");
     assert!(matches!(refused, ImageError::TooLarge { .. }), "{refused}");
     assert!(refused.to_string().contains("1048576 bytes"), "{refused}");
     // The same bytes as a whole archive.
     let refused =
-        Site::new().unpack_within(&packed, Limits { bytes_max: 1 << 20, ..LIMITS }).expect_err("it is refused");
+        Site::new().unpack_within(&packed, UnpackLimits { bytes_max: 1 << 20, ..LIMITS }).expect_err("it is refused");
     assert!(matches!(refused, ImageError::TooLarge { .. }), "{refused}");
 }
 
 #[test]
 fn too_many_files_are_refused() {
     let layer = (0..200).fold(Layer::default(), |layer, number| layer.file(&number.to_string(), ""));
-    let limits = Limits { entries_max: 100, ..LIMITS };
+    let limits = UnpackLimits { entries_max: 100, ..LIMITS };
     let refused = Site::new().unpack_within(&image_of(vec![layer]), limits).expect_err("it is refused");
     assert!(refused.to_string().contains("more than 100 files"), "{refused}");
 }
@@ -128,7 +129,7 @@ fn too_many_files_are_refused() {
 fn directories_without_an_entry_of_their_own_count_as_files() {
     let name = |number: u32| format!("{number}/{}", vec!["d"; 40].join("/"));
     let layer = (0..10).fold(Layer::default(), |layer, number| layer.file(&name(number), ""));
-    let limits = Limits { entries_max: 100, ..LIMITS };
+    let limits = UnpackLimits { entries_max: 100, ..LIMITS };
     let refused = Site::new().unpack_within(&image_of(vec![layer]), limits).expect_err("it is refused");
     assert!(refused.to_string().contains("more than 100 files"), "{refused}");
 }
@@ -136,7 +137,7 @@ fn directories_without_an_entry_of_their_own_count_as_files() {
 #[test]
 fn a_small_file_counts_as_a_block_of_the_disk() {
     let layer = (0..200).fold(Layer::default(), |layer, number| layer.file(&number.to_string(), "x"));
-    let limits = Limits { bytes_max: 1 << 20, ..LIMITS };
+    let limits = UnpackLimits { bytes_max: 1 << 20, ..LIMITS };
     let refused = Site::new().unpack_within(&image_of(vec![layer]), limits).expect_err("it is refused");
     assert!(refused.to_string().contains("1048576 bytes"), "{refused}");
 }

@@ -5,10 +5,10 @@ use serde_json::{Map, Value};
 pub use crate::command::sign;
 pub use crate::crypto::{public_key, signature};
 pub use crate::json::repeated_name;
-pub use crate::kind::{Field, ROLES, Type};
+pub use crate::kind::{ActionField, ROLES, Type};
 pub use crate::text;
 
-use crate::arguments::{self, Reader};
+use crate::arguments::{self, ArgumentReader};
 use crate::packed::{halves_of, pack};
 use crate::reply::{ensure, reject, require};
 use crate::text::from_hex;
@@ -125,12 +125,12 @@ pub fn decode(kind: Kind, body: &[u8]) -> Result<Value> {
     unpack_fields(kind.action().arguments, body)
 }
 
-fn unpack_fields(fields: &[Field], packed: &[u8]) -> Result<Value> {
-    let field = |from: &mut Reader<'_>, (name, of): &Field| ((*name).to_owned(), unpack_json(of, from));
+fn unpack_fields(fields: &[ActionField], packed: &[u8]) -> Result<Value> {
+    let field = |from: &mut ArgumentReader<'_>, (name, of): &ActionField| ((*name).to_owned(), unpack_json(of, from));
     arguments::unpack(packed, |from| fields.iter().map(|it| field(from, it)).collect::<Map<_, _>>().into())
 }
 
-fn unpack_json(of: &Type, from: &mut Reader<'_>) -> Value {
+fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
     match of {
         Type::U16 => from.u16().into(),
         Type::U32 => from.u32().into(),

@@ -3,7 +3,7 @@
 use crate::command::SignedCommand;
 use crate::ledger::{Applied, Ledger};
 use crate::packed::pack;
-use crate::record::Input;
+use crate::record::LedgerInput;
 use crate::reply::{ensure, reject, require};
 use crate::table::accounts::AnsweredCommand;
 use crate::table::jobs::ContributorRole;
@@ -88,7 +88,7 @@ impl Ledger {
                 account.replies.pop_front();
             }
         }
-        self.applied(Input::Command(bytes.into()), reply)
+        self.applied(LedgerInput::Command(bytes.into()), reply)
     }
 
     /// Starts the next block, with all transitions that are due.
@@ -100,7 +100,7 @@ impl Ledger {
         if self.height().is_multiple_of(self.meter_flush_ticks) {
             self.flush_metered(|_| true);
         }
-        self.finish(Input::Tick)
+        self.finish(LedgerInput::Tick)
     }
 
     /// Performs an action and returns its packed result. Every action checks everything before it changes anything.

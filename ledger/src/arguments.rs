@@ -11,8 +11,8 @@ use crate::reply::ensure;
 use crate::{Asset, Name, Rate, Rejection, Result, Symbol};
 
 /// Reads the arguments of an action. Trailing bytes are an error.
-pub(crate) fn unpack<'a, T>(body: &'a [u8], read: impl FnOnce(&mut Reader<'a>) -> T) -> Result<T> {
-    let mut reader = Reader { rest: body, is_malformed: false, invalid: None };
+pub(crate) fn unpack<'a, T>(body: &'a [u8], read: impl FnOnce(&mut ArgumentReader<'a>) -> T) -> Result<T> {
+    let mut reader = ArgumentReader { rest: body, is_malformed: false, invalid: None };
     let arguments = read(&mut reader);
     let is_whole = !reader.is_malformed && reader.rest.is_empty();
     ensure!(is_whole, "body_malformed", "the body does not match the arguments of this action");
@@ -20,14 +20,14 @@ pub(crate) fn unpack<'a, T>(body: &'a [u8], read: impl FnOnce(&mut Reader<'a>) -
 }
 
 /// After an error, continues and returns placeholders; `unpack` then returns the error.
-pub(crate) struct Reader<'a> {
+pub(crate) struct ArgumentReader<'a> {
     rest: &'a [u8],
     is_malformed: bool,
     /// The first invalid value.
     invalid: Option<Rejection>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ArgumentReader<'a> {
     fn take(&mut self, length: usize) -> &'a [u8] {
         self.rest.split_off(..length).unwrap_or_else(|| {
             self.is_malformed = true;

@@ -3,7 +3,7 @@
 //! A ledger depends only on its inputs. A replay applies all records again, verifies their signatures, and compares the
 //! hash after each one. The hash differs if any record was changed, added or left out.
 
-pub use crate::record::{Input, Record};
+pub use crate::record::{LedgerInput, Record};
 
 use crate::ledger::Ledger;
 
@@ -38,22 +38,24 @@ impl Replay {
             return Err(JournalError::OutOfPlace { expected, found: number });
         }
         match (&mut self.ledger, input) {
-            (ledger @ None, Input::Genesis(genesis)) => *ledger = Some(Ledger::new(&genesis, epoch_us).0),
-            (None, _) | (Some(_), Input::Genesis(_)) => return Err(JournalError::Different { number }),
-            (Some(ledger), Input::Command(command)) => drop(ledger.apply(&command, epoch_us)),
-            (Some(ledger), Input::Tick) => drop(ledger.tick(epoch_us)),
-            (Some(ledger), Input::Heard(workers)) => drop(ledger.hear(&workers, epoch_us)),
-            (Some(ledger), Input::NodeJoined(name, node)) => drop(ledger.bind_own_node(name, node, epoch_us)),
-            (Some(ledger), Input::Compared(address, chunks)) => drop(ledger.compare(address, &chunks, epoch_us)),
-            (Some(ledger), Input::AgreementEnded(address)) => drop(ledger.end_agreement(address, epoch_us)),
-            (Some(ledger), Input::ContainersHeard(running)) => drop(ledger.hear_containers(&running, epoch_us)),
-            (Some(ledger), Input::WorkloadReported(at, state, message, data)) => {
+            (ledger @ None, LedgerInput::Genesis(genesis)) => *ledger = Some(Ledger::new(&genesis, epoch_us).0),
+            (None, _) | (Some(_), LedgerInput::Genesis(_)) => return Err(JournalError::Different { number }),
+            (Some(ledger), LedgerInput::Command(command)) => drop(ledger.apply(&command, epoch_us)),
+            (Some(ledger), LedgerInput::Tick) => drop(ledger.tick(epoch_us)),
+            (Some(ledger), LedgerInput::Heard(workers)) => drop(ledger.on_worker_heartbeats(&workers, epoch_us)),
+            (Some(ledger), LedgerInput::NodeJoined(name, node)) => drop(ledger.bind_own_node(name, node, epoch_us)),
+            (Some(ledger), LedgerInput::Compared(address, chunks)) => drop(ledger.compare(address, &chunks, epoch_us)),
+            (Some(ledger), LedgerInput::AgreementEnded(address)) => drop(ledger.end_agreement(address, epoch_us)),
+            (Some(ledger), LedgerInput::ContainersHeard(running)) => {
+                drop(ledger.on_container_heartbeats(&running, epoch_us))
+            }
+            (Some(ledger), LedgerInput::WorkloadReported(at, state, message, data)) => {
                 drop(ledger.report_workload(at, state, &message, &data, epoch_us));
             }
-            (Some(ledger), Input::Work(work)) => drop(ledger.meter(&work, epoch_us)),
-            (Some(ledger), Input::WorkEnded(job)) => drop(ledger.settle_work(job, epoch_us)),
-            (Some(ledger), Input::RunEnded(job, end)) => drop(ledger.end_run(job, end, epoch_us)),
-            (Some(ledger), Input::ShardStored(stored)) => drop(ledger.push_stored(&stored, epoch_us)),
+            (Some(ledger), LedgerInput::Work(work)) => drop(ledger.meter(&work, epoch_us)),
+            (Some(ledger), LedgerInput::WorkEnded(job)) => drop(ledger.settle_work(job, epoch_us)),
+            (Some(ledger), LedgerInput::RunEnded(job, end)) => drop(ledger.end_run(job, end, epoch_us)),
+            (Some(ledger), LedgerInput::ShardStored(stored)) => drop(ledger.push_stored(&stored, epoch_us)),
         }
         let is_same = self.ledger.as_ref().is_some_and(|ledger| (ledger.number(), ledger.hash()) == (number, hash));
         if is_same { Ok(()) } else { Err(JournalError::Different { number }) }

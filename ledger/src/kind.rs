@@ -57,13 +57,13 @@ impl Type {
 }
 
 /// Name and type.
-pub type Field = (&'static str, Type);
+pub type ActionField = (&'static str, Type);
 
 /// The arguments and results of an action in the order in which they are packed.
 #[derive(Clone, Copy, Debug)]
 pub struct ActionFields {
-    pub arguments: &'static [Field],
-    pub returns: &'static [Field],
+    pub arguments: &'static [ActionField],
+    pub returns: &'static [ActionField],
 }
 
 use Type::{

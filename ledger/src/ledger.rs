@@ -10,7 +10,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::crypto::sha256;
 use crate::event::{EventValue, LedgerEvent};
 use crate::packed::{halves_of, pack};
-use crate::record::{Input, Record};
+use crate::record::{LedgerInput, Record};
 use crate::table::accounts::{Account, Accounts, GATEWAY, OPERATOR};
 use crate::table::earnings::{Earning, Earnings, Work};
 use crate::table::jobs::Jobs;
@@ -114,7 +114,7 @@ impl Ledger {
         if !ledger.accounts.by_name.contains_key(&token) {
             ledger.accounts.open(token, Account { created, ..Account::default() });
         }
-        let record = ledger.record(Input::Genesis(genesis.clone()), &[]);
+        let record = ledger.record(LedgerInput::Genesis(genesis.clone()), &[]);
         (ledger, record)
     }
 
@@ -204,20 +204,20 @@ impl Ledger {
     }
 
     /// Adds an input, its reply and its events to the hash, and returns its record.
-    fn record(&mut self, input: Input<'_>, reply: &[u8]) -> Vec<u8> {
+    fn record(&mut self, input: LedgerInput<'_>, reply: &[u8]) -> Vec<u8> {
         self.number += 1;
         self.hash = sha256(&[&self.hash, &pack(&(self.number, self.epoch_us, &input, reply, &self.events))]);
         Record { number: self.number, epoch_us: self.epoch_us, input, hash: self.hash }.encode()
     }
 
     /// Completes an input other than a command.
-    pub(crate) fn finish(&mut self, input: Input<'_>) -> Applied {
+    pub(crate) fn finish(&mut self, input: LedgerInput<'_>) -> Applied {
         let reply = self.reply(Ok(Vec::new()));
         self.applied(input, reply)
     }
 
     /// Completes an input that changed the ledger.
-    pub(crate) fn applied(&mut self, input: Input<'_>, reply: Reply) -> Applied {
+    pub(crate) fn applied(&mut self, input: LedgerInput<'_>, reply: Reply) -> Applied {
         let record = self.record(input, &reply.encode());
         Applied { reply, events: std::mem::take(&mut self.events), record }
     }

@@ -66,7 +66,7 @@ pub use table::reservations::{
     Farm, FarmNode, NextAction, Reservation, ReservationSignature, ResultState, WorkloadResult, node_id, parse_gwid,
 };
 pub use table::shards::{JobRow, StoredShard};
-pub use table::tasks::{self, RunEnd, Task, TaskRun, TaskStatus};
+pub use table::tasks::{self, Task, TaskRun, TaskRunEnd, TaskStatus};
 pub use table::tokens::Token;
 pub use view::View;
 

@@ -6,12 +6,12 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::packed::pack;
 use crate::{
-    Address, ComparedChunks, Digest, Genesis, MeteredWork, Name, ResultState, RunEnd, StoredShard, WorkloadId,
+    Address, ComparedChunks, Digest, Genesis, MeteredWork, Name, ResultState, StoredShard, TaskRunEnd, WorkloadId,
 };
 
 /// Anything that changes a ledger. All inputs come from the masters' log.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
-pub enum Input<'a> {
+pub enum LedgerInput<'a> {
     /// Always the first input, and never a later one.
     Genesis(Genesis),
     /// The bytes of a signed command.
@@ -22,7 +22,7 @@ pub enum Input<'a> {
     /// The paid job with this number has ended.
     WorkEnded(u64),
     /// The job of a task's run has ended.
-    RunEnded([u8; 16], RunEnd),
+    RunEnded([u8; 16], TaskRunEnd),
     /// The masters stored the rows of a shard in a file.
     ShardStored(StoredShard),
     /// These workers of the market are up.
@@ -48,7 +48,7 @@ pub struct Record<'a> {
     pub number: u64,
     /// Time at which the input was applied, in microseconds since 1970.
     pub epoch_us: u64,
-    pub input: Input<'a>,
+    pub input: LedgerInput<'a>,
     pub hash: Digest,
 }
 

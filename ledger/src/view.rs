@@ -167,22 +167,22 @@ impl Query {
     }
 
     /// Returns the key after which the page starts, and the page. Call it after taking all filters.
-    fn page<K>(mut self, read: impl Fn(&str) -> Result<K>) -> Result<(Option<K>, Page)> {
+    fn page<K>(mut self, read: impl Fn(&str) -> Result<K>) -> Result<(Option<K>, ViewPage)> {
         let limit = self.take("limit", |text| {
             let limit = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
             Ok(require!(limit, "limit_invalid", "must be 1 to {LIMIT_MAX}, not '{text}'"))
         })?;
         let after = self.take("after", read)?;
         self.finish()?;
-        Ok((after, Page { limit: limit.unwrap_or(LIMIT_DEFAULT) }))
+        Ok((after, ViewPage { limit: limit.unwrap_or(LIMIT_DEFAULT) }))
     }
 }
 
-struct Page {
+struct ViewPage {
     limit: usize,
 }
 
-impl Page {
+impl ViewPage {
     /// Takes rows, each with its key, until the page is full.
     fn fill(self, rows: impl IntoIterator<Item = (String, Value)>) -> View {
         let (mut body, mut size, mut last) = (Vec::new(), 0, None);

@@ -89,7 +89,7 @@ impl Market {
         let address = *returned.first_chunk().expect("an address");
         assert_ne!(address, [0; 20], "{:?}", &returned[48..]);
         accept(Kind::AttachJob, Body::default().raw(&address).raw(&[7; 16]));
-        world.ledger.hear(&everybody, NOW);
+        world.ledger.on_worker_heartbeats(&everybody, NOW);
         world.ledger.tick(NOW);
 
         let agreement = world.ledger.agreement(address).expect("it was bought").clone();
@@ -110,7 +110,7 @@ impl Market {
             }
         }
         world.ledger.compare(address, &compared, NOW);
-        world.ledger.hear(&everybody, NOW);
+        world.ledger.on_worker_heartbeats(&everybody, NOW);
         world.ledger.tick(NOW);
         world.ledger.end_agreement(address, NOW);
     }

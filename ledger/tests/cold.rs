@@ -2,7 +2,7 @@
 
 mod support;
 
-use ledger::journal::{Input, JournalError, Record, Replay};
+use ledger::journal::{JournalError, LedgerInput, Record, Replay};
 use ledger::{Kind, Ledger, StoredShard};
 use sha2::{Digest, Sha256};
 use support::*;
@@ -82,7 +82,7 @@ fn the_journal_records_the_file_of_a_cold_segment() {
     for other in [StoredShard { file: [8; 16], ..stored(&before) }, StoredShard { digest: [0; 32], ..stored(&before) }]
     {
         let mut replay = Replay { ledger: Some(before.clone()) };
-        let record = Record { input: Input::ShardStored(other), ..record.clone() };
+        let record = Record { input: LedgerInput::ShardStored(other), ..record.clone() };
         assert_eq!(replay.take(record), Err(JournalError::Different { number }));
     }
 }

@@ -370,7 +370,7 @@ fn e42_e43_names_are_limited_in_bytes_and_uptime_by_a_window() {
     assert_eq!(world.ledger.uptime(name("alice")), Some(1000));
     for height in [10, 30] {
         world.tick_until(height);
-        world.ledger.hear(&[name("alice")], NOW);
+        world.ledger.on_worker_heartbeats(&[name("alice")], NOW);
     }
     world.tick_until(40);
     assert_eq!(world.ledger.uptime(name("alice")), Some(750));

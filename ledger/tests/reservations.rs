@@ -474,7 +474,7 @@ fn farmers_are_paid_for_the_time_in_which_containers_ran() {
     assert_eq!((container.cpus, container.memory, container.node), (2, 512, [1; 16]));
     // It runs for half an hour. In between, its node is down for ten minutes.
     for second in (0..900).chain(1_500..2_400) {
-        world.ledger.hear_containers(&[(id, 1)], NOW + second * 1_000_000);
+        world.ledger.on_container_heartbeats(&[(id, 1)], NOW + second * 1_000_000);
     }
     world.ledger.tick(1_700_003_600_000_000);
     assert_eq!(units(&world), (10_000, 0));

@@ -67,9 +67,9 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
                 perform(&mut endpoint, action, &mut load_balancer, config, now, &mut actions);
             }
         }
-        exporter.tell(|to| {
+        exporter.publish(|to| {
             metrics::report(&load_balancer, to);
-            endpoint.traffic().tell(to);
+            endpoint.traffic().write_metrics(to);
         });
     }
     tracing::info!("load balancer stopped");

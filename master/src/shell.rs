@@ -4,7 +4,7 @@ mod data_dir;
 mod disk;
 mod journal;
 mod mark;
-mod numbers;
+mod metrics;
 mod segment;
 mod snapshot;
 
@@ -21,7 +21,7 @@ use crate::config::{Config, CoreConfig, Limits};
 use crate::core::{Action, Core, Event, LogLevel, RecoverError};
 
 use data_dir::DataDir;
-use disk::{DiskError, DiskEvent, DiskThreads};
+use disk::{DiskEvent, DiskThreads, LoadError};
 use segment::SegmentStore;
 
 const EVENTS_PER_TURN_MAX: usize = 512;
@@ -55,7 +55,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     for other in &config.masters {
         let peer = endpoint.connect(&other.endpoint, Some(other.key), Role::Master, PeerClass::Raft)?;
         endpoint.admit(other.key, Role::Master, other.node);
-        masters.insert(other.node, MasterConnection { peer, endpoint: other.endpoint.clone(), key: other.key });
+        masters.insert(other.node, MemberConnection { peer, endpoint: other.endpoint.clone(), key: other.key });
     }
     let node = dir.identity.node;
     let damaged = |what: &dyn Display| {
@@ -66,7 +66,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         )
     };
     let (disk, recovered) = DiskThreads::open(&config.dir, config.free_bytes_min, &endpoint.bell())
-        .map_err(|error| if matches!(error, DiskError::Damaged(_)) { damaged(&error) } else { error.to_string() })?;
+        .map_err(|error| if matches!(error, LoadError::Damaged(_)) { damaged(&error) } else { error.to_string() })?;
     let about = About { role: Role::Master, name: config.name.clone(), dir: config.dir.clone() };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
     // Mark the directory as initialized only after its log exists.
@@ -124,9 +124,9 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let mut is_announced = false;
     while !stop.requested() {
         shell.turn();
-        exporter.tell(|to| {
-            numbers::tell(&shell.core, &shell.disk.log_writes, to);
-            shell.endpoint.traffic().tell(to);
+        exporter.publish(|to| {
+            metrics::write(&shell.core, &shell.disk.log_writes, to);
+            shell.endpoint.traffic().write_metrics(to);
         });
         if let Some(why) = shell.halted.take() {
             return Err(format!(
@@ -149,7 +149,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
 }
 
 /// A connection to another master.
-struct MasterConnection {
+struct MemberConnection {
     peer: PeerId,
     endpoint: String,
     key: ClientKey,
@@ -166,7 +166,7 @@ struct Shell {
     /// Connections that were found closed while sending.
     gone: Vec<PeerId>,
     /// Connections to the other masters.
-    masters: BTreeMap<NodeId, MasterConnection>,
+    masters: BTreeMap<NodeId, MemberConnection>,
     /// Connections from the other masters. Used for replies to masters that `masters` does not contain yet.
     incoming: BTreeMap<NodeId, PeerId>,
     /// Masters that could not be reached in this turn.
@@ -257,7 +257,7 @@ impl Shell {
 
     /// Connects to a master, unless it is connected with the same address and key.
     fn connect_master(&mut self, node: NodeId, endpoint: String, key: ClientKey) {
-        let is_same = |reached: &MasterConnection| reached.endpoint == endpoint && reached.key == key;
+        let is_same = |reached: &MemberConnection| reached.endpoint == endpoint && reached.key == key;
         if self.masters.get(&node).is_some_and(is_same) {
             return;
         }
@@ -265,7 +265,7 @@ impl Shell {
             Ok(peer) => {
                 tracing::info!(%node, endpoint, "connecting to master");
                 self.endpoint.admit(key, Role::Master, node);
-                if let Some(before) = self.masters.insert(node, MasterConnection { peer, endpoint, key }) {
+                if let Some(before) = self.masters.insert(node, MemberConnection { peer, endpoint, key }) {
                     self.endpoint.disconnect(before.peer);
                 }
             }

@@ -85,12 +85,13 @@ impl Drop for SharedContext {
     }
 }
 
-/// Aborts the process if the handler panics.
-struct AbortOnPanic;
+/// Aborts the process if the thread that holds it panics.
+pub struct AbortOnPanic;
 
 impl Drop for AbortOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
+            tracing::error!(thread = std::thread::current().name(), "a thread failed: aborting, restart to recover");
             std::process::abort();
         }
     }

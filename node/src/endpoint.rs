@@ -20,7 +20,7 @@ use std::{fs, io};
 use wire::record::AdmittedKey;
 use wire::{BootNonce, ClientKey, Contacts, Instant, MasterAddress, NodeId, PeerId, Role};
 
-use crate::address::{Address, Protection, TokenCheck};
+use crate::address::{Protection, SocketAddress, TokenCheck};
 use crate::admission::Grant;
 use crate::allow_list::{AllowList, KeyHolder};
 use crate::bell::Bell;
@@ -32,7 +32,7 @@ use crate::error::EndpointError;
 use crate::frame::Frame;
 use crate::inbound::InboundPeers;
 use crate::peer::{Identity, PeerClass};
-use crate::queue::{Queue, QueueLimits};
+use crate::queue::{QueueLimits, SendQueue};
 use crate::settings;
 use crate::socket::{self, ConnectionChange, KeyPair, Monitor, PolledSocket};
 use crate::traffic::Traffic;
@@ -99,7 +99,7 @@ struct Dealer {
     grant: Grant,
     identity: Identity,
     is_connected: bool,
-    queue: Queue,
+    queue: SendQueue,
 }
 
 /// A socket to receive from.
@@ -187,7 +187,7 @@ impl Endpoint {
 
     fn bind(&mut self, bind: Bind) -> Result<(), EndpointError> {
         let Bind { address, class } = bind;
-        let parsed = Address::parse(&address)?;
+        let parsed = SocketAddress::parse(&address)?;
         let failed = |source| EndpointError::Bind { address: address.clone(), source };
         let curve = match parsed.protection {
             Protection::Path | Protection::Token => None,
@@ -283,7 +283,7 @@ impl Endpoint {
         role: Role,
         class: PeerClass,
     ) -> Result<PeerId, EndpointError> {
-        if Address::parse(address)?.protection == Protection::Curve && server_key.is_none() {
+        if SocketAddress::parse(address)?.protection == Protection::Curve && server_key.is_none() {
             return Err(EndpointError::ServerKeyMissing { address: address.into() });
         }
         let (socket, monitor) = self.open_dealer(address, server_key)?;
@@ -297,14 +297,14 @@ impl Endpoint {
             grant: Grant::Server { role },
             identity,
             is_connected: false,
-            queue: Queue::new(self.queued_total.clone()),
+            queue: SendQueue::new(self.queued_total.clone()),
         };
         self.dealers.insert(peer, dealer);
         Ok(peer)
     }
 
     fn open_dealer(&self, address: &str, server: Option<ClientKey>) -> Result<(PolledSocket, Monitor), EndpointError> {
-        let parsed = Address::parse(address)?;
+        let parsed = SocketAddress::parse(address)?;
         let curve = match (server, &self.keys) {
             (Some(server), Some(keys)) if parsed.protection == Protection::Curve => Some((keys, server)),
             (Some(_), None) if parsed.protection == Protection::Curve => {

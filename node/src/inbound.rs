@@ -9,7 +9,7 @@ use wire::PeerId;
 
 use crate::admission::Grant;
 use crate::peer::Identity;
-use crate::queue::Queue;
+use crate::queue::SendQueue;
 
 pub(crate) struct InboundPeer {
     /// Index of the ROUTER socket that it connected to.
@@ -24,7 +24,7 @@ pub(crate) struct InboundPeer {
     pub(crate) identity: Identity,
     /// It sends an empty frame before each message, like a REQ socket, and expects one before each answer.
     pub(crate) has_delimiter: bool,
-    pub(crate) queue: Queue,
+    pub(crate) queue: SendQueue,
     /// A refused message of this peer has already been logged.
     pub(crate) has_logged_refusal: bool,
     /// Number of the `drain` that last received a message from it.
@@ -108,7 +108,7 @@ mod tests {
                 is_account: false,
             },
             has_delimiter: false,
-            queue: Queue::default(),
+            queue: SendQueue::default(),
             has_logged_refusal: false,
             last_turn,
         }

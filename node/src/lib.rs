@@ -34,11 +34,12 @@ mod traffic;
 mod unread;
 mod zap;
 
-pub use address::{Token, TokenCheck, with_token};
+pub use address::{PlainToken, TokenCheck, with_token};
 pub use bell::Bell;
 pub use certificate::{Certificate, CertificateError};
 pub use channel::{Inbox, Outbox};
 pub use clock::Clock;
+pub use context::AbortOnPanic;
 pub use endpoint::{Bind, Endpoint, EndpointConfig};
 pub use error::{EndpointError, SendError};
 pub use frame::{Frame, Frames};

@@ -16,7 +16,7 @@ use crate::Frames;
 pub(crate) const AGE_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
-pub(crate) struct Queue {
+pub(crate) struct SendQueue {
     messages: VecDeque<(Instant, Frames)>,
     bytes: usize,
     /// Bytes in all queues of the endpoint.
@@ -30,14 +30,14 @@ pub(crate) struct QueueLimits {
     pub(crate) total_max: usize,
 }
 
-impl Queue {
+impl SendQueue {
     pub(crate) fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
 
     /// Creates a queue that adds its size to `total`.
-    pub(crate) fn new(total: Arc<AtomicUsize>) -> Queue {
-        Queue { messages: VecDeque::new(), bytes: 0, total }
+    pub(crate) fn new(total: Arc<AtomicUsize>) -> SendQueue {
+        SendQueue { messages: VecDeque::new(), bytes: 0, total }
     }
 
     /// Appends a message. Returns false if a limit would be exceeded.
@@ -69,7 +69,7 @@ impl Queue {
     }
 }
 
-impl Drop for Queue {
+impl Drop for SendQueue {
     fn drop(&mut self) {
         self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
@@ -87,7 +87,7 @@ mod tests {
 
     const LIMITS: QueueLimits = QueueLimits { bytes_max: 10_000, total_max: 15_000 };
 
-    fn fill(queue: &mut Queue) -> usize {
+    fn fill(queue: &mut SendQueue) -> usize {
         let mut held = 0;
         while queue.push(vec![0; 872].into(), Instant(0), LIMITS) {
             held += 1;
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn each_queue_and_all_together_have_a_limit() {
         let total = Arc::new(AtomicUsize::new(0));
-        let (mut first, mut second) = (Queue::new(total.clone()), Queue::new(total.clone()));
+        let (mut first, mut second) = (SendQueue::new(total.clone()), SendQueue::new(total.clone()));
         assert_eq!(fill(&mut first), 10);
         assert_eq!(fill(&mut second), 5);
         first.pop();
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn old_messages_are_dropped() {
-        let mut queue = Queue::default();
+        let mut queue = SendQueue::default();
         assert!(queue.push(vec![1].into(), Instant(0), LIMITS));
         assert!(queue.push(vec![2].into(), Instant(0) + AGE_MAX, LIMITS));
         let front = queue.front(Instant(1) + AGE_MAX).unwrap();

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use wire::{BootNonce, ClientKey, Duration, Instant, NodeId};
 
-use crate::address::Token;
+use crate::address::PlainToken;
 use crate::frame::{Frame, Frames, ZmqMessage};
 
 /// With this option, which the `zmq` crate does not have, libzmq refuses connections that the ZAP handler does not
@@ -161,7 +161,7 @@ impl Monitor {
     /// Returns the number of the next event and the descriptor of its connection, if the last poll found any.
     pub(crate) fn next_event(&mut self) -> Option<(u32, RawFd)> {
         while self.is_readable {
-            let Some(Received { frames, .. }) = receive(&mut self.socket, 2) else {
+            let Some(ReceivedMessage { frames, .. }) = receive(&mut self.socket, 2) else {
                 self.is_readable = false;
                 break;
             };
@@ -233,7 +233,7 @@ fn transferred(connection: RawFd) -> Option<[u64; 2]> {
 /// one that it considers alive, so every connection of every boot needs its own id.
 ///
 /// The id also carries the token, because a server without keys must see the token before the first message.
-pub(crate) fn fresh_routing_id(node: NodeId, boot: BootNonce, token: Option<&Token>) -> Vec<u8> {
+pub(crate) fn fresh_routing_id(node: NodeId, boot: BootNonce, token: Option<&PlainToken>) -> Vec<u8> {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     // Ids that start with a zero byte are reserved by ZeroMQ.
     let mut id = vec![b'Z'];
@@ -245,7 +245,7 @@ pub(crate) fn fresh_routing_id(node: NodeId, boot: BootNonce, token: Option<&Tok
 }
 
 /// Returns the node and the token in a routing id, if it has a token.
-pub(crate) fn token_of(routing_id: &[u8]) -> Option<(NodeId, Token)> {
+pub(crate) fn token_of(routing_id: &[u8]) -> Option<(NodeId, PlainToken)> {
     let (node, rest) = routing_id.strip_prefix(b"Z")?.split_first_chunk::<16>()?;
     let token = rest.get(size_of::<u64>() + size_of::<u32>()..)?;
     Some((NodeId(*node), token.try_into().ok()?))
@@ -253,7 +253,7 @@ pub(crate) fn token_of(routing_id: &[u8]) -> Option<(NodeId, Token)> {
 
 /// A whole message.
 #[derive(Default)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedMessage {
     /// The first frames. Further ones were dropped.
     pub(crate) frames: Vec<Frame>,
     /// Number and total size of all frames, including dropped ones.
@@ -262,7 +262,7 @@ pub(crate) struct Received {
 }
 
 /// Receives one whole message, and keeps its first `frames_max` frames.
-fn receive(socket: &mut zmq::Socket, frames_max: usize) -> Option<Received> {
+fn receive(socket: &mut zmq::Socket, frames_max: usize) -> Option<ReceivedMessage> {
     let first = ZmqMessage::receive(socket)?;
     let (mut more, mut count, mut size) = (first.has_more(), 1, first.len());
     let mut frames = Vec::with_capacity(1 + usize::from(more));
@@ -276,7 +276,7 @@ fn receive(socket: &mut zmq::Socket, frames_max: usize) -> Option<Received> {
             frames.push(Frame::Message(frame));
         }
     }
-    Some(Received { frames, count, size })
+    Some(ReceivedMessage { frames, count, size })
 }
 
 /// A socket whose file descriptor is polled. One poll(2) for all sockets is much cheaper than `zmq_poll`, which makes
@@ -345,7 +345,7 @@ impl PolledSocket {
     }
 
     /// Like the function `receive`.
-    pub(crate) fn receive(&mut self, frames_max: usize) -> Option<Received> {
+    pub(crate) fn receive(&mut self, frames_max: usize) -> Option<ReceivedMessage> {
         let received = receive(&mut self.socket, frames_max);
         if received.is_none() {
             self.readiness = Readiness::Empty;

@@ -41,7 +41,7 @@ impl Traffic {
         self.sent[usize::from(kind)].add(bytes);
     }
 
-    pub fn tell(&self, to: &mut Metrics) {
+    pub fn write_metrics(&self, to: &mut Metrics) {
         for (what, tallies) in [("received", &self.received), ("sent", &self.sent)] {
             let used = || tallies.iter().enumerate().filter(|(_, tally)| tally.messages > 0);
             let messages = used().map(|(kind, tally)| (label(kind), tally.messages));
@@ -68,7 +68,7 @@ mod tests {
         traffic.note_received(Kind::PutBlock as u8, 20);
         traffic.note_sent(Kind::PutAck as u8, 7);
         let mut metrics = Metrics::default();
-        traffic.tell(&mut metrics);
+        traffic.write_metrics(&mut metrics);
         let text = metrics.finish();
         for line in [
             "ziggurat_messages_received_total{kind=\"put_block\"} 2",

@@ -20,18 +20,18 @@ const FRAME_OVERHEAD: u64 = 42;
 /// The TCP connections to a ROUTER socket.
 pub(crate) struct Unread {
     pub(crate) monitor: Monitor,
-    connections: BTreeMap<RawFd, Connection>,
+    connections: BTreeMap<RawFd, CountedConnection>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Connection {
+struct CountedConnection {
     /// Total bytes received at the last moment when nothing was unread.
     base: u64,
     /// Bytes of the messages read since then.
     read: u64,
 }
 
-impl Connection {
+impl CountedConnection {
     /// Returns the unread bytes, given the total `received`. `is_drained` = no complete message is waiting.
     fn unread(&mut self, received: u64, is_drained: bool) -> u64 {
         if is_drained && self.read > 0 {
@@ -62,7 +62,7 @@ impl Unread {
     pub(crate) fn check(&mut self, is_drained: bool) {
         while let Some((event, connection)) = self.monitor.next_event() {
             if event == zmq_sys::ZMQ_EVENT_ACCEPTED {
-                self.connections.insert(connection, Connection::default());
+                self.connections.insert(connection, CountedConnection::default());
             } else {
                 self.connections.remove(&connection);
             }
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn only_bytes_that_were_not_read_count() {
-        let mut connection = Connection::default();
+        let mut connection = CountedConnection::default();
         assert_eq!(connection.unread(500, true), 500);
         connection.read += 400;
         assert_eq!(connection.unread(1_500, false), 1_100);

@@ -35,7 +35,7 @@ use node::settings::Server;
 use serde::Deserialize;
 use wire::{Duration, NodeId};
 
-use crate::core::Limits;
+use crate::core::StorageLimits;
 
 /// The parsed settings file. The module documentation describes each key.
 #[derive(Clone, Debug, Deserialize)]
@@ -76,11 +76,11 @@ pub enum BulkEncryption {
 }
 
 fn default_lease() -> Duration {
-    Limits::default().lease
+    StorageLimits::default().lease
 }
 
 fn default_trash() -> Duration {
-    Limits::default().trash_time
+    StorageLimits::default().trash_time
 }
 
 impl Config {

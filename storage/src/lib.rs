@@ -8,5 +8,5 @@ pub mod shell;
 
 pub use config::Config;
 pub use core::{
-    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, Event, Limits, Sealed, Storage, Ticket,
+    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed, Storage, StorageLimits,
 };

@@ -4,20 +4,20 @@ use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use content::{Ourselves, Store};
+use content::{LocalIdentity, Store};
 use node::metrics::{About, Exporter};
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Frames, NodeIdentity, PeerClass, signal};
 use wire::record::Placement;
 use wire::{Duration, Instant, PeerId, Role};
 
 use crate::config::Config;
-use crate::core::{Action, CoreConfig, DiskOrder, Event, Limits, Storage};
+use crate::core::{Action, CoreConfig, DiskOrder, Event, Storage, StorageLimits};
 
 mod copier;
 mod disk;
 mod metrics;
 
-use disk::{Disk, FinishedOrder};
+use disk::{FinishedOrder, StoreThreads};
 
 const EVENTS_PER_TURN_MAX: usize = 256;
 /// Time to send the last messages before the process exits.
@@ -36,7 +36,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         .map_err(|error| format!("cannot read the receipt key {}: {error}", config.receipt_key.display()))?;
 
     let public_key = certificate.public;
-    let ourselves = Ourselves { node: identity.node, boot: identity.boot, certificate: certificate.clone() };
+    let ourselves = LocalIdentity { node: identity.node, boot: identity.boot, certificate: certificate.clone() };
     let mut binds = vec![Bind { address: config.bind.clone(), class: PeerClass::Control }];
     let bulk_bind = config.bulk_bind.as_deref().map(|setting| config.bulk_address(setting));
     binds.extend(bulk_bind.map(|address| Bind { address, class: PeerClass::Bulk }));
@@ -57,7 +57,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let bulk = bulk.or_else(|| bound.get(1).cloned().filter(is_reachable)).unwrap_or_default();
     let about = About { role: Role::Storage, name: config.name.clone(), dir: config.dir.clone() };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
-    let disk = Disk::start(&store, &ourselves, &endpoint.bell())
+    let disk = StoreThreads::start(&store, &ourselves, &endpoint.bell())
         .map_err(|error| format!("cannot start the disk threads: {error}"))?;
     tracing::info!(node = %identity.node, files = store.list().len(), dir = %config.dir.display(), "storage node is up");
     println!("ready: {control} {bulk}");
@@ -78,7 +78,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         },
         receipt_key,
         masters,
-        limits: Limits { lease: config.lease_s, trash_time: config.trash_s, ..Limits::default() },
+        limits: StorageLimits { lease: config.lease_s, trash_time: config.trash_s, ..StorageLimits::default() },
     };
     if config.lease_s < LEASE_MIN {
         tracing::warn!(
@@ -92,9 +92,9 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let mut shell = Shell { dir: config.dir.clone(), endpoint, disk, core, clock, now, actions: Vec::new() };
     while !stop.requested() {
         shell.turn();
-        exporter.tell(|to| {
+        exporter.publish(|to| {
             metrics::report(&shell.core, &store, to);
-            shell.endpoint.traffic().tell(to);
+            shell.endpoint.traffic().write_metrics(to);
         });
     }
     tracing::info!("storage node stopped");
@@ -108,7 +108,7 @@ struct Shell {
     /// The data directory.
     dir: PathBuf,
     endpoint: Endpoint,
-    disk: Disk,
+    disk: StoreThreads,
     core: Storage,
     clock: Clock,
     /// The time at the start of this turn.

@@ -26,7 +26,7 @@ fn answer(node: &mut Scenario, request: u64, bits: &[u8]) -> Vec<String> {
 }
 
 fn a_node_that_knows_ann() -> Scenario {
-    let limits = storage::Limits { read_bytes_max: 2 * WHOLE_FILE_SIZE_MAX, ..limits() };
+    let limits = storage::StorageLimits { read_bytes_max: 2 * WHOLE_FILE_SIZE_MAX, ..limits() };
     let mut node = a_storage_node(limits, &[M1]);
     node.pass(Duration::from_millis(1));
     assert_eq!(node.learns_keys(&[ANN]), ["admit 1"]);

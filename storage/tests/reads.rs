@@ -24,7 +24,7 @@ fn bare() -> Vec<u8> {
 
 #[test]
 fn a_request_of_the_seed_gets_the_short_response_and_the_whole_file() {
-    let limits = storage::Limits { read_bytes_max: WHOLE_FILE_SIZE_MAX, ..limits() };
+    let limits = storage::StorageLimits { read_bytes_max: WHOLE_FILE_SIZE_MAX, ..limits() };
     let mut node = a_storage_node(limits, &[]);
     assert_eq!(node.receives(C, &bare()), ["#1 read Whole"]);
     let answered = node.performed(1, DiskOutput::Read { file_length: 17 });

@@ -6,7 +6,7 @@ mod slow_link;
 
 use std::time::Duration;
 
-use content::{Download, FetchError, Holder, HolderAddress, Part, PutError, Source, hash_bytes};
+use content::{Download, FetchError, Holder, HolderAddress, PutError, Source, SourcePart, hash_bytes};
 use node::{Certificate, Endpoint, EndpointConfig, PeerClass};
 use wire::limit::MIB;
 use wire::record::StoredFile;
@@ -138,8 +138,8 @@ fn a_second_attempt_resumes_the_upload_and_leaves_no_staged_data() {
     let path = site.path("late");
     // The last byte cannot be read yet, so the first attempt fails.
     let parts = || {
-        let late = Part::File { path: path.clone(), offset: 0, length: 1 };
-        Source::new(vec![Part::Bytes(content[..content.len() - 1].to_vec()), late])
+        let late = SourcePart::File { path: path.clone(), offset: 0, length: 1 };
+        Source::new(vec![SourcePart::Bytes(content[..content.len() - 1].to_vec()), late])
     };
     let failed = holder.put_hashed(&mut parts(), hash, 0, TIMEOUT);
     assert!(matches!(failed, Err(PutError::Local { .. })), "{failed:?}");
@@ -177,7 +177,7 @@ fn a_file_that_exceeds_the_disk_is_refused_before_the_first_byte() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
     let mut holder = site.connect(&running);
-    let endless = Part::File { path: "/dev/zero".into(), offset: 0, length: 1 << 43 };
+    let endless = SourcePart::File { path: "/dev/zero".into(), offset: 0, length: 1 << 43 };
     let refused = holder.put_hashed(&mut Source::new(vec![endless]), hash_bytes(b"whatever"), 0, TIMEOUT);
     assert!(matches!(refused, Err(PutError::Refused { code: ErrorCode::DiskFull, .. })), "{refused:?}");
     let wrong = holder.put_hashed(&mut Source::of_bytes(bytes(9)), hash_bytes(b"whatever"), 0, TIMEOUT);

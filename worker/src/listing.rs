@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
-use content::{ComposeTree, Expected, Need, PlacedResult, StoreError, Wanted, compose_tree};
+use content::{ComposeTree, Expected, NeededData, PlacedResult, StoreError, Wanted, compose_tree};
 use wire::array_results::ArrayResults;
 use wire::limit::BLOCK_SIZE;
 use wire::result::{Bundle, OutputEntry, OutputIndex};
@@ -135,7 +135,7 @@ pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed
 pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, String> {
     let placed = found.iter().map(|(path, entry, place)| PlacedResult { path, entry, place: *place });
     let placed: Vec<PlacedResult<'_>> = placed.collect();
-    Ok(compose_tree(&placed, &mut Composing { from, results: &placed })?.0)
+    Ok(compose_tree(&placed, &mut WorkerComposer { from, results: &placed })?.0)
 }
 
 /// Puts a result into the cache as a file of its own, unless it is there.
@@ -192,12 +192,12 @@ fn directory(modified_ns: u64) -> OutputEntry {
     OutputEntry { name: Vec::new(), kind, length: 0, hash: Hash::NIL, mode, modified_ns, target, holes }
 }
 
-struct Composing<'a> {
+struct WorkerComposer<'a> {
     from: &'a StoredReader<'a>,
     results: &'a [PlacedResult<'a>],
 }
 
-impl ComposeTree for Composing<'_> {
+impl ComposeTree for WorkerComposer<'_> {
     type Error = String;
 
     fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, String> {
@@ -236,7 +236,7 @@ impl StoredReader<'_> {
             let wanted = Wanted { file: address.file, hash: None, length: None };
             let (offset, length) = address.piece.unwrap_or_default();
             let tx = tx.clone();
-            self.supplier.request(wanted, Need::Range { offset, length }, self.timeout, move |answer| {
+            self.supplier.request(wanted, NeededData::Range { offset, length }, self.timeout, move |answer| {
                 // An error means that the reader has stopped waiting.
                 let _ = tx.send((position, answer.map(|answer| answer.length).map_err(|error| error.to_string())));
             });
@@ -262,7 +262,7 @@ impl StoredReader<'_> {
 
     /// The hash and length of a file that has been read at least in part.
     fn describe(&self, file: FileId) -> Result<(Hash, u64), String> {
-        let length = self.supplier.fetch(Wanted { file, hash: None, length: None }, Need::Length, self.timeout);
+        let length = self.supplier.fetch(Wanted { file, hash: None, length: None }, NeededData::Length, self.timeout);
         let length = length.map_err(|error| error.to_string())?;
         let cached = self.cache.store().cached(file, None, length).map_err(|error| error.to_string())?;
         let hash = cached.hash().ok_or_else(|| format!("the hash of file {file} is unknown"))?;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{io, thread};
 
-use content::{Ourselves, Store, SupplySettings};
+use content::{LocalIdentity, Store, SupplySettings};
 use node::channel::{self, Inbox, Orders};
 use node::metrics::{About, Exporter};
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
@@ -18,7 +18,7 @@ use wire::record::InputCounts;
 use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel};
 
 use crate::config::Config;
-use crate::core::{Action, Event, JobDetails, LeftRun, RunEnd, Server, Settings, SlotIndex, Usage, Worker};
+use crate::core::{Action, Event, JobDetails, LeftRun, RunEnd, ServerAddress, Settings, SlotIndex, Usage, Worker};
 use crate::mount::Mount;
 use crate::slot::Groups;
 use crate::supply::Supplier;
@@ -57,14 +57,14 @@ use directory::Directory;
 use disk::{DiskMonitor, mebibytes};
 use inputs::{Mounted, mount};
 use left::collect_left;
-use masters::{Masters, OpenQuestions, QuestionInbox};
+use masters::{MasterQueries, OpenQuestions, QuestionInbox};
 use outbox::RunOutputs;
 use output_reader::{OutputReader, ReadRequest};
 use program::{BaseEnvironment, ChunkRun};
 use runs::Retry;
 use sessions::Sessions;
 use slots::SlotPool;
-use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, Staged, StagingContext};
+use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagingContext, StagingResult};
 use storage::StorageList;
 use sweep::Sweeper;
 use upload::{OutboxDisk, Uploaded, Uploader};
@@ -133,7 +133,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
     let settings = Settings { containers, masters, ..settings(config, &identity, &certificate, control.clone()) };
     let storage = StorageList::of_settings(&config.storage);
-    let ourselves = Ourselves { node: identity.node, boot: identity.boot, certificate };
+    let ourselves = LocalIdentity { node: identity.node, boot: identity.boot, certificate };
     let supplier = Supplier::start(
         identity.node,
         identity.boot,
@@ -156,7 +156,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let (uploaded_tx, uploaded) = channel::to_owner(REPORTS_MAX, &bell);
     let (questions_tx, questions) = channel::to_owner(REPORTS_MAX, &bell);
     let images = Arc::new(Images::new(runtime, directory.images(), config.free_bytes_min));
-    let masters = (!config.masters.is_empty()).then(|| Masters::new(questions_tx));
+    let masters = (!config.masters.is_empty()).then(|| MasterQueries::new(questions_tx));
     if let Some(masters) = &masters {
         volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
     }
@@ -200,7 +200,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let settings = Settings { sandbox: level, left, ..settings };
     let outbox: BTreeMap<u64, Arc<RunOutputs>> =
         outbox.into_iter().map(|outputs| (outputs.run.id, Arc::new(outputs))).collect();
-    let mut uploader = Backlog::new(uploader);
+    let mut uploader = OrderQueue::new(uploader);
     outbox.values().for_each(|outputs| uploader.push(outputs.clone()));
 
     tracing::info!(node = %identity.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
@@ -227,8 +227,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         environment,
         storage,
         jobs: BTreeMap::new(),
-        stager: Backlog::new(stager),
-        run_stager: Backlog::new(run_stager),
+        stager: OrderQueue::new(stager),
+        run_stager: OrderQueue::new(run_stager),
         host,
         has_masters: !config.masters.is_empty(),
         questions,
@@ -246,9 +246,9 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     };
     while !stop.requested() {
         shell.turn()?;
-        exporter.tell(|to| {
+        exporter.publish(|to| {
             shell.report_metrics(to);
-            shell.endpoint.traffic().tell(to);
+            shell.endpoint.traffic().write_metrics(to);
         });
     }
     tracing::info!("worker stops");
@@ -275,7 +275,10 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate, endpoint: String) -> Settings {
     let cpus = thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32);
     let servers = |servers: &[node::settings::Server]| {
-        servers.iter().map(|server| Server { endpoint: server.endpoint.clone(), key: Some(server.key) }).collect()
+        servers
+            .iter()
+            .map(|server| ServerAddress { endpoint: server.endpoint.clone(), key: Some(server.key) })
+            .collect()
     };
     Settings {
         name: config.name.clone(),
@@ -302,13 +305,13 @@ fn hidden_paths(config: &Config, directory: &Path, mount: Option<&Mount>) -> Vec
 }
 
 /// Sends requests to a helper thread, and keeps those that its channel has no room for.
-struct Backlog<T> {
+struct OrderQueue<T> {
     orders: Orders<T>,
     /// Bounded by the jobs and unconfirmed runs that the core allows.
     waiting: VecDeque<T>,
 }
 
-impl<T> Backlog<T> {
+impl<T> OrderQueue<T> {
     fn new(orders: Orders<T>) -> Self {
         Self { orders, waiting: VecDeque::new() }
     }
@@ -328,7 +331,7 @@ impl<T> Backlog<T> {
 }
 
 /// A connection to a load balancer.
-struct Connection {
+struct LoadBalancerConnection {
     endpoint: String,
     is_connected: bool,
 }
@@ -349,8 +352,8 @@ struct Shell {
     /// Time at the start of this turn of the loop.
     now: Instant,
     /// Load balancers listed in the settings.
-    fixed: Vec<Server>,
-    connections: BTreeMap<PeerId, Connection>,
+    fixed: Vec<ServerAddress>,
+    connections: BTreeMap<PeerId, LoadBalancerConnection>,
     directory: Directory,
     mount: Option<Arc<Mount>>,
     supplier: Supplier,
@@ -369,19 +372,19 @@ struct Shell {
     storage: StorageList,
     /// Jobs known to the core.
     jobs: BTreeMap<JobId, Arc<JobDetails>>,
-    stager: Backlog<StageOrder>,
-    run_stager: Backlog<StageOrder>,
+    stager: OrderQueue<StageOrder>,
+    run_stager: OrderQueue<StageOrder>,
     /// Reserved containers are reached at this address.
     host: IpAddr,
     has_masters: bool,
     /// Queries from the stagers to the masters.
     questions: QuestionInbox,
     open_questions: OpenQuestions,
-    staged: Inbox<Staged>,
+    staged: Inbox<StagingResult>,
     outbox: BTreeMap<u64, Arc<RunOutputs>>,
     /// Bytes of outputs that the outbox holds in memory.
     outbox_memory: usize,
-    uploader: Backlog<Arc<RunOutputs>>,
+    uploader: OrderQueue<Arc<RunOutputs>>,
     uploaded: Inbox<Uploaded>,
     reader: OutputReader,
     sessions: Sessions,
@@ -459,8 +462,8 @@ impl Shell {
         Ok(())
     }
 
-    fn on_staged(&mut self, staged: Staged) -> Result<(), ShellError> {
-        let Staged { job, run, result, is_disk_full } = staged;
+    fn on_staged(&mut self, staged: StagingResult) -> Result<(), ShellError> {
+        let StagingResult { job, run, result, is_disk_full } = staged;
         if let Some(run) = run {
             return self.on_run_staged(run, result);
         }
@@ -638,11 +641,12 @@ impl Shell {
         }
     }
 
-    fn connect(&mut self, server: Server) -> Result<(), ShellError> {
+    fn connect(&mut self, server: ServerAddress) -> Result<(), ShellError> {
         match self.endpoint.connect(&server.endpoint, server.key, Role::LoadBalancer, PeerClass::Control) {
             Ok(peer) => {
                 self.pending.push_back(Pending::Connecting { peer, endpoint: server.endpoint.clone() });
-                self.connections.insert(peer, Connection { endpoint: server.endpoint, is_connected: false });
+                self.connections
+                    .insert(peer, LoadBalancerConnection { endpoint: server.endpoint, is_connected: false });
                 Ok(())
             }
             Err(error) if self.fixed.contains(&server) => Err(error.into()),

@@ -10,8 +10,8 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 
 use content::{
-    Cached, FetchError, Fetching, HolderAddress, Need, Supply, SupplyAction, SupplyEvent, SupplySettings, Task, Ticket,
-    Wanted, take_payload,
+    Cached, FetchError, Fetching, HolderAddress, NeededData, Supply, SupplyAction, SupplyEvent, SupplySettings,
+    SupplyTask, SupplyTicket, Wanted, take_payload,
 };
 use node::channel::{self, Inbox, Orders, Outbox, TrySendError};
 use node::{Bell, Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame};
@@ -53,7 +53,7 @@ type Callback = Box<dyn FnOnce(Result<Answer<'_>, &FetchError>) + Send>;
 enum Request {
     Fetch {
         wanted: Wanted,
-        need: Need,
+        need: NeededData,
         timeout: Duration,
         then: Callback,
     },
@@ -139,7 +139,7 @@ impl Supplier {
     pub fn request(
         &self,
         wanted: Wanted,
-        need: Need,
+        need: NeededData,
         timeout: Duration,
         then: impl FnOnce(Result<Answer<'_>, &FetchError>) + Send + 'static,
     ) {
@@ -151,7 +151,7 @@ impl Supplier {
 
     /// Sends a request, waits for the answer, and returns the length of the file. Must not be called on a thread that
     /// serves others.
-    pub fn fetch(&self, wanted: Wanted, need: Need, timeout: Duration) -> Result<u64, FetchError> {
+    pub fn fetch(&self, wanted: Wanted, need: NeededData, timeout: Duration) -> Result<u64, FetchError> {
         let (tx, rx) = mpsc::sync_channel(1);
         self.request(wanted, need, timeout, move |answer| {
             // An error means that the caller has stopped waiting.
@@ -231,7 +231,7 @@ fn local_error(file: FileId, why: &str) -> FetchError {
 /// A request that waits for its answer.
 struct PendingRequest {
     wanted: Wanted,
-    need: Need,
+    need: NeededData,
     timeout: Duration,
     then: Callback,
 }
@@ -257,7 +257,7 @@ struct SupplyThread {
     open: BTreeMap<FileId, Arc<Cached>>,
     /// Received parts of outlines.
     outlines: BTreeMap<FileId, Vec<u8>>,
-    waiting: BTreeMap<Ticket, PendingRequest>,
+    waiting: BTreeMap<SupplyTicket, PendingRequest>,
     next_ticket: u64,
     unanswered_heartbeats: Arc<AtomicU64>,
     /// Events caused by actions, handled in the same turn.
@@ -268,7 +268,7 @@ struct SupplyThread {
 enum FollowUp {
     /// The cache has less of the file than the state machine assumes.
     Doubt(FileId),
-    AskAgain(Ticket, PendingRequest),
+    AskAgain(SupplyTicket, PendingRequest),
 }
 
 impl SupplyThread {
@@ -304,7 +304,7 @@ impl SupplyThread {
         match request {
             Request::Fetch { wanted, need, timeout, then } => {
                 self.next_ticket += 1;
-                self.on_fetch(Ticket(self.next_ticket), PendingRequest { wanted, need, timeout, then });
+                self.on_fetch(SupplyTicket(self.next_ticket), PendingRequest { wanted, need, timeout, then });
             }
             Request::Step(event) => self.step(event, Attachment::default()),
             Request::Holders(addresses) => self.on_holders(addresses),
@@ -312,7 +312,7 @@ impl SupplyThread {
         }
     }
 
-    fn on_fetch(&mut self, ticket: Ticket, waiting: PendingRequest) {
+    fn on_fetch(&mut self, ticket: SupplyTicket, waiting: PendingRequest) {
         let PendingRequest { wanted, need, timeout, .. } = waiting;
         self.waiting.insert(ticket, waiting);
         self.step(SupplyEvent::Asked { ticket, wanted, need, timeout }, Attachment::default());
@@ -377,9 +377,9 @@ impl SupplyThread {
             }
             SupplyAction::Start { work, file, task } => {
                 let bytes = match task {
-                    Task::Fill { .. } => attachment.payload.take().expect("a fill follows a received block"),
-                    Task::Outline { .. } => Frame::from(self.outlines.remove(&file).unwrap_or_default()),
-                    Task::Open(_) | Task::Check { .. } | Task::Seal => Frame::from(Vec::new()),
+                    SupplyTask::Fill { .. } => attachment.payload.take().expect("a fill follows a received block"),
+                    SupplyTask::Outline { .. } => Frame::from(self.outlines.remove(&file).unwrap_or_default()),
+                    SupplyTask::Open(_) | SupplyTask::Check { .. } | SupplyTask::Seal => Frame::from(Vec::new()),
                 };
                 self.backlog.push_back(FillerOrder { work, task, cached: self.open.get(&file).cloned(), bytes });
                 self.send_tasks();
@@ -413,16 +413,16 @@ impl SupplyThread {
         }
     }
 
-    fn answer(&mut self, ticket: Ticket, length: u64, attachment: &Attachment) {
+    fn answer(&mut self, ticket: SupplyTicket, length: u64, attachment: &Attachment) {
         let waiting = self.waiting.remove(&ticket).expect("only a waiting request is answered");
         let file = waiting.wanted.file;
         let is_here = match waiting.need {
-            Need::Range { offset, length } => self.open.get(&file).is_some_and(|cached| {
+            NeededData::Range { offset, length } => self.open.get(&file).is_some_and(|cached| {
                 // Checks the file itself, which may have been removed or changed meanwhile.
                 let _ = cached.is_sealed();
                 cached.holds(offset, length)
             }),
-            Need::Length | Need::Whole => true,
+            NeededData::Length | NeededData::Whole => true,
         };
         if !is_here {
             self.events.push_back(FollowUp::Doubt(file));

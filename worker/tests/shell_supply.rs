@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
-use content::{Ask, Expected, FetchError, Fetching, HolderAddress, Need, Store, SupplySettings, Wanted, hash_bytes};
+use content::{
+    Ask, Expected, FetchError, Fetching, HolderAddress, NeededData, Store, SupplySettings, Wanted, hash_bytes,
+};
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, PeerClass};
 use rustix::mount::{MountFlags, UnmountFlags};
 use wire::limit::MIB;
@@ -191,7 +193,7 @@ impl Site {
     }
 
     fn read(&self, wanted: Wanted, offset: u64, length: usize) -> Result<Vec<u8>, FetchError> {
-        let need = Need::Range { offset, length: length as u64 };
+        let need = NeededData::Range { offset, length: length as u64 };
         let file_length = self.supplier.fetch(wanted, need, TIMEOUT)?;
         let cached = self.cache.store.cached(wanted.file, wanted.hash, file_length).expect("it exists");
         let mut bytes = vec![0; length];
@@ -206,7 +208,7 @@ fn files_of_any_size_are_fetched_completely_and_sealed() {
     for length in [0, 1, MIB - 1, MIB, MIB + 1, 5 * MIB + 7] {
         let (content, wanted) = site.file(length);
         for wanted in [Wanted { hash: None, length: None, ..wanted }, wanted] {
-            assert_eq!(site.supplier.fetch(wanted, Need::Whole, TIMEOUT), Ok(length as u64));
+            assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(length as u64));
         }
         let path = site.cache.store.path(wanted.file).expect("it is in the store");
         assert!(fs::read(path).expect("it exists") == content, "{length}");
@@ -220,7 +222,7 @@ fn a_read_fetches_only_its_block_and_keeps_it_in_memory() {
     for block in [30, 3, 17] {
         let (tx, rx) = mpsc::channel();
         let offset = (block * MIB + 77) as u64;
-        site.supplier.request(wanted, Need::Range { offset, length: 5 }, TIMEOUT, move |answer| {
+        site.supplier.request(wanted, NeededData::Range { offset, length: 5 }, TIMEOUT, move |answer| {
             let block = answer.expect("storage has it").recent_block.expect("it was just fetched");
             tx.send(block.covers(offset, 5).expect("it has the range").to_vec()).expect("the test waits");
         });
@@ -254,14 +256,14 @@ fn a_read_fails_if_all_nodes_send_wrong_data_or_none_has_the_file() {
     let site = a_site(1);
     let (_, wanted) = site.file(2 * MIB);
     site.storages[0].set_behavior(LYING);
-    let need = Need::Range { offset: 0, length: 9 };
+    let need = NeededData::Range { offset: 0, length: 9 };
     let failed = site.supplier.fetch(wanted, need, TIMEOUT).expect_err("every byte of it is wrong");
     let FetchError::Wrong { holders, .. } = &failed else { panic!("{failed:?}") };
     assert_eq!(holders, &[site.storages[0].address.endpoint.clone()]);
     let hash = hash_bytes(b"nobody has it");
     let unknown = Wanted { file: FileId::of(hash), hash: Some(hash), length: None };
     let other = a_site(1);
-    let failed = other.supplier.fetch(unknown, Need::Length, TIMEOUT);
+    let failed = other.supplier.fetch(unknown, NeededData::Length, TIMEOUT);
     assert!(matches!(failed, Err(FetchError::FileUnknown(_))), "{failed:?}");
 }
 
@@ -280,16 +282,16 @@ fn a_damaged_file_fails_immediately_until_it_is_repaired_and_delays_no_others() 
     let good: Vec<Wanted> = (1..100).map(|length| site.file(length).1).collect();
     site.supplier.want(rotten, Fetching::Whole);
     let started = clock.now();
-    let failed = site.supplier.fetch(rotten, Need::Whole, TIMEOUT);
+    let failed = site.supplier.fetch(rotten, NeededData::Whole, TIMEOUT);
     assert!(matches!(failed, Err(FetchError::Wrong { .. })), "{failed:?}");
     for wanted in good {
-        assert_eq!(site.supplier.fetch(wanted, Need::Whole, TIMEOUT), Ok(wanted.length.expect("it is told")));
+        assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(wanted.length.expect("it is told")));
     }
     assert!(clock.now().since(started) < Duration::from_secs(10), "a request waited for the damaged file");
     assert!(site.read(rotten, 0, MIB).expect("that block is right") == content[..MIB]);
     assert!(site.storages[0].blocks_asked() <= 99 + 4, "what was right was kept");
     write(content[MIB]);
-    assert_eq!(site.supplier.fetch(rotten, Need::Whole, TIMEOUT), Ok(3 * MIB as u64));
+    assert_eq!(site.supplier.fetch(rotten, NeededData::Whole, TIMEOUT), Ok(3 * MIB as u64));
 }
 
 #[test]
@@ -339,12 +341,12 @@ fn a_full_disk_evicts_files_once_and_then_reports_an_error() {
     let (_, idle) = site.file(4 * MIB);
     let (content, wanted) = site.file(6 * MIB);
     let (_, too_large) = site.file(9 * MIB);
-    assert_eq!(site.supplier.fetch(idle, Need::Whole, TIMEOUT), Ok(4 * MIB as u64));
+    assert_eq!(site.supplier.fetch(idle, NeededData::Whole, TIMEOUT), Ok(4 * MIB as u64));
     site.cache.idle.lock().expect("not poisoned").push(idle.file);
-    assert_eq!(site.supplier.fetch(wanted, Need::Whole, TIMEOUT), Ok(6 * MIB as u64));
+    assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(6 * MIB as u64));
     assert!(site.read(wanted, 0, 6 * MIB).expect("it is cached") == content);
     assert!(!site.cache.store.have(idle.file));
-    let failed = site.supplier.fetch(too_large, Need::Whole, TIMEOUT).expect_err("there is no room");
+    let failed = site.supplier.fetch(too_large, NeededData::Whole, TIMEOUT).expect_err("there is no room");
     assert!(failed.to_string().ends_with("no room on the disk"), "{failed}");
     assert!(site.read(wanted, 0, 6 * MIB).expect("it is here still") == content);
 }
@@ -354,7 +356,7 @@ fn files_are_fetched_in_the_background() {
     let site = a_site(1);
     let (_, wanted) = site.file(20 * MIB);
     site.supplier.want(wanted, Fetching::Whole);
-    assert_eq!(site.supplier.fetch(wanted, Need::Whole, TIMEOUT), Ok(20 * MIB as u64));
+    assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(20 * MIB as u64));
     assert_eq!(site.storages[0].blocks_asked(), 20);
 }
 
@@ -365,7 +367,7 @@ fn a_stuck_thread_leaves_heartbeats_unanswered() {
     assert_eq!(site.supplier.send_heartbeat(), 0);
     let (free, waits) = mpsc::channel::<()>();
     let (stuck, is_stuck) = mpsc::channel();
-    site.supplier.request(wanted, Need::Length, TIMEOUT, move |_| {
+    site.supplier.request(wanted, NeededData::Length, TIMEOUT, move |_| {
         stuck.send(()).expect("the test waits");
         // An error means that the test has failed already.
         let _ = waits.recv();
@@ -375,6 +377,6 @@ fn a_stuck_thread_leaves_heartbeats_unanswered() {
     let missed = site.supplier.send_heartbeat();
     assert_eq!(site.supplier.send_heartbeat(), missed + 1);
     free.send(()).expect("the thread waits");
-    site.supplier.fetch(wanted, Need::Length, TIMEOUT).expect("the thread continues");
+    site.supplier.fetch(wanted, NeededData::Length, TIMEOUT).expect("the thread continues");
     assert_eq!(site.supplier.send_heartbeat(), 0);
 }

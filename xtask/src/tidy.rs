@@ -5,6 +5,7 @@
 mod cores;
 mod crates;
 mod documents;
+mod names;
 mod source;
 
 use crate::{Result, read, root, run};
@@ -24,10 +25,12 @@ pub(crate) fn tidy() -> Result {
     }
     let mut paths = Vec::new();
     list(root(), "", &mut paths)?;
+    let mut type_names = names::TypeNames::default();
     for path in paths.iter().filter(|path| path.ends_with(".rs")) {
         let text = read(path)?;
         source::check_file(path, &text, &mut violations);
         cores::check_file(path, &text, &mut violations);
+        type_names.check_file(path, &text, &mut violations);
     }
     for path in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
         documents::check_paths(path, &read(path)?, &|named| root().join(named).exists(), &mut violations);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use ledger::action::text::hex;
-use ledger::journal::{Input, JournalError, Record, Replay};
+use ledger::journal::{JournalError, LedgerInput, Record, Replay};
 use serde_json::json;
 
 use super::context::{CommandResult, Context};
@@ -172,7 +172,7 @@ fn take_records(replay: &mut Replay, from: &mut &[u8], last: u64) -> Result<u64,
         && let Some(record) = Record::decode(from)
     {
         if record.number > replay.number() {
-            commands += u64::from(matches!(record.input, Input::Command(_)));
+            commands += u64::from(matches!(record.input, LedgerInput::Command(_)));
             replay.take(record)?;
         }
     }

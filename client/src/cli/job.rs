@@ -130,7 +130,7 @@ pub enum JobCommand {
         job: JobSelector,
         /// Accounts, or all
         #[arg(required = true, value_parser = parse_reader)]
-        accounts: Vec<Reader>,
+        accounts: Vec<SharedWith>,
         /// Stop sharing the job with these accounts
         #[arg(long)]
         stop: bool,
@@ -292,9 +292,9 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
 }
 
 /// An account that may read a job; `None` = all.
-type Reader = Option<Name>;
+type SharedWith = Option<Name>;
 
-fn parse_reader(text: &str) -> Result<Reader, String> {
+fn parse_reader(text: &str) -> Result<SharedWith, String> {
     if text == "all" { Ok(None) } else { text.parse().map(Some).map_err(|error: ledger::Rejection| error.message) }
 }
 
@@ -302,7 +302,7 @@ fn share(
     connection: &mut Connection,
     output: &Output,
     selector: &JobSelector,
-    accounts: &[Reader],
+    accounts: &[SharedWith],
     is_shared: bool,
 ) -> CommandResult {
     let jobs = connection.select_parts(selector, true)?;

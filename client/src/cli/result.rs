@@ -1,7 +1,7 @@
 //! `zg result`: the results of tasks. A result is one run of a task, and a detail is one of its executions.
 
 use clap::Subcommand;
-use client::task::{ResultFilter, Stop};
+use client::task::{ResultFilter, TaskStop};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -53,8 +53,8 @@ impl ResultCommand {
                 context.output.value("result", value.clone(), || json_text::lines(&value));
             }
             Self::Details { result } => details(context, &result)?,
-            Self::Cancel { result, detail } => stop(context, &result, detail.as_deref(), Stop::Cancel)?,
-            Self::Kill { result, detail } => stop(context, &result, detail.as_deref(), Stop::Kill)?,
+            Self::Cancel { result, detail } => stop(context, &result, detail.as_deref(), TaskStop::Cancel)?,
+            Self::Kill { result, detail } => stop(context, &result, detail.as_deref(), TaskStop::Kill)?,
         }
         Ok(0)
     }
@@ -91,7 +91,7 @@ fn details(context: &Context, result: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn stop(context: &Context, result: &str, detail: Option<&str>, how: Stop) -> Result<(), Failure> {
+fn stop(context: &Context, result: &str, detail: Option<&str>, how: TaskStop) -> Result<(), Failure> {
     let mut connection = context.connect()?;
     let value = match detail {
         Some(detail) => connection.stop_detail(result, detail, how)?,

@@ -10,7 +10,7 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::quantity::size_text;
 use client::{
-    Connection, Fetched, ReadError, Remains, ResultEntry, ResultPages, ResultSelector, Staged, array_text,
+    Connection, Fetched, ReadError, RemainsChoice, ResultEntry, ResultPages, ResultSelector, Staged, array_text,
     directory_name, shape,
 };
 use serde_json::json;
@@ -36,14 +36,18 @@ pub struct Selection {
 }
 
 impl Selection {
-    fn remains(&self) -> Remains {
-        Remains::Attempt(self.attempt)
+    fn remains(&self) -> RemainsChoice {
+        RemainsChoice::Attempt(self.attempt)
     }
 }
 
 /// Starts listing the selected results.
-fn pages<'a>(job: &'a JobRecord, results: &'a ResultSelector, remains: Remains) -> Result<ResultPages<'a>, Failure> {
-    let has_attempt = matches!(remains, Remains::Attempt(Some(_)));
+fn pages<'a>(
+    job: &'a JobRecord,
+    results: &'a ResultSelector,
+    remains: RemainsChoice,
+) -> Result<ResultPages<'a>, Failure> {
+    let has_attempt = matches!(remains, RemainsChoice::Attempt(Some(_)));
     if has_attempt && job.counts.total() > 1 && !results.is_single() {
         let message = "--attempt needs a single chunk";
         return Err(Failure::usage(message).hint(format!("For example: {}.{}", job.number, job.array.number(0))));
@@ -260,7 +264,7 @@ fn find_inputs(
     {
         return Ok(vec![(staged, path.unwrap_or_else(|| directory_name(job)))]);
     }
-    let mut pages = pages(job, results, Remains::Nothing)?;
+    let mut pages = pages(job, results, RemainsChoice::Nothing)?;
     let mut found = Vec::new();
     while let Some(page) = pages.next(connection)? {
         found.extend(page);

@@ -9,7 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError, SyncSender, TrySendError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use client::{ChunkSelector, Connection, Fetched, Remains, ResultPages, ResultSelector, Session, SessionState};
+use client::{ChunkSelector, Connection, Fetched, RemainsChoice, ResultPages, ResultSelector, Session, SessionState};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, OutputStream, SessionCommand};
 
@@ -99,9 +99,9 @@ fn converse(
             }
         }
     });
-    let mut outputs = vec![Printer::new(OutputStream::Output, io::stdout())];
+    let mut outputs = vec![StreamPrinter::new(OutputStream::Output, io::stdout())];
     if terminal.is_none() {
-        outputs.push(Printer::new(OutputStream::Error, io::stderr()));
+        outputs.push(StreamPrinter::new(OutputStream::Error, io::stderr()));
     }
     let clock = connection.clock();
     let mut sized_at = clock.now();
@@ -132,7 +132,7 @@ fn converse(
                 SessionState::Ended(code) => output.ended = Some(code),
                 SessionState::NotRunning => return Ok(None),
                 SessionState::Lost => {
-                    outputs.into_iter().for_each(Printer::finish);
+                    outputs.into_iter().for_each(StreamPrinter::finish);
                     let message =
                         "the command was killed: its chunk has ended, or this client was suspended for a minute";
                     return Err(Failure::new("session_lost", message));
@@ -140,7 +140,7 @@ fn converse(
             }
         }
         if let Some(code) = outputs[0].ended.filter(|_| outputs.iter().all(|output| output.ended.is_some())) {
-            outputs.into_iter().for_each(Printer::finish);
+            outputs.into_iter().for_each(StreamPrinter::finish);
             return Ok(Some(code));
         }
         pause = match (has_output, is_busy) {
@@ -152,7 +152,7 @@ fn converse(
 }
 
 /// Prints a stream on a thread of its own, because the reader may pause.
-struct Printer {
+struct StreamPrinter {
     stream: OutputStream,
     printed: Option<SyncSender<Vec<u8>>>,
     thread: Option<JoinHandle<()>>,
@@ -161,7 +161,7 @@ struct Printer {
     ended: Option<u8>,
 }
 
-impl Printer {
+impl StreamPrinter {
     fn new(stream: OutputStream, mut to: impl Write + Send + 'static) -> Self {
         let (printed, bytes) = mpsc::sync_channel::<Vec<u8>>(1);
         let thread = thread::spawn(move || {
@@ -251,7 +251,7 @@ fn in_remains(
 ) -> Result<ExitStatus, Failure> {
     let number = job.array.number(chunk.chunk);
     let selector: ResultSelector = format!("{}.{number}", job.number).parse().expect("numbers select a chunk");
-    let mut pages = ResultPages::new(job, &selector, Remains::Attempt(attempt)).expect("the chunk exists");
+    let mut pages = ResultPages::new(job, &selector, RemainsChoice::Attempt(attempt)).expect("the chunk exists");
     let failed = |error: std::io::Error| Failure::new("system", format!("cannot start a shell: {error}"));
     let directory =
         tempfile::Builder::new().prefix(&format!("zg-{}.{number}-", job.number)).tempdir().map_err(failed)?;

@@ -42,7 +42,7 @@ pub enum UserCommand {
         name: Name,
         /// Name and id of the Unix user, e.g. alice:1001, or none
         #[arg(value_name = "USER:ID", value_parser = parse_unix_user)]
-        user: UnixUser,
+        user: UnixUserChoice,
     },
     /// Remove an account, revoke its keys and cancel its jobs
     ///
@@ -57,9 +57,9 @@ pub enum UserCommand {
 }
 
 /// A Unix user's name and ID. `None` = no Unix user.
-type UnixUser = Option<(String, u32)>;
+type UnixUserChoice = Option<(String, u32)>;
 
-fn parse_unix_user(text: &str) -> Result<UnixUser, String> {
+fn parse_unix_user(text: &str) -> Result<UnixUserChoice, String> {
     if text == "none" {
         return Ok(None);
     }

@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::dev::{Dev, Said, run, wait_for, zg};
+use crate::dev::{CommandOutput, Dev, run, wait_for, zg};
 
 /// Runs a line as a person types it into a shell, in a directory with three tables and nothing else.
-fn typed(dev: &Dev, line: &str) -> Said {
+fn typed(dev: &Dev, line: &str) -> CommandOutput {
     let directory = dev.folder().join("typed");
     if !directory.exists() {
         fs::create_dir_all(directory.join("fa")).expect("made");

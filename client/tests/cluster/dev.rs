@@ -29,13 +29,13 @@ pub struct Dev {
 
 /// Exit code and output of a command.
 #[derive(Debug)]
-pub struct Said {
+pub struct CommandOutput {
     pub code: Option<i32>,
     pub stdout: Vec<u8>,
     pub stderr: String,
 }
 
-impl Said {
+impl CommandOutput {
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
@@ -143,7 +143,7 @@ impl Dev {
         command
     }
 
-    pub fn zg(&self, arguments: &[&str]) -> Said {
+    pub fn zg(&self, arguments: &[&str]) -> CommandOutput {
         run(&mut self.command(arguments))
     }
 
@@ -303,7 +303,7 @@ pub fn zg(arguments: &[&str]) -> Command {
 }
 
 /// Runs a command to its end, and kills it if that takes longer than the longest test may.
-pub fn run(command: &mut Command) -> Said {
+pub fn run(command: &mut Command) -> CommandOutput {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name);
     let file = |name: &str| File::create(path(name)).expect("a file");
@@ -315,7 +315,7 @@ pub fn run(command: &mut Command) -> Said {
         child.wait().expect("it is ours");
         panic!("{command:?} does not end: {stderr}");
     };
-    Said { code: status.code(), stdout: fs::read(path("out")).expect("it was written"), stderr }
+    CommandOutput { code: status.code(), stdout: fs::read(path("out")).expect("it was written"), stderr }
 }
 
 /// Waits until a child has ended.

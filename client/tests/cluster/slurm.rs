@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::dev::{Dev, Said, cases, run, run_cases, until};
+use crate::dev::{CommandOutput, Dev, cases, run, run_cases, until};
 
 const SCRIPT: &str = "#!/bin/sh
 #SBATCH --time=10:00   # ten minutes
@@ -31,7 +31,7 @@ fn on_a_cluster_with_slurm_commands() {
     run_cases(dev, cases);
 }
 
-fn slurm(dev: &Dev, line: &str) -> Said {
+fn slurm(dev: &Dev, line: &str) -> CommandOutput {
     let mut words = line.split_whitespace();
     let links = dev.folder().join("bin");
     let mut command = Command::new(links.join(words.next().expect("a program")));

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::json;
 
 use crate::containers::an_image;
-use crate::dev::{Dev, Said, cases, run, run_cases};
+use crate::dev::{CommandOutput, Dev, cases, run, run_cases};
 use crate::gateway::Http;
 use crate::processes::Process;
 
@@ -46,7 +46,7 @@ fn containers_run_as_the_unix_user_of_their_owner(dev: &Dev) {
 }
 
 /// Runs `zg` as this person.
-fn zg(dev: &Dev, who: &str, arguments: &[&str]) -> Said {
+fn zg(dev: &Dev, who: &str, arguments: &[&str]) -> CommandOutput {
     run(command(dev, who).args(arguments))
 }
 

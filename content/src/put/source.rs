@@ -14,7 +14,7 @@ use super::PutError;
 
 /// One part of a [`Source`].
 #[derive(Debug)]
-pub enum Part {
+pub enum SourcePart {
     /// Content in memory.
     Bytes(Vec<u8>),
     /// `length` bytes at `offset` of the file at `path`.
@@ -23,12 +23,12 @@ pub enum Part {
     Open { file: File, length: u64 },
 }
 
-impl Part {
+impl SourcePart {
     /// Bytes.
     pub fn length(&self) -> u64 {
         match self {
-            Part::Bytes(bytes) => bytes.len() as u64,
-            Part::File { length, .. } | Part::Open { length, .. } => *length,
+            SourcePart::Bytes(bytes) => bytes.len() as u64,
+            SourcePart::File { length, .. } | SourcePart::Open { length, .. } => *length,
         }
     }
 }
@@ -36,7 +36,7 @@ impl Part {
 /// Content to upload. It can be read repeatedly and at any offset, to resume an upload.
 #[derive(Debug)]
 pub struct Source {
-    parts: Vec<Part>,
+    parts: Vec<SourcePart>,
     /// Offset of each part.
     starts: Vec<u64>,
     length: u64,
@@ -45,7 +45,7 @@ pub struct Source {
 }
 
 impl Source {
-    pub fn new(parts: Vec<Part>) -> Self {
+    pub fn new(parts: Vec<SourcePart>) -> Self {
         let mut length = 0;
         let mut starts = Vec::with_capacity(parts.len());
         for part in &parts {
@@ -56,7 +56,7 @@ impl Source {
     }
 
     pub fn of_bytes(bytes: Vec<u8>) -> Self {
-        Self::new(vec![Part::Bytes(bytes)])
+        Self::new(vec![SourcePart::Bytes(bytes)])
     }
 
     /// The regular file at `path`, with its current length.
@@ -68,7 +68,7 @@ impl Source {
         };
         let (file, length) = open().map_err(|error| local(path.display(), &error))?;
         drop(file);
-        Ok(Self::new(vec![Part::File { path: path.to_path_buf(), offset: 0, length }]))
+        Ok(Self::new(vec![SourcePart::File { path: path.to_path_buf(), offset: 0, length }]))
     }
 
     /// Everything that `reader` returns. It is copied to an unnamed temporary file, because an upload reads its content
@@ -81,7 +81,7 @@ impl Source {
             Ok((file, length))
         };
         let (file, length) = spool().map_err(|error: io::Error| no_temporary_file(&error))?;
-        Ok(Self::new(vec![Part::Open { file, length }]))
+        Ok(Self::new(vec![SourcePart::Open { file, length }]))
     }
 
     /// Bytes.
@@ -119,14 +119,14 @@ impl Source {
 
     fn read_part(&mut self, at: usize, within: u64, into: &mut [u8]) -> Result<(), PutError> {
         match &self.parts[at] {
-            Part::Bytes(bytes) => {
+            SourcePart::Bytes(bytes) => {
                 into.copy_from_slice(&bytes[within as usize..within as usize + into.len()]);
                 Ok(())
             }
-            Part::Open { file, .. } => file
+            SourcePart::Open { file, .. } => file
                 .read_exact_at(into, within)
                 .map_err(|error| local("cannot read the temporary copy of the input", &error)),
-            Part::File { path, offset, .. } => {
+            SourcePart::File { path, offset, .. } => {
                 let at = offset + within;
                 let mut read = || {
                     if self.open.as_ref().is_none_or(|(open, _)| open != path) {
@@ -168,10 +168,15 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("f");
         std::fs::write(&path, b"xxcdefxx").expect("written");
-        let file = Part::File { path, offset: 2, length: 4 };
-        let empty = || Part::Bytes(Vec::new());
-        let mut source =
-            Source::new(vec![empty(), Part::Bytes(b"ab".to_vec()), empty(), file, Part::Bytes(b"gh".to_vec())]);
+        let file = SourcePart::File { path, offset: 2, length: 4 };
+        let empty = || SourcePart::Bytes(Vec::new());
+        let mut source = Source::new(vec![
+            empty(),
+            SourcePart::Bytes(b"ab".to_vec()),
+            empty(),
+            file,
+            SourcePart::Bytes(b"gh".to_vec()),
+        ]);
         assert_eq!(source.length(), 8);
         for from in 0..=8 {
             for to in from..=8 {

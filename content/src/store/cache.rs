@@ -10,7 +10,7 @@ use wire::{FileId, Hash};
 
 use super::cached::Cached;
 use super::error::StoreError;
-use super::layout::Layout;
+use super::layout::StoreLayout;
 use super::upload::Committed;
 use super::{Expected, Store, lock};
 
@@ -55,7 +55,7 @@ impl Store {
 
     /// Sets the stores on this machine from which large files are borrowed. Later calls have no effect.
     pub fn borrow_from(&self, dirs: &[PathBuf]) {
-        let lenders = dirs.iter().map(|dir| Layout { dir: dir.clone() }).collect();
+        let lenders = dirs.iter().map(|dir| StoreLayout { dir: dir.clone() }).collect();
         let _ = self.cache_shared.lenders.set(lenders);
     }
 

@@ -21,8 +21,8 @@ use wire::{FileId, Hash};
 use super::block_map::{BlockMap, BlockState};
 use super::disk::{Disk, extents};
 use super::error::StoreError;
-use super::fingerprint::{Belief, Fingerprint};
-use super::layout::Layout;
+use super::fingerprint::{Fingerprint, Observation};
+use super::layout::StoreLayout;
 use super::lock;
 use super::upload::Committed;
 use crate::{Expected, Outline, OutlineError, blocks, hash_bytes, outline_file};
@@ -61,9 +61,9 @@ pub struct Cached {
 #[derive(Debug)]
 pub(super) struct CacheShared {
     pub(super) disk: Arc<Disk>,
-    pub(super) layout: Layout,
+    pub(super) layout: StoreLayout,
     /// Stores on this machine that lend files.
-    pub(super) lenders: OnceLock<Vec<Layout>>,
+    pub(super) lenders: OnceLock<Vec<StoreLayout>>,
     /// The most recently opened file is last.
     pub(super) open: Mutex<VecDeque<(FileId, Arc<File>)>>,
 }
@@ -144,23 +144,23 @@ impl Cached {
     /// Whether the file is sealed and unchanged since it was verified, so that programs may read it without further
     /// checks. If it has changed, all its blocks are claimed from now on.
     pub fn is_sealed(&self) -> bool {
-        self.believed().is_of_sealed()
+        self.observe().is_of_sealed()
     }
 
     /// Like `is_sealed`, but the result can later be passed to `was_changed_since`.
-    pub fn believed(&self) -> Belief {
+    pub fn observe(&self) -> Observation {
         // While blocks are being written the lock may be taken for long, and the file is not sealed anyway.
         let state = if self.holds(0, u64::MAX) { Ok(lock(&self.state)) } else { self.state.try_lock() };
         if let Ok(mut state) = state
             && self.detect_changes(&mut state).is_ok()
         {
-            return self.belief(&state);
+            return self.observation(&state);
         }
-        Belief { modifications: self.modifications.load(Ordering::Acquire), sealed: None, is_borrowed: false }
+        Observation { modifications: self.modifications.load(Ordering::Acquire), sealed: None, is_borrowed: false }
     }
 
-    fn belief(&self, state: &CachedState) -> Belief {
-        Belief {
+    fn observation(&self, state: &CachedState) -> Observation {
+        Observation {
             modifications: self.modifications.load(Ordering::Acquire),
             sealed: state.fingerprint.filter(|_| self.is_sealed_in(state)),
             is_borrowed: state.location == Location::Borrowed,
@@ -196,26 +196,27 @@ impl Cached {
         lock(&self.state).location == Location::Borrowed
     }
 
-    /// Whether another process has changed or replaced the file's content since `belief`, so that data read without
+    /// Whether another process has changed or replaced the file's content since `observation`, so that data read without
     /// checks may be wrong. Changed links and permissions do not count. Waits for a write only if the file was not
     /// sealed.
-    pub fn was_changed_since(&self, belief: &Belief) -> bool {
-        let is_unchanged = match &belief.sealed {
-            Some(sealed) => self.fingerprint_now(belief).is_some_and(|now| now.has_content_of(sealed)),
+    pub fn was_changed_since(&self, observation: &Observation) -> bool {
+        let is_unchanged = match &observation.sealed {
+            Some(sealed) => self.fingerprint_now(observation).is_some_and(|now| now.has_content_of(sealed)),
             None => self.detect_changes(&mut lock(&self.state)).is_ok(),
         };
         // Read last: a change that was repaired before the check above has been counted by now.
-        !is_unchanged || self.modifications.load(Ordering::Acquire) != belief.modifications
+        !is_unchanged || self.modifications.load(Ordering::Acquire) != observation.modifications
     }
 
     /// Like `was_changed_since`, but changed links and permissions count too. Where no links to the file are handed
     /// out this also detects a writer that reset the modification time.
-    pub fn was_touched_since(&self, belief: &Belief) -> bool {
-        belief.sealed.is_some() && self.fingerprint_now(belief) != belief.sealed || self.was_changed_since(belief)
+    pub fn was_touched_since(&self, observation: &Observation) -> bool {
+        observation.sealed.is_some() && self.fingerprint_now(observation) != observation.sealed
+            || self.was_changed_since(observation)
     }
 
-    fn fingerprint_now(&self, belief: &Belief) -> Option<Fingerprint> {
-        let borrowed = self.borrowed.get().filter(|_| belief.is_borrowed);
+    fn fingerprint_now(&self, observation: &Observation) -> Option<Fingerprint> {
+        let borrowed = self.borrowed.get().filter(|_| observation.is_borrowed);
         fs::symlink_metadata(borrowed.unwrap_or(&self.named)).ok().map(|found| Fingerprint::of(&found))
     }
 
@@ -349,7 +350,7 @@ impl Cached {
 
     /// Calls `place` to link or copy the sealed file. Returns `None` if the file has changed: the link or copy must
     /// not be used then.
-    pub fn place(&self, place: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<Option<Belief>> {
+    pub fn place(&self, place: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<Option<Observation>> {
         // Locked during the whole call, because a concurrent link would look like a change.
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
@@ -361,7 +362,7 @@ impl Cached {
             state.fingerprint = Some(after);
         }
         self.detect_changes(&mut state)?;
-        Ok(Some(self.belief(&state)).filter(Belief::is_of_sealed))
+        Ok(Some(self.observation(&state)).filter(Observation::is_of_sealed))
     }
 
     /// Moves the complete file to `files/`.

@@ -409,24 +409,24 @@ fn changed_content_is_detected_later_and_changed_links_are_ignored() {
     let cached = remote.in_cache(&store);
     cached.take_outline(&remote.outline).expect("valid");
     cached.fill(0, remote.block(0)).expect("valid");
-    let in_part = cached.believed();
+    let in_part = cached.observe();
     cached.fill(1, remote.block(1)).expect("valid");
     store.seal(&cached).expect("complete");
-    let sealed = cached.believed();
+    let sealed = cached.observe();
     assert!(!in_part.is_of_sealed() && sealed.is_of_sealed());
     let path = store.path(remote.file).expect("found");
     fs::hard_link(&path, dir.path().join("a")).expect("linked");
     fs::remove_file(dir.path().join("a")).expect("removed");
-    assert!(![in_part, sealed].iter().any(|belief| cached.was_changed_since(belief)));
+    assert!(![in_part, sealed].iter().any(|observation| cached.was_changed_since(observation)));
     flip(&path, 9);
     assert!(cached.was_changed_since(&sealed), "before any other check");
     assert!(!cached.check().expect("verified"));
     let cached = remote.complete(&store).expect("repaired");
     assert!(
-        [in_part, sealed].iter().all(|belief| cached.was_changed_since(belief)),
+        [in_part, sealed].iter().all(|observation| cached.was_changed_since(observation)),
         "programs may have read the wrong content"
     );
-    let again = cached.believed();
+    let again = cached.observe();
     assert!(again.is_of_sealed() && !cached.was_changed_since(&again));
     store.evict(remote.file).expect("evicted");
     assert!(cached.was_changed_since(&again));
@@ -497,10 +497,10 @@ fn a_changed_or_deleted_borrowed_file_is_detected() {
     let cached = remote.in_cache(&store);
     assert!(cached.borrow().expect("found"));
     remote.complete(&store).expect("valid");
-    let belief = cached.believed();
-    assert!(belief.is_of_sealed() && !cached.was_changed_since(&belief));
+    let observation = cached.observe();
+    assert!(observation.is_of_sealed() && !cached.was_changed_since(&observation));
     flip(&path, 5 * MIB as u64);
-    assert!(cached.was_changed_since(&belief) && !cached.is_sealed());
+    assert!(cached.was_changed_since(&observation) && !cached.is_sealed());
     assert_eq!(cached.state(5), BlockState::Claimed);
     fs::remove_file(&path).expect("removed");
     assert!(!cached.is_sealed() && cached.state(5) == BlockState::Absent);

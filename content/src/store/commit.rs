@@ -9,7 +9,7 @@ use std::sync::Arc;
 use wire::{FileId, Hash};
 
 use super::error::StoreError;
-use super::upload::{Commit, Committed, Upload};
+use super::upload::{Commit, Committed, StoreUpload};
 use super::{Expected, Store, lock};
 use crate::Outline;
 
@@ -86,7 +86,7 @@ impl Store {
         Ok(None)
     }
 
-    fn verify(&self, state: &Upload, expected: Expected, length: u64) -> Result<(Hash, Outline), StoreError> {
+    fn verify(&self, state: &StoreUpload, expected: Expected, length: u64) -> Result<(Hash, Outline), StoreError> {
         if state.held != length {
             return Err(StoreError::Mismatch(format!("received {} of {length} bytes", state.held)));
         }

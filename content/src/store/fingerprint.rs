@@ -32,14 +32,14 @@ impl Fingerprint {
 
 /// The state of a cached file when a program opened it to read it without further checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Belief {
+pub struct Observation {
     pub(super) modifications: u64,
     /// `None` if the file was not sealed yet.
     pub(super) sealed: Option<Fingerprint>,
     pub(super) is_borrowed: bool,
 }
 
-impl Belief {
+impl Observation {
     pub fn is_of_sealed(&self) -> bool {
         self.sealed.is_some()
     }

@@ -14,11 +14,11 @@ const VERSION: &str = "1\n";
 
 /// The paths inside one store.
 #[derive(Debug, Clone)]
-pub(super) struct Layout {
+pub(super) struct StoreLayout {
     pub(super) dir: PathBuf,
 }
 
-impl Layout {
+impl StoreLayout {
     pub(super) fn staging(&self) -> PathBuf {
         self.dir.join("staging")
     }

@@ -9,7 +9,7 @@ use wire::{FileId, Hash};
 use crate::{Expected, OutlineHasher};
 
 #[derive(Debug)]
-pub(super) struct Upload {
+pub(super) struct StoreUpload {
     pub(super) file: Arc<File>,
     pub(super) path: PathBuf,
     /// The announced length, if any.
@@ -21,7 +21,7 @@ pub(super) struct Upload {
     pub(super) is_ending: bool,
 }
 
-impl Upload {
+impl StoreUpload {
     /// The part of `bytes` that continues the upload; empty for a repetition or after a gap.
     pub(super) fn new_part<'a>(&self, offset: u64, bytes: &'a [u8]) -> &'a [u8] {
         let Some(known) = self.held.checked_sub(offset) else { return &[] };

@@ -21,11 +21,11 @@ impl Default for SupplySettings {
 
 /// Identifies a request for data; assigned by the driver.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Ticket(pub u64);
+pub struct SupplyTicket(pub u64);
 
 /// Identifies a task of the driver, which reports its outcome in `SupplyEvent::Done`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Work(pub u64);
+pub struct SupplyTaskId(pub u64);
 
 /// A file to fetch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,7 +39,7 @@ pub struct Wanted {
 
 /// The data that a ticket waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Need {
+pub enum NeededData {
     /// The length of the file.
     Length,
     /// These bytes, verified and in the cache. The range may extend beyond the end of the file.
@@ -59,7 +59,7 @@ pub enum Fetching {
 
 /// A task of the driver for one file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Task {
+pub enum SupplyTask {
     /// Open the file in the cache, or create it, until `SupplyAction::Close`. Its length is known.
     Open(Wanted),
     /// Verify the payload of the last received message, which came from this holder, and write it as this block.
@@ -93,7 +93,7 @@ pub enum SupplyEvent<'a> {
     Holders(&'a [(PeerId, String)]),
     /// A request for data. It fails if it is not answered within `timeout`. A timeout of more than two seconds starts
     /// again while data is arriving slowly.
-    Asked { ticket: Ticket, wanted: Wanted, need: Need, timeout: Duration },
+    Asked { ticket: SupplyTicket, wanted: Wanted, need: NeededData, timeout: Duration },
     /// A program read these bytes from the cache, without a ticket.
     Touched { file: FileId, offset: u64, length: u64 },
     /// The file will be needed later.
@@ -107,7 +107,7 @@ pub enum SupplyEvent<'a> {
     /// Data from a holder is arriving, but no message is complete yet.
     Moving { from: PeerId },
     /// A task has finished.
-    Done { work: Work, outcome: Outcome },
+    Done { work: SupplyTaskId, outcome: Outcome },
     /// The deadline returned by `next_deadline` has passed.
     Tick,
 }
@@ -117,13 +117,13 @@ pub enum SupplyAction {
     /// Send a request.
     Send { to: PeerId, request: FileRequest },
     /// Start a task.
-    Start { work: Work, file: FileId, task: Task },
+    Start { work: SupplyTaskId, file: FileId, task: SupplyTask },
     /// Write the payload of the last received message at `offset` of the outline.
     Append { file: FileId, offset: u64 },
     /// The requested data is in the cache. The whole file has `length` bytes.
-    Answer { ticket: Ticket, length: u64 },
+    Answer { ticket: SupplyTicket, length: u64 },
     /// The ticket failed.
-    Fail { ticket: Ticket, why: FetchError },
+    Fail { ticket: SupplyTicket, why: FetchError },
     /// For the log: this holder sent wrong data of the file.
     Distrust { holder: PeerId, file: FileId, what: &'static str },
     /// For the log: this holder sent wrong data of several files and is only asked if there is no other.

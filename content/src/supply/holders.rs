@@ -11,7 +11,7 @@ use super::exclusion::Exclusions;
 pub(super) const FILES_MAX: usize = 4;
 
 #[derive(Default, Debug)]
-pub(super) struct Holder {
+pub(super) struct HolderView {
     pub(super) name: String,
     /// Time when data last arrived from this holder.
     pub(super) silent_since: Instant,
@@ -27,7 +27,7 @@ pub(super) struct Holder {
     not_ready: BTreeMap<FileId, Instant>,
 }
 
-impl Holder {
+impl HolderView {
     pub(super) fn on_answer(&mut self, now: Instant) {
         self.silent_since = now;
         self.slow_until = None;
@@ -43,13 +43,13 @@ impl Holder {
 }
 
 #[derive(Default, Debug)]
-pub(super) struct Holders {
+pub(super) struct HolderViews {
     /// In order of preference.
     pub(super) order: Vec<PeerId>,
-    by_peer: BTreeMap<PeerId, Holder>,
+    by_peer: BTreeMap<PeerId, HolderView>,
 }
 
-impl Holders {
+impl HolderViews {
     /// Sets the list of holders and returns those that are no longer on it.
     pub(super) fn replace(&mut self, peers: &[(PeerId, String)]) -> Vec<PeerId> {
         let before = std::mem::replace(&mut self.order, peers.iter().map(|(peer, _)| *peer).collect());
@@ -66,12 +66,12 @@ impl Holders {
     }
 
     /// A known holder. Every holder with a request is known: requests to removed ones are dropped.
-    pub(super) fn get(&self, peer: PeerId) -> &Holder {
+    pub(super) fn get(&self, peer: PeerId) -> &HolderView {
         &self.by_peer[&peer]
     }
 
     /// Like `get`.
-    pub(super) fn get_mut(&mut self, peer: PeerId) -> &mut Holder {
+    pub(super) fn get_mut(&mut self, peer: PeerId) -> &mut HolderView {
         self.by_peer.get_mut(&peer).expect("a known holder")
     }
 
@@ -86,7 +86,7 @@ impl Holders {
         let may_be_asked =
             |peer: &PeerId| self.get(*peer).pauses_until.is_none() && !exclusions.excludes(*peer, part, now);
         self.order.iter().copied().filter(may_be_asked).min_by_key(|peer| {
-            let Holder { slow_until, rests_until, .. } = self.get(*peer);
+            let HolderView { slow_until, rests_until, .. } = self.get(*peer);
             // Among slow holders the one whose last timeout is the oldest.
             (*slow_until, rests_until.is_some(), exclusions.has_wrong(*peer, now), preferred != Some(*peer))
         })

@@ -6,7 +6,7 @@ use std::ops::Range;
 use wire::limit::BLOCK_SIZE;
 use wire::{Instant, PeerId};
 
-use super::event::{Fetching, Need, Ticket, Wanted};
+use super::event::{Fetching, NeededData, SupplyTicket, Wanted};
 use super::exclusion::Exclusions;
 use crate::{BlockState, FetchError};
 
@@ -78,7 +78,7 @@ pub(super) struct IncomingFile {
     pub(super) held: u64,
     /// For `Fetching::Whole`: all blocks before this one have been started.
     pub(super) cursor: u64,
-    pub(super) tickets: BTreeMap<Ticket, Need>,
+    pub(super) tickets: BTreeMap<SupplyTicket, NeededData>,
     pub(super) exclusions: Exclusions,
     /// The holder that sent the last block.
     pub(super) preferred: Option<PeerId>,
@@ -152,15 +152,15 @@ impl IncomingFile {
         self.length().unwrap_or(0).saturating_sub(block.saturating_mul(BLOCK)).min(BLOCK)
     }
 
-    pub(super) fn is_met(&self, need: Need) -> bool {
+    pub(super) fn is_met(&self, need: NeededData) -> bool {
         match need {
             // Sealing the file answers all its tickets.
-            Need::Whole => false,
-            Need::Length if self.wanted.length.is_some() => true,
+            NeededData::Whole => false,
+            NeededData::Length if self.wanted.length.is_some() => true,
             // A length that a holder reported is confirmed by the only block, or by an outline of the right size.
-            Need::Length if self.blocks.len() == 1 => self.is_complete(),
-            Need::Length => self.has_outline(),
-            Need::Range { .. } => self.has_outline() && self.missing(need).is_empty(),
+            NeededData::Length if self.blocks.len() == 1 => self.is_complete(),
+            NeededData::Length => self.has_outline(),
+            NeededData::Range { .. } => self.has_outline() && self.missing(need).is_empty(),
         }
     }
 
@@ -169,23 +169,23 @@ impl IncomingFile {
     }
 
     /// The blocks that have to be fetched or verified for `need` now.
-    pub(super) fn missing(&self, need: Need) -> Vec<u64> {
+    pub(super) fn missing(&self, need: NeededData) -> Vec<u64> {
         if self.stage != FileStage::Ready {
             return Vec::new();
         }
         self.blocks_of(need).filter(|block| self.blocks[*block as usize] != BlockProgress::Held).collect()
     }
 
-    /// The blocks that `need` demands; none for `Need::Whole`, which is fetched with a lower priority.
-    fn blocks_of(&self, need: Need) -> Range<u64> {
+    /// The blocks that `need` demands; none for `NeededData::Whole`, which is fetched with a lower priority.
+    fn blocks_of(&self, need: NeededData) -> Range<u64> {
         let count = self.blocks.len() as u64;
         match need {
-            Need::Range { offset, length } => {
+            NeededData::Range { offset, length } => {
                 let end = offset.saturating_add(length).div_ceil(BLOCK).min(count);
                 (offset / BLOCK).min(end)..if length == 0 { 0 } else { end }
             }
-            Need::Length if count == 1 => 0..1,
-            Need::Length | Need::Whole => 0..0,
+            NeededData::Length if count == 1 => 0..1,
+            NeededData::Length | NeededData::Whole => 0..0,
         }
     }
 
@@ -194,8 +194,8 @@ impl IncomingFile {
     }
 
     /// The tickets that fail if the block cannot be fetched.
-    pub(super) fn tickets_for(&self, block: u64) -> Vec<Ticket> {
-        let needs_it = |need: &Need| *need == Need::Whole || self.blocks_of(*need).contains(&block);
+    pub(super) fn tickets_for(&self, block: u64) -> Vec<SupplyTicket> {
+        let needs_it = |need: &NeededData| *need == NeededData::Whole || self.blocks_of(*need).contains(&block);
         self.tickets.iter().filter(|(_, need)| needs_it(need)).map(|(ticket, _)| *ticket).collect()
     }
 

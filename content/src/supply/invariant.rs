@@ -34,7 +34,7 @@ impl Supply {
 
     fn check_file(&self, file: FileId, entry: &IncomingFile) {
         let requests = self.requests.values().filter(|request| request.file == file).count();
-        let tasks: Vec<Task> =
+        let tasks: Vec<SupplyTask> =
             self.works.values().filter(|pending| pending.file == Some(file)).map(|pending| pending.task).collect();
         let count = |is: fn(&BlockProgress) -> bool| entry.blocks.iter().filter(|block| is(block)).count();
         assert_eq!(entry.held, count(|block| *block == BlockProgress::Held) as u64, "held blocks of {file}");
@@ -46,7 +46,7 @@ impl Supply {
                 assert!(is_requested || queued == 1 || !is_needed && queued == 0, "{file} waits for no request");
             }
             FileStage::Working => assert_eq!((requests, tasks.len()), (0, 1), "tasks for {file}"),
-            FileStage::Sealing => assert_eq!((requests, &tasks[..]), (0, &[Task::Seal][..]), "tasks for {file}"),
+            FileStage::Sealing => assert_eq!((requests, &tasks[..]), (0, &[SupplyTask::Seal][..]), "tasks for {file}"),
             FileStage::Ready => {
                 assert_eq!(requests, count(|block| *block == BlockProgress::Requested), "requested blocks of {file}");
                 assert_eq!(
@@ -77,7 +77,7 @@ impl Supply {
                 BlockProgress::Requested | BlockProgress::Verifying | BlockProgress::Held => {}
             }
         }
-        let waits_for_whole = entry.tickets.values().any(|need| *need == Need::Whole);
+        let waits_for_whole = entry.tickets.values().any(|need| *need == NeededData::Whole);
         assert!(!waits_for_whole || entry.how == Fetching::Whole, "{file} is needed whole and fetched lazily");
     }
 }

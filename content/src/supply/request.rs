@@ -52,7 +52,8 @@ impl Supply {
 
     /// Requests without an answer, and blocks that are being verified.
     pub(super) fn in_flight(&self) -> usize {
-        let is_block = |pending: &&PendingWork| matches!(pending.task, Task::Fill { .. } | Task::Check { .. });
+        let is_block =
+            |pending: &&PendingWork| matches!(pending.task, SupplyTask::Fill { .. } | SupplyTask::Check { .. });
         self.requests.len() + self.works.values().filter(is_block).count()
     }
 
@@ -138,7 +139,7 @@ impl Supply {
             BlockProgress::Claimed | BlockProgress::Queued { is_claimed: true, .. }
         ) {
             entry.set(block, BlockProgress::Verifying);
-            self.start_task(file, Task::Check { block });
+            self.start_task(file, SupplyTask::Check { block });
             return true;
         }
         let part = Part::Block(block);

@@ -44,7 +44,7 @@ impl Supply {
         let offset = request.offset + payload_length;
         if offset == outline_size(response.file_length) {
             entry.stage = FileStage::Working;
-            self.start_task(file, Task::Outline { from });
+            self.start_task(file, SupplyTask::Outline { from });
         } else {
             entry.stage = FileStage::Outline { from: Some(from), offset, is_requested: false };
             self.queue_metadata(file);
@@ -53,7 +53,7 @@ impl Supply {
 
     fn fill(&mut self, file: FileId, block: u64, from: PeerId) {
         self.files.get_mut(&file).expect("the caller has the file").set(block, BlockProgress::Verifying);
-        self.start_task(file, Task::Fill { block, from });
+        self.start_task(file, SupplyTask::Fill { block, from });
     }
 
     /// Uses a block that arrives after its request timed out, if it is still needed: files never change.

@@ -3,7 +3,7 @@
 use super::*;
 
 impl Supply {
-    pub(super) fn on_asked(&mut self, ticket: Ticket, wanted: Wanted, need: Need, timeout: Duration) {
+    pub(super) fn on_asked(&mut self, ticket: SupplyTicket, wanted: Wanted, need: NeededData, timeout: Duration) {
         let file = wanted.file;
         assert!(!self.tickets.contains_key(&ticket), "{ticket:?} is in use");
         let added = if self.tickets.len() < TICKETS_MAX {
@@ -19,21 +19,21 @@ impl Supply {
         entry.tickets.insert(ticket, need);
         // The kernel repeats failed reads at once, so reads respect the exclusions. Other requests start something new,
         // possibly after a repair.
-        if !matches!(need, Need::Range { .. }) {
+        if !matches!(need, NeededData::Range { .. }) {
             entry.exclusions = Exclusions::default();
         }
         match need {
-            Need::Range { offset, length } => self.read_ahead(file, offset, length),
-            Need::Whole => self.raise_fetching(file, Fetching::Whole),
-            Need::Length => {}
+            NeededData::Range { offset, length } => self.read_ahead(file, offset, length),
+            NeededData::Whole => self.raise_fetching(file, Fetching::Whole),
+            NeededData::Length => {}
         }
         self.queue_metadata(file);
         self.answer_or_queue(file, ticket);
-        // `Need::Whole` comes with a long timeout of its own: a storage node may be restarting.
+        // `NeededData::Whole` comes with a long timeout of its own: a storage node may be restarting.
         let entry = self.files.get(&file);
         let muted = entry.and_then(|entry| entry.muted.as_ref()).filter(|(until, _)| self.now < *until);
         if let Some((_, why)) = muted
-            && need != Need::Whole
+            && need != NeededData::Whole
             && self.tickets.contains_key(&ticket)
         {
             let why = why.clone();
@@ -79,7 +79,7 @@ impl Supply {
         if length.is_some() {
             entry.stage = FileStage::Working;
             let wanted = Wanted { length, ..entry.wanted };
-            self.start_task(file, Task::Open(wanted));
+            self.start_task(file, SupplyTask::Open(wanted));
         } else {
             entry.stage = FileStage::Length { is_requested: false };
             self.queue_metadata(file);
@@ -141,7 +141,7 @@ impl Supply {
     }
 
     /// Answers the ticket if its data is here, otherwise queues the missing blocks.
-    fn answer_or_queue(&mut self, file: FileId, ticket: Ticket) {
+    fn answer_or_queue(&mut self, file: FileId, ticket: SupplyTicket) {
         let Some(entry) = self.files.get_mut(&file) else { return };
         let Some(need) = entry.tickets.get(&ticket).copied() else { return };
         if entry.is_met(need) {
@@ -160,12 +160,12 @@ impl Supply {
 
     pub(super) fn answer_or_queue_all(&mut self, file: FileId) {
         let Some(entry) = self.files.get(&file) else { return };
-        let tickets: Vec<Ticket> = entry.tickets.keys().copied().collect();
+        let tickets: Vec<SupplyTicket> = entry.tickets.keys().copied().collect();
         tickets.into_iter().for_each(|ticket| self.answer_or_queue(file, ticket));
     }
 
     /// Returns false if the ticket was answered or failed before.
-    fn remove_ticket(&mut self, ticket: Ticket) -> bool {
+    fn remove_ticket(&mut self, ticket: SupplyTicket) -> bool {
         let Some(pending) = self.tickets.remove(&ticket) else { return false };
         if let Some(entry) = self.files.get_mut(&pending.file) {
             entry.tickets.remove(&ticket);
@@ -173,7 +173,7 @@ impl Supply {
         true
     }
 
-    pub(super) fn fail(&mut self, ticket: Ticket, why: FetchError) {
+    pub(super) fn fail(&mut self, ticket: SupplyTicket, why: FetchError) {
         if self.remove_ticket(ticket) {
             self.actions.push(SupplyAction::Fail { ticket, why });
         }
@@ -184,7 +184,7 @@ impl Supply {
         let Some(entry) = self.files.get_mut(&file) else { return };
         entry.dequeue_all();
         entry.how = Fetching::Lazily;
-        let tickets: Vec<Ticket> = entry.tickets.keys().copied().collect();
+        let tickets: Vec<SupplyTicket> = entry.tickets.keys().copied().collect();
         self.remove_from_queues(file);
         tickets.into_iter().for_each(|ticket| self.fail(ticket, why.clone()));
     }

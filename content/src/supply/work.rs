@@ -3,19 +3,19 @@
 use super::*;
 
 impl Supply {
-    pub(super) fn start_task(&mut self, file: FileId, task: Task) {
+    pub(super) fn start_task(&mut self, file: FileId, task: SupplyTask) {
         self.next_work += 1;
-        let work = Work(self.next_work);
+        let work = SupplyTaskId(self.next_work);
         self.works.insert(work, PendingWork { file: Some(file), task });
         self.actions.push(SupplyAction::Start { work, file, task });
     }
 
-    pub(super) fn on_done(&mut self, work: Work, outcome: Outcome) {
+    pub(super) fn on_done(&mut self, work: SupplyTaskId, outcome: Outcome) {
         let pending = self.works.remove(&work).expect("the driver reports each task once");
         let Some(file) = pending.file else { return };
         let entry = self.files.get_mut(&file).expect("closing a file clears the file of its tasks");
         match (pending.task, outcome) {
-            (Task::Open(_), Outcome::Opened { blocks, has_outline }) => {
+            (SupplyTask::Open(_), Outcome::Opened { blocks, has_outline }) => {
                 let length = entry.length().expect("files are opened with a length");
                 assert_eq!(blocks.len() as u64, crate::blocks(length), "blocks of {file}");
                 entry.on_opened(&blocks);
@@ -25,7 +25,7 @@ impl Supply {
                     self.requeue(file, Part::Outline);
                 }
             }
-            (Task::Open(_), Outcome::Sealed) | (Task::Seal, Outcome::Right) => {
+            (SupplyTask::Open(_), Outcome::Sealed) | (SupplyTask::Seal, Outcome::Right) => {
                 let length = entry.length().expect("files are opened with a length");
                 for ticket in std::mem::take(&mut entry.tickets).into_keys() {
                     self.tickets.remove(&ticket);
@@ -33,32 +33,32 @@ impl Supply {
                 }
                 self.close(file);
             }
-            (Task::Outline { .. }, Outcome::Right) => self.on_ready(file),
-            (Task::Outline { from }, Outcome::Wrong) => {
+            (SupplyTask::Outline { .. }, Outcome::Right) => self.on_ready(file),
+            (SupplyTask::Outline { from }, Outcome::Wrong) => {
                 self.requeue(file, Part::Outline);
                 self.on_wrong_data(file, from, Part::Outline, "the outline does not match the file");
             }
-            (Task::Fill { block, .. } | Task::Check { block }, Outcome::Right) => {
+            (SupplyTask::Fill { block, .. } | SupplyTask::Check { block }, Outcome::Right) => {
                 entry.set(block, BlockProgress::Held);
                 entry.muted = None;
                 self.answer_or_queue_all(file);
                 self.seal_if_complete(file);
             }
-            (Task::Fill { block, from }, Outcome::Wrong) => {
+            (SupplyTask::Fill { block, from }, Outcome::Wrong) => {
                 self.requeue(file, Part::Block(block));
                 self.on_wrong_data(file, from, Part::Block(block), "a block does not match the file");
             }
-            (Task::Check { block }, Outcome::Wrong) => self.requeue(file, Part::Block(block)),
-            (Task::Seal, Outcome::Wrong) => self.restart(file),
-            (Task::Fill { block, .. } | Task::Check { block }, Outcome::Failed(why)) => {
+            (SupplyTask::Check { block }, Outcome::Wrong) => self.requeue(file, Part::Block(block)),
+            (SupplyTask::Seal, Outcome::Wrong) => self.restart(file),
+            (SupplyTask::Fill { block, .. } | SupplyTask::Check { block }, Outcome::Failed(why)) => {
                 entry.set(block, BlockProgress::Absent);
                 self.on_local_failure(file, &why);
             }
-            (Task::Open(_) | Task::Outline { .. }, Outcome::Failed(why)) => {
+            (SupplyTask::Open(_) | SupplyTask::Outline { .. }, Outcome::Failed(why)) => {
                 self.on_local_failure(file, &why);
                 self.close(file);
             }
-            (Task::Seal, Outcome::Failed(why)) => {
+            (SupplyTask::Seal, Outcome::Failed(why)) => {
                 entry.stage = FileStage::Ready;
                 entry.is_unsealable = true;
                 self.on_local_failure(file, &why);
@@ -84,7 +84,7 @@ impl Supply {
         let Some(entry) = self.files.get_mut(&file) else { return };
         if entry.stage == FileStage::Ready && entry.is_complete() && !entry.is_unsealable {
             entry.stage = FileStage::Sealing;
-            self.start_task(file, Task::Seal);
+            self.start_task(file, SupplyTask::Seal);
         }
     }
 }

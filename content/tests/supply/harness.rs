@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use content::{
-    BlockState, FetchError, Fetching, Need, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, Task, Ticket,
-    Wanted, Work, hash_bytes, outline_size,
+    BlockState, FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings,
+    SupplyTask, SupplyTaskId, SupplyTicket, Wanted, hash_bytes, outline_size,
 };
 use wire::limit::BLOCK_SIZE;
 use wire::{
@@ -96,7 +96,7 @@ pub struct SupplyTest {
     length: u64,
     is_opened: bool,
     /// The last task with each text.
-    works: BTreeMap<String, Work>,
+    works: BTreeMap<String, SupplyTaskId>,
     /// The last request to each holder for each part.
     requests: BTreeMap<(PeerId, String), u64>,
 }
@@ -134,14 +134,14 @@ impl SupplyTest {
             }
             SupplyAction::Start { work, task, .. } => {
                 let text = match task {
-                    Task::Open(_) => {
+                    SupplyTask::Open(_) => {
                         self.is_opened = true;
                         "open".to_owned()
                     }
-                    Task::Fill { block, .. } => format!("fill {block}"),
-                    Task::Check { block } => format!("check {block}"),
-                    Task::Outline { .. } => "outline".to_owned(),
-                    Task::Seal => "seal".to_owned(),
+                    SupplyTask::Fill { block, .. } => format!("fill {block}"),
+                    SupplyTask::Check { block } => format!("check {block}"),
+                    SupplyTask::Outline { .. } => "outline".to_owned(),
+                    SupplyTask::Seal => "seal".to_owned(),
                 };
                 (text, *work)
             }
@@ -177,17 +177,17 @@ impl SupplyTest {
         self.step(SupplyEvent::Holders(&named))
     }
 
-    pub fn asks_for(&mut self, ticket: u64, wanted: Wanted, need: Need, timeout: Duration) -> Vec<String> {
-        self.step(SupplyEvent::Asked { ticket: Ticket(ticket), wanted, need, timeout })
+    pub fn asks_for(&mut self, ticket: u64, wanted: Wanted, need: NeededData, timeout: Duration) -> Vec<String> {
+        self.step(SupplyEvent::Asked { ticket: SupplyTicket(ticket), wanted, need, timeout })
     }
 
-    pub fn asks(&mut self, ticket: u64, need: Need, timeout: Duration) -> Vec<String> {
+    pub fn asks(&mut self, ticket: u64, need: NeededData, timeout: Duration) -> Vec<String> {
         self.asks_for(ticket, self.wanted, need, timeout)
     }
 
     /// A program reads `count` blocks.
     pub fn reads(&mut self, ticket: u64, block: u64, count: u64) -> Vec<String> {
-        let need = Need::Range { offset: block * BLOCK + 1, length: count * BLOCK - 2 };
+        let need = NeededData::Range { offset: block * BLOCK + 1, length: count * BLOCK - 2 };
         self.asks(ticket, need, READ_TIMEOUT)
     }
 

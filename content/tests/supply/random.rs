@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use content::{
-    BlockState, Fetching, Need, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, Task, Ticket, Wanted, Work,
-    blocks, outline_size,
+    BlockState, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, SupplyTask,
+    SupplyTaskId, SupplyTicket, Wanted, blocks, outline_size,
 };
 use proptest::prelude::*;
 use wire::limit::BLOCK_SIZE;
@@ -84,9 +84,9 @@ struct File {
 
 /// A task that was started, and whether the data that came with it is right.
 struct Started {
-    work: Work,
+    work: SupplyTaskId,
     file: usize,
-    task: Task,
+    task: SupplyTask,
     is_right: bool,
 }
 
@@ -96,13 +96,13 @@ struct World {
     files: Vec<File>,
     requests: VecDeque<(PeerId, FileRequest)>,
     tasks: VecDeque<Started>,
-    pending: BTreeMap<Ticket, (usize, Need, Instant)>,
+    pending: BTreeMap<SupplyTicket, (usize, NeededData, Instant)>,
     next_ticket: u64,
     /// Whether the payload of the current message is right.
     is_payload_right: bool,
     outlines_right: Vec<bool>,
     /// The finished tickets: true if answered, false if failed.
-    results: BTreeMap<Ticket, bool>,
+    results: BTreeMap<SupplyTicket, bool>,
 }
 
 impl World {
@@ -158,8 +158,10 @@ impl World {
             SupplyAction::Start { work, file, task } => {
                 let file = self.index(file);
                 let is_right = match task {
-                    Task::Outline { .. } => self.outlines_right[file],
-                    Task::Open(_) | Task::Fill { .. } | Task::Check { .. } | Task::Seal => self.is_payload_right,
+                    SupplyTask::Outline { .. } => self.outlines_right[file],
+                    SupplyTask::Open(_) | SupplyTask::Fill { .. } | SupplyTask::Check { .. } | SupplyTask::Seal => {
+                        self.is_payload_right
+                    }
                 };
                 self.tasks.push_back(Started { work, file, task, is_right });
             }
@@ -172,9 +174,9 @@ impl World {
                 self.results.insert(ticket, true);
                 let file = &self.files[file];
                 let range = match need {
-                    Need::Range { offset, length } => offset / BLOCK..(offset + length).div_ceil(BLOCK),
-                    Need::Whole => 0..file.blocks.len() as u64,
-                    Need::Length => 0..0,
+                    NeededData::Range { offset, length } => offset / BLOCK..(offset + length).div_ceil(BLOCK),
+                    NeededData::Whole => 0..file.blocks.len() as u64,
+                    NeededData::Length => 0..0,
                 };
                 for block in range {
                     let state = file.blocks.get(block as usize);
@@ -182,7 +184,7 @@ impl World {
                 }
                 // A wrong length within the last block is only detected when that block arrives.
                 assert_eq!(blocks(length), blocks(file.length));
-                assert!(need == Need::Length || file.wanted.length.is_none() || length == file.length);
+                assert!(need == NeededData::Length || file.wanted.length.is_none() || length == file.length);
             }
             SupplyAction::Fail { ticket, .. } => {
                 self.pending.remove(&ticket).expect("only pending tickets fail");
@@ -192,8 +194,8 @@ impl World {
         }
     }
 
-    fn ask(&mut self, file: usize, need: Need, timeout: Duration) {
-        let ticket = Ticket(self.next_ticket);
+    fn ask(&mut self, file: usize, need: NeededData, timeout: Duration) {
+        let ticket = SupplyTicket(self.next_ticket);
         self.next_ticket += 1;
         self.pending.insert(ticket, (file, need, self.now + timeout));
         self.step(SupplyEvent::Asked { ticket, wanted: self.files[file].wanted, need, timeout });
@@ -202,11 +204,11 @@ impl World {
     fn run(&mut self, what: &Incident) {
         match *what {
             Incident::Read { file, block, count } => {
-                let need = Need::Range { offset: block * BLOCK, length: count * BLOCK };
+                let need = NeededData::Range { offset: block * BLOCK, length: count * BLOCK };
                 self.ask(file, need, Duration::from_secs(10));
             }
-            Incident::Whole { file } => self.ask(file, Need::Whole, Duration::from_secs(60)),
-            Incident::Length { file } => self.ask(file, Need::Length, Duration::from_secs(2)),
+            Incident::Whole { file } => self.ask(file, NeededData::Whole, Duration::from_secs(60)),
+            Incident::Length { file } => self.ask(file, NeededData::Length, Duration::from_secs(2)),
             Incident::Touch { file, block } => {
                 let file = self.files[file].wanted.file;
                 self.step(SupplyEvent::Touched { file, offset: block * BLOCK, length: BLOCK });
@@ -291,28 +293,28 @@ impl World {
         let right = |is_right| if is_right { Outcome::Right } else { Outcome::Wrong };
         let file = &mut self.files[file];
         let outcome = match task {
-            Task::Open(wanted) => {
+            SupplyTask::Open(wanted) => {
                 let length = wanted.length.expect("files are opened with a length");
                 let is_right = length == file.length;
                 let blocks =
                     if is_right { file.blocks.clone() } else { vec![BlockState::Absent; blocks(length) as usize] };
                 Outcome::Opened { blocks, has_outline: is_right && file.has_outline }
             }
-            Task::Fill { block, .. } => {
+            SupplyTask::Fill { block, .. } => {
                 if is_right {
                     file.blocks[block as usize] = BlockState::Held;
                 }
                 right(is_right)
             }
-            Task::Check { block } => {
+            SupplyTask::Check { block } => {
                 file.blocks[block as usize] = BlockState::Held;
                 right(true)
             }
-            Task::Outline { .. } => {
+            SupplyTask::Outline { .. } => {
                 file.has_outline |= is_right;
                 right(is_right)
             }
-            Task::Seal => right(file.blocks.iter().all(|block| *block == BlockState::Held)),
+            SupplyTask::Seal => right(file.blocks.iter().all(|block| *block == BlockState::Held)),
         };
         self.step(SupplyEvent::Done { work, outcome });
     }
@@ -329,7 +331,7 @@ impl World {
                 // There is no room for all.
                 (0..FILES).for_each(|other| self.run(&Incident::Forget { file: other }));
             }
-            self.ask(file, Need::Whole, Duration::from_secs(60));
+            self.ask(file, NeededData::Whole, Duration::from_secs(60));
             for _ in 0..2_000 {
                 self.reply(Behavior::Honest);
                 self.work(false);
@@ -378,12 +380,14 @@ fn holder_copy() -> impl Strategy<Value = HolderCopy> {
 type FileCopies = Vec<HolderCopy>;
 
 /// Whether the holders can satisfy a need; `None` if that depends on holders that do not answer.
-fn can_be_had(copies: &FileCopies, length: u64, need: Need) -> Option<bool> {
+fn can_be_had(copies: &FileCopies, length: u64, need: NeededData) -> Option<bool> {
     let has_outline = |copy: &HolderCopy| matches!(copy, HolderCopy::Here { is_outline_right: true, .. });
     let blocks = match need {
-        Need::Range { offset, length: count } => offset / BLOCK..(offset + count).div_ceil(BLOCK).min(blocks(length)),
-        Need::Whole => 0..blocks(length),
-        Need::Length => 0..0,
+        NeededData::Range { offset, length: count } => {
+            offset / BLOCK..(offset + count).div_ceil(BLOCK).min(blocks(length))
+        }
+        NeededData::Whole => 0..blocks(length),
+        NeededData::Length => 0..0,
     };
     let mut needs = blocks.map(|block| copies.iter().any(|copy| copy.has_right(block)));
     let can = (length <= BLOCK || copies.iter().any(has_outline)) && needs.all(|can| can);
@@ -392,7 +396,7 @@ fn can_be_had(copies: &FileCopies, length: u64, need: Need) -> Option<bool> {
 }
 
 /// Runs the requests without any passing of time. Returns for each the result and the expected result.
-fn all_at_once(files: &[FileCopies], asks: &[(usize, Need)]) -> Vec<(Option<bool>, Option<bool>)> {
+fn all_at_once(files: &[FileCopies], asks: &[(usize, NeededData)]) -> Vec<(Option<bool>, Option<bool>)> {
     let mut world = World::new(true, FILES);
     let mut expected = Vec::new();
     for (file, need) in asks {
@@ -416,13 +420,13 @@ fn all_at_once(files: &[FileCopies], asks: &[(usize, Need)]) -> Vec<(Option<bool
             world.work(false);
         }
     }
-    let fared = (0..asks.len() as u64).map(|ticket| world.results.get(&Ticket(ticket)).copied());
+    let fared = (0..asks.len() as u64).map(|ticket| world.results.get(&SupplyTicket(ticket)).copied());
     fared.zip(expected).collect()
 }
 
-fn ask() -> impl Strategy<Value = (usize, Need)> {
-    let range = |(block, count): (u64, u64)| Need::Range { offset: block * BLOCK, length: count * BLOCK };
-    (0..FILES, prop_oneof![Just(Need::Whole), (0..40u64, 1..3u64).prop_map(range)])
+fn ask() -> impl Strategy<Value = (usize, NeededData)> {
+    let range = |(block, count): (u64, u64)| NeededData::Range { offset: block * BLOCK, length: count * BLOCK };
+    (0..FILES, prop_oneof![Just(NeededData::Whole), (0..40u64, 1..3u64).prop_map(range)])
 }
 
 proptest! {

@@ -1,7 +1,7 @@
 //! Tests with wrong data: it is requested from another holder, does not affect other data, and fails at once if all
 //! holders have it wrong.
 
-use content::{BlockState, Fetching, Need, Outcome};
+use content::{BlockState, Fetching, NeededData, Outcome};
 use wire::{Duration, ErrorCode};
 
 use crate::harness::{A, B, BLOCK, a_supply};
@@ -47,7 +47,7 @@ fn a_block_that_one_holder_has_wrong_and_the_other_lacks_fails_at_once() {
 #[test]
 fn a_wrong_block_is_retried_while_another_holder_does_not_answer() {
     let mut supply = a_supply().blocks(4).holders(&[A, B]).ready();
-    supply.asks(1, Need::Whole, S(600));
+    supply.asks(1, NeededData::Whole, S(600));
     for block in 0..4 {
         supply.sends(A, block);
         let is_wrong = block == 2;
@@ -76,7 +76,7 @@ fn a_wrong_block_that_arrives_late_is_queued_only_once() {
 #[test]
 fn all_other_blocks_of_a_file_with_a_wrong_block_can_be_read() {
     let mut supply = a_supply().blocks(10).ready();
-    supply.asks(1, Need::Whole, S(600));
+    supply.asks(1, NeededData::Whole, S(600));
     for block in 0..10 {
         supply.sends(A, block);
         if block == 5 {
@@ -116,22 +116,22 @@ fn a_request_for_the_length_ends_exclusions() {
     assert_eq!(supply.done("fill 7", Outcome::Wrong), ["distrust A", "fail 1: Wrong from A"]);
     assert_eq!(supply.reads(2, 7, 1), ["fail 2: Wrong from A"]);
     // A new job asks for the length before it reads a large input.
-    assert_eq!(supply.asks(3, Need::Length, S(600)), ["answer 3"]);
+    assert_eq!(supply.asks(3, NeededData::Length, S(600)), ["answer 3"]);
     assert_eq!(supply.reads(4, 7, 1), ["A: block 7"]);
 }
 
 #[test]
 fn a_request_for_the_whole_file_ends_exclusions() {
     let mut supply = a_supply().length(5).build();
-    supply.asks(1, Need::Whole, S(600));
+    supply.asks(1, NeededData::Whole, S(600));
     supply.opened(&[BlockState::Absent], false);
     supply.sends(A, 0);
     assert_eq!(supply.done("fill 0", Outcome::Wrong), ["distrust A", "fail 1: Wrong from A"]);
     assert_eq!(supply.reads(2, 0, 1), ["fail 2: Wrong from A"]);
-    assert_eq!(supply.asks(3, Need::Whole, S(600)), ["A: block 0"]);
+    assert_eq!(supply.asks(3, NeededData::Whole, S(600)), ["A: block 0"]);
     supply.sends(A, 0);
     assert_eq!(supply.done("fill 0", Outcome::Wrong), ["distrust A", "fail 3: Wrong from A"]);
-    supply.asks(4, Need::Whole, S(600));
+    supply.asks(4, NeededData::Whole, S(600));
     supply.sends(A, 0);
     assert_eq!(supply.done("fill 0", Outcome::Right), ["seal"]);
     assert_eq!(supply.done("seal", Outcome::Right), ["answer 4", "close"]);
@@ -184,7 +184,7 @@ fn a_wrong_outline_fails_the_file_until_it_is_repaired() {
 #[test]
 fn a_holder_that_does_not_support_outlines_fails_at_once() {
     let mut supply = a_supply().blocks(4).build();
-    supply.asks(1, Need::Whole, S(600));
+    supply.asks(1, NeededData::Whole, S(600));
     assert_eq!(supply.opened(&[BlockState::Absent; 4], false), ["A: outline 0"]);
     // It ignores the field and sends the content.
     assert_eq!(supply.sends_instead_of_outline(A), ["distrust A", "fail 1: Wrong from A"]);
@@ -193,7 +193,7 @@ fn a_holder_that_does_not_support_outlines_fails_at_once() {
 #[test]
 fn only_a_wrong_last_block_casts_doubt_on_a_reported_length() {
     let mut supply = a_supply().blocks(3).unknown_length().build();
-    supply.asks(1, Need::Length, S(2));
+    supply.asks(1, NeededData::Length, S(2));
     supply.reports_length(A, 3 * BLOCK - 1);
     supply.opened(&[BlockState::Absent; 3], false);
     supply.sends_outline(A, 0);
@@ -222,7 +222,7 @@ fn blocks_of_the_wrong_size_and_wrong_outlines_are_requested_from_another_holder
 #[test]
 fn a_wrong_reported_length_is_requested_again() {
     let mut supply = a_supply().blocks(2).unknown_length().holders(&[A, B]).build();
-    assert_eq!(supply.asks(1, Need::Length, S(2)), ["A: length"]);
+    assert_eq!(supply.asks(1, NeededData::Length, S(2)), ["A: length"]);
     assert_eq!(supply.reports_length(A, 5), ["open"]);
     assert_eq!(supply.opened(&[BlockState::Absent], false), ["A: block 0"]);
     assert_eq!(supply.sends(A, 0), ["fill 0"]);

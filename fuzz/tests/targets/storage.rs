@@ -1,10 +1,10 @@
 //! A storage node that receives any message, with a disk that may fail.
 
-use content::{AskRange, Refusal, hash_bytes};
+use content::{AskRange, ServeRefusal, hash_bytes};
 use fuzz::plan::set_field;
 use fuzz::{Plan, sample};
 use storage::{
-    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, Event, Limits, Sealed, Storage, Ticket,
+    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed, Storage, StorageLimits,
 };
 use wire::limit::MIB;
 use wire::{ClientKey, Duration, ErrorCode, FileId, Instant, MasterAddress, PeerId};
@@ -31,7 +31,7 @@ fn a_storage_node() -> Storage {
         placement: wire::record::Placement::default(),
         receipt_key: sample::RECEIPT_KEY,
         masters: vec![(PEERS[2], master("tcp://m1:1")), (PEERS[3], master("tcp://m2:1"))],
-        limits: Limits {
+        limits: StorageLimits {
             uploads_max: 2,
             blocks_per_upload_max: 4,
             blocks_in_flight_max: 6,
@@ -95,7 +95,7 @@ fn result(order: &DiskOrder, plan: &mut Plan<'_>) -> DiskResult {
 }
 
 fn refused(code: ErrorCode) -> DiskError {
-    DiskError::Refused(Refusal { code, detail: "refused".into() })
+    DiskError::Refused(ServeRefusal { code, detail: "refused".into() })
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_storage_node_survives_any_message() {
     for_each_plan!(|plan: &mut Plan<'_>| {
         let mut storage = a_storage_node();
         let (mut now, mut actions) = (Instant(0), Vec::new());
-        let mut ordered: Vec<(Ticket, DiskOrder)> = Vec::new();
+        let mut ordered: Vec<(DiskTicket, DiskOrder)> = Vec::new();
         while !plan.is_over() {
             match plan.byte() % 8 {
                 0 => {

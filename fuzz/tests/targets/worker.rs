@@ -4,7 +4,7 @@ use fuzz::plan::{field, set_field};
 use fuzz::{Plan, sample};
 use wire::result::Bundle;
 use wire::{ClientKey, Instant, Kind, MasterAddress, NodeId, PeerId, Role, WallTime};
-use worker::core::{Action, Event, Parcel, RunEnd, Server, Settings, Usage, Worker};
+use worker::core::{Action, Event, Parcel, RunEnd, ServerAddress, Settings, Usage, Worker};
 
 use crate::{assert_valid, for_each_plan};
 
@@ -12,8 +12,8 @@ const MASTER: PeerId = PeerId(1);
 const BALANCERS: [PeerId; 2] = [PeerId(11), PeerId(12)];
 const PEERS: [PeerId; 4] = [MASTER, BALANCERS[0], BALANCERS[1], PeerId(30)];
 
-fn server(endpoint: &str) -> Server {
-    Server { endpoint: endpoint.into(), key: None }
+fn server(endpoint: &str) -> ServerAddress {
+    ServerAddress { endpoint: endpoint.into(), key: None }
 }
 
 fn a_worker(node: NodeId) -> Worker {

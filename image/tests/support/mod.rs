@@ -6,12 +6,12 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
 
-use image::{Image, ImageError, Limits, unpack};
+use image::{Image, ImageError, UnpackLimits, unpack};
 use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
 use tempfile::TempDir;
 
-pub const LIMITS: Limits = Limits { bytes_max: 64 << 20, entries_max: 10_000 };
+pub const LIMITS: UnpackLimits = UnpackLimits { bytes_max: 64 << 20, entries_max: 10_000 };
 
 /// Builds a layer. Names are written unchecked; the builder of the `tar` package would refuse some.
 #[derive(Clone, Default)]
@@ -113,7 +113,7 @@ impl Site {
         self.unpack_within(archive, LIMITS)
     }
 
-    pub fn unpack_within(&self, archive: &[u8], limits: Limits) -> Result<Image, ImageError> {
+    pub fn unpack_within(&self, archive: &[u8], limits: UnpackLimits) -> Result<Image, ImageError> {
         let path = self.dir.path().join("archive");
         File::create(&path).and_then(|mut file| file.write_all(archive)).expect("written");
         let unpacked = unpack(&File::open(&path).expect("it is there"), &self.dir.path().join("image"), limits);

@@ -4,7 +4,7 @@ use crate::arguments::unpack;
 use crate::crypto::is_usable;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
-use crate::record::Input;
+use crate::record::LedgerInput;
 use crate::reply::{ensure, reject};
 use crate::table::accounts::{Account, OPERATOR, ROLES};
 use crate::{Kind, Name, Result, SignedCommand};
@@ -135,7 +135,7 @@ impl Ledger {
         self.accounts.by_name.get_mut(&name).expect("checked above").node = Some(node);
         self.accounts.by_node.insert(node, name);
         emit!(self, "account.node", account = name, is_bound = true);
-        self.finish(Input::NodeJoined(name, node))
+        self.finish(LedgerInput::NodeJoined(name, node))
     }
 
     pub(crate) fn bind_node(&mut self, sender: Name, body: &[u8]) -> Result<()> {

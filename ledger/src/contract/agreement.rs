@@ -9,7 +9,7 @@ use crate::arguments::unpack;
 use crate::crypto::sha256;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
-use crate::record::Input;
+use crate::record::LedgerInput;
 use crate::reply::{ensure, require};
 use crate::table::agreement::{Address, Agreement, AgreementState, AgreementWorker, ComparedChunks, Tester};
 use crate::table::earnings::Work;
@@ -45,7 +45,7 @@ impl Ledger {
         for ComparedChunks { account, differed, .. } in chunks.iter().filter(|chunks| chunks.differed > 0) {
             emit!(self, "market.outputs_differ", agreement = address, account = *account, chunks = *differed);
         }
-        self.finish(Input::Compared(address, chunks.to_vec()))
+        self.finish(LedgerInput::Compared(address, chunks.to_vec()))
     }
 
     /// Settles an agreement whose job has ended.
@@ -54,7 +54,7 @@ impl Ledger {
         let Some(number) = open.map(|(number, _)| *number) else { return self.unchanged(Ok(())) };
         self.advance_time(epoch_us);
         self.settle(number, address);
-        self.finish(Input::AgreementEnded(address))
+        self.finish(LedgerInput::AgreementEnded(address))
     }
 
     fn expect_agreement(&mut self, address: Address) -> Result<&mut Agreement> {

@@ -10,7 +10,7 @@ use crate::command::SignedCommand;
 use crate::event::emit;
 use crate::kind::Kind;
 use crate::ledger::{Applied, Ledger};
-use crate::record::Input;
+use crate::record::LedgerInput;
 use crate::reply::require;
 use crate::table::earnings::Work;
 use crate::table::reservation_data::{Category, Workload};
@@ -136,7 +136,7 @@ impl Ledger {
     }
 
     /// Records that these containers are running.
-    pub fn hear_containers(&mut self, running: &[WorkloadId], epoch_us: u64) -> Applied {
+    pub fn on_container_heartbeats(&mut self, running: &[WorkloadId], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         let now = self.epoch_us;
         for (id, number) in running {
@@ -146,7 +146,7 @@ impl Ledger {
                 charge.served_us += if since <= SILENCE_MAX_US { since } else { 0 };
             }
         }
-        self.finish(Input::ContainersHeard(running.to_vec()))
+        self.finish(LedgerInput::ContainersHeard(running.to_vec()))
     }
 
     /// Records the result of a workload on all its nodes, as the masters report it.
@@ -179,7 +179,7 @@ impl Ledger {
         let gwid = format!("{}-{}", at.0, at.1);
         emit!(self, "reservation.result", workload = &*gwid, is_ok = state == ResultState::Ok);
         self.advance(at.0, false);
-        self.finish(Input::WorkloadReported(at, state, message.into(), data_json.into()))
+        self.finish(LedgerInput::WorkloadReported(at, state, message.into(), data_json.into()))
     }
 
     /// The cost of the containers of a new reservation until its end.

@@ -8,7 +8,7 @@ use crate::crypto::sha256;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::packed::halves_of;
-use crate::record::Input;
+use crate::record::LedgerInput;
 use crate::reply::{ensure, require};
 use crate::table::agreement::{Address, Agreement, AgreementWorker, ComparedChunks};
 use crate::table::market::{MarketWorker, Reputation};
@@ -156,13 +156,13 @@ impl Ledger {
     }
 
     /// Records heartbeats from these workers. No signature is needed: a worker consents by making an offer.
-    pub fn hear(&mut self, workers: &[Name], epoch_us: u64) -> Applied {
+    pub fn on_worker_heartbeats(&mut self, workers: &[Name], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         for worker in workers {
             self.count_uptime(*worker);
             self.count_service(*worker);
         }
-        self.finish(Input::Heard(workers.to_vec()))
+        self.finish(LedgerInput::Heard(workers.to_vec()))
     }
 
     /// Buys an agreement. Returns its address, cost, change and end, or the zero address and the reason for the

@@ -5,7 +5,7 @@
 use crate::Result;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
-use crate::record::Input;
+use crate::record::LedgerInput;
 use crate::table::jobs::{ContributorRole, Metered, MeteredWork, TIME_MAX};
 use crate::table::shards::JobRow;
 
@@ -38,7 +38,7 @@ impl Ledger {
                 None => emit!(self, "jobs.meter_dropped", time = cpu_us, code = "time_overflow"),
             }
         }
-        self.finish(Input::Work(*work))
+        self.finish(LedgerInput::Work(*work))
     }
 
     /// Records the metered time of a job that has ended.
@@ -48,7 +48,7 @@ impl Ledger {
         }
         self.advance_time(epoch_us);
         self.flush_metered(|of| of.job == job);
-        self.finish(Input::WorkEnded(job))
+        self.finish(LedgerInput::WorkEnded(job))
     }
 
     /// Records metered time. Nothing is recorded until a registry is connected.

@@ -3,7 +3,7 @@
 use crate::arguments::unpack;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
-use crate::record::Input;
+use crate::record::LedgerInput;
 use crate::table::shards::{JobRow, StoredShard, root_of};
 use crate::{Digest, Kind, Name, Result, SignedCommand};
 
@@ -58,7 +58,7 @@ impl Ledger {
     pub fn push_stored(&mut self, stored: &StoredShard, epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         match self.push_shard(self.jobs_contract, stored) {
-            Ok(()) => self.finish(Input::ShardStored(*stored)),
+            Ok(()) => self.finish(LedgerInput::ShardStored(*stored)),
             Err(rejection) => self.unchanged(Err(rejection)),
         }
     }

@@ -5,11 +5,11 @@
 use crate::arguments::unpack;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
-use crate::record::Input;
+use crate::record::LedgerInput;
 use crate::reply::{ensure, reject, require};
 use crate::repository::whole_repository;
 use crate::table::accounts::{GATEWAY, OPERATOR};
-use crate::table::tasks::{PROGRAM, RunEnd, TIMES_MAX, Task, TaskRun, TaskStatus, job_of};
+use crate::table::tasks::{PROGRAM, TIMES_MAX, Task, TaskRun, TaskRunEnd, TaskStatus, job_of};
 use crate::{Digest, Kind, Name, Result, SignedCommand};
 
 /// Maximum bytes of a command and its parameters, as for any job.
@@ -262,12 +262,12 @@ impl Ledger {
     }
 
     /// Sets the result of a run whose job has ended. Other jobs are ignored.
-    pub fn end_run(&mut self, job: [u8; 16], end: RunEnd, epoch_us: u64) -> Applied {
+    pub fn end_run(&mut self, job: [u8; 16], end: TaskRunEnd, epoch_us: u64) -> Applied {
         let Some(id) = self.tasks.runs_by_job.get(&job).copied() else { return self.unchanged(Ok(())) };
         self.advance_time(epoch_us);
         self.tasks.runs.get_mut(&id).expect("indexed by its job").end = Some(end);
         emit!(self, "result.status", result = id, finished = end.finished);
-        self.finish(Input::RunEnded(job, end))
+        self.finish(LedgerInput::RunEnded(job, end))
     }
 }
 

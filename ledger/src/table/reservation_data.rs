@@ -25,13 +25,13 @@ pub(crate) enum Shape {
     /// An IP address with an optional prefix length.
     Range,
     List(&'static Shape),
-    Object(&'static [Field]),
+    Object(&'static [JsonField]),
     /// An object with arbitrary keys and string values.
     Texts,
 }
 
 /// Name, whether the field is required, type.
-pub(crate) type Field = (&'static str, bool, Shape);
+pub(crate) type JsonField = (&'static str, bool, Shape);
 
 use Shape::{Address, Flag, List, Number, Object, Range, Text, Texts, Word};
 

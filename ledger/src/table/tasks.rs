@@ -79,14 +79,14 @@ pub struct TaskRun {
     pub submitted_us: u64,
     pub first_detail: u64,
     /// `None` = the job has not ended.
-    pub end: Option<RunEnd>,
+    pub end: Option<TaskRunEnd>,
     /// The signer of the request, and its idempotency key; empty = none.
     pub(crate) key: (Name, String),
 }
 
 /// The result of a run: how many executions ended in which state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize, Serialize)]
-pub struct RunEnd {
+pub struct TaskRunEnd {
     pub finished: u64,
     pub failed: u64,
     pub canceled: u64,

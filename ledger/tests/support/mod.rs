@@ -230,7 +230,7 @@ impl World {
     pub fn tick_with(&mut self, workers: &[&str], height: u64) {
         let workers: Vec<Name> = workers.iter().map(|worker| name(worker)).collect();
         while self.ledger.height() < height {
-            self.ledger.hear(&workers, NOW);
+            self.ledger.on_worker_heartbeats(&workers, NOW);
             self.ledger.tick(NOW);
         }
         self.ledger.check_invariants();

@@ -6,17 +6,17 @@
 
 use wire::{Answer, NodeId, PeerId, Query, Subject};
 
-use super::log_view::EpochGrant;
+use super::log_view::KnownEpoch;
 use super::{GracePeriod, LoadBalancer, OwnEpoch, REPEAT_INTERVAL};
 
 impl LoadBalancer {
     /// The granted epoch, if it belongs to this boot. Another boot of this node is not primary.
-    pub(super) fn own_epoch(&self, grant: EpochGrant) -> Option<u64> {
+    pub(super) fn own_epoch(&self, grant: KnownEpoch) -> Option<u64> {
         let is_own = grant.load_balancer == self.config.node && grant.boot == self.config.boot;
         is_own.then_some(grant.epoch)
     }
 
-    pub(super) fn on_epoch_granted(&mut self, grant: EpochGrant) {
+    pub(super) fn on_epoch_granted(&mut self, grant: KnownEpoch) {
         if self.log.grant == Some(grant) {
             return;
         }

@@ -11,7 +11,7 @@ use wire::{
 };
 
 use super::LoadBalancer;
-use super::log_view::{EpochGrant, JobView};
+use super::log_view::{JobView, KnownEpoch};
 use super::range_map::complement;
 use super::worker_view::Reserved;
 
@@ -82,7 +82,7 @@ impl LoadBalancer {
             }
             LogEvent::JobEnded { job, state: _, at: _ } => self.on_job_ended(job),
             LogEvent::EpochGranted { load_balancer, boot, epoch } => {
-                self.on_epoch_granted(EpochGrant { load_balancer, boot, epoch });
+                self.on_epoch_granted(KnownEpoch { load_balancer, boot, epoch });
             }
             LogEvent::NodeRegistered { node } => self.on_node_registered(&node, true),
             // Occurs only in snapshots.
@@ -323,9 +323,9 @@ impl LoadBalancer {
     }
 }
 
-fn grant_of(event: &LogEvent<'_>) -> Option<EpochGrant> {
+fn grant_of(event: &LogEvent<'_>) -> Option<KnownEpoch> {
     if let LogEvent::EpochGranted { load_balancer, boot, epoch } = *event {
-        Some(EpochGrant { load_balancer, boot, epoch })
+        Some(KnownEpoch { load_balancer, boot, epoch })
     } else {
         None
     }

@@ -21,12 +21,12 @@ pub struct LogView {
     /// Times at which chunks of a job may start again after a failure.
     pub delays: BTreeSet<(Instant, JobId)>,
     /// The current primary.
-    pub grant: Option<EpochGrant>,
+    pub grant: Option<KnownEpoch>,
 }
 
 /// The log entry that made a boot of a load balancer the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EpochGrant {
+pub struct KnownEpoch {
     pub load_balancer: NodeId,
     pub boot: BootNonce,
     pub epoch: u64,

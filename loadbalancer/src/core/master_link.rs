@@ -64,8 +64,8 @@ impl LoadBalancer {
         let serves = |worker: &WorkerView, job| self.log.jobs.get(&job).is_some_and(|view| worker.serves(view));
         let heard = self.workers.iter().filter(|(_, worker)| self.now.since(worker.last_heard) < QUIET_AFTER);
         let items = heard.flat_map(|(node, worker)| {
-            let believed = worker.running.iter().filter(move |item| serves(worker, item.job()));
-            believed.map(|item| {
+            let reported = worker.running.iter().filter(move |item| serves(worker, item.job()));
+            reported.map(|item| {
                 let ChunkRange { first, count } = item.range();
                 let (job_uuid, attempt, worker_uuid) = (item.job_uuid, item.attempt, node.0);
                 RunningItem { job_uuid, first, count, attempt, worker_uuid }

@@ -109,7 +109,7 @@ const QUIET_AFTER: Duration = Duration::from_secs(3);
 
 /// The size of the load balancer's state, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Totals {
+pub struct StateSize {
     pub workers: usize,
     /// Jobs that have not ended.
     pub jobs: usize,
@@ -211,10 +211,10 @@ impl LoadBalancer {
         self.log.index
     }
 
-    pub fn totals(&self) -> Totals {
+    pub fn totals(&self) -> StateSize {
         let (jobs, workers) = (self.log.jobs.len(), self.workers.len());
         let sum = |count: fn(&log_view::JobView) -> u64| self.log.jobs.values().map(count).sum();
-        Totals { workers, jobs, waiting: sum(|job| job.unheld.len()), held: sum(|job| job.held()) }
+        StateSize { workers, jobs, waiting: sum(|job| job.unheld.len()), held: sum(|job| job.held()) }
     }
 
     /// Chunks that count as held by any boot of the worker. For tests and the simulator.

@@ -3,10 +3,10 @@
 use node::Metrics;
 use node::metrics::labels;
 
-use crate::core::{LoadBalancer, Totals};
+use crate::core::{LoadBalancer, StateSize};
 
 pub(super) fn report(core: &LoadBalancer, to: &mut Metrics) {
-    let Totals { workers, jobs, waiting, held } = core.totals();
+    let StateSize { workers, jobs, waiting, held } = core.totals();
     to.gauge("loadbalancer_is_primary", "1 if this load balancer is primary.", u8::from(core.epoch().is_some()));
     to.gauge(
         "loadbalancer_epoch",

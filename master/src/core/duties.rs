@@ -95,7 +95,7 @@ impl Core {
                 founding_frame(&ledger::Genesis { cluster: self.state.cluster(), ..genesis.clone() })
             }
             (Some(_), _) if self.ledger_tick_at.is_some_and(|at| now.since(at) < interval) => return,
-            (Some(ledger), _) => tick_frame(&self.heard_workers(ledger, now), &self.running_services(ledger, now)),
+            (Some(ledger), _) => tick_frame(&self.live_workers(ledger, now), &self.running_services(ledger, now)),
         };
         self.ledger_tick_at = Some(now);
         self.propose_own(RequestKey::Ledger, Kind::LedgerCommand, frame);
@@ -113,7 +113,7 @@ impl Core {
     }
 
     /// The workers of the market that are up, if the next block needs them.
-    fn heard_workers(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<ledger::Name> {
+    fn live_workers(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<ledger::Name> {
         if !ledger.wants_heartbeats() {
             return Vec::new();
         }

@@ -20,7 +20,7 @@ use wire::{
     ToMaster, WallTime, WorkerStatus, Writer, bytes_text,
 };
 
-use super::state::{Invitation, NewToken};
+use super::state::{NewInvitation, NewToken};
 
 pub use request::*;
 
@@ -332,7 +332,7 @@ impl AccessChange {
                 if !(1..=USES_MAX).contains(&uses) {
                     return rule(format!("an invitation must allow 1 to {USES_MAX} uses, not {uses}"));
                 }
-                Self::Invite(Invitation { account, key, role, uses, seconds })
+                Self::Invite(NewInvitation { account, key, role, uses, seconds })
             }
             ACCESS_JOIN => Self::Join { key, node },
             ACCESS_REMOVE if name.is_empty() => Self::Remove { account, heir: 0 },

@@ -45,10 +45,10 @@ use super::entry::{
 
 pub use admin_events::{AdminEvents, describe};
 pub use canceled::CanceledRun;
-pub use copies::{Placement, placed_event};
+pub use copies::{JobPlacement, placed_event};
 use definitions::Definitions;
 use dependencies::EndedChunks;
-pub use directory::{Caller, Directory, Invitation, NewToken, gateway_account};
+pub use directory::{AccountDirectory, Caller, NewInvitation, NewToken, gateway_account};
 pub use files::{FileTable, TrackedFile};
 use forget::DeletedJobs;
 pub use graphs::JobGraph;
@@ -87,7 +87,7 @@ pub struct State {
     /// Version of the node list that `node_welcome` contains: masters, load balancers and storage nodes.
     pub nodes_version: u64,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
-    pub directory: Directory,
+    pub directory: AccountDirectory,
     pub admin_events: AdminEvents,
     pub files: FileTable,
     pub jobs: BTreeMap<JobId, AcceptedJob>,
@@ -305,7 +305,7 @@ impl State {
     /// Changes who may use the cluster. The jobs of a removed account are canceled.
     fn change_access(&mut self, change: AccessChange, by: Caller, applied: &mut AppliedEntry<'_>) -> Changed {
         let stamp = self.stamp;
-        if let AccessChange::Invite(Invitation { key, .. }) | AccessChange::Join { key, .. } = change
+        if let AccessChange::Invite(NewInvitation { key, .. }) | AccessChange::Join { key, .. } = change
             && self.nodes.values().any(|node| node.public_key == key)
         {
             return Err(RequestOutcome::not_allowed("this is the key of a node"));

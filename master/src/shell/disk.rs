@@ -58,7 +58,7 @@ const UNTOUCHED_PART: u64 = 4;
 
 /// Reports that the data of a master cannot be read.
 #[derive(Debug, thiserror::Error)]
-pub enum DiskError {
+pub enum LoadError {
     /// Acknowledged data may be lost, so that trying again is useless.
     #[error("{0}")]
     Damaged(String),
@@ -136,7 +136,7 @@ impl MessageExt for LogEntries {
 
 impl DiskThreads {
     /// Reads the log and the newest snapshot, and starts the threads.
-    pub(super) fn open(dir: &Path, free_bytes_min: u64, bell: &Bell) -> Result<(Self, Recovered), DiskError> {
+    pub(super) fn open(dir: &Path, free_bytes_min: u64, bell: &Bell) -> Result<(Self, Recovered), LoadError> {
         let OpenedDisk { engine, last_write, mark, recovered } = OpenedDisk::read(dir, engine_config())?;
         let (outbox, done) = to_owner(COMMANDS_MAX, bell);
         let (commands, command_rx) = to_helper(COMMANDS_MAX);
@@ -224,25 +224,13 @@ fn forward<T>(waiting: &mut VecDeque<T>, to: &Orders<T>) {
     }
 }
 
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, DiskError> {
+fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle<()>, LoadError> {
     let guarded = move || {
-        let _guard = AbortOnPanic;
+        // After a panic it is unknown which data is durable. raft-engine panics if an fsync fails.
+        let _guard = node::AbortOnPanic;
         work();
     };
-    thread::Builder::new().name(name.into()).spawn(guarded).map_err(DiskError::Thread)
-}
-
-/// Aborts the process if a disk thread panics, because it is unknown which data is durable. raft-engine panics if an
-/// fsync fails.
-struct AbortOnPanic;
-
-impl Drop for AbortOnPanic {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            tracing::error!("a disk thread failed: aborting, restart to recover");
-            std::process::abort();
-        }
-    }
+    thread::Builder::new().name(name.into()).spawn(guarded).map_err(LoadError::Thread)
 }
 
 /// The settings of raft-engine, except the directory.
@@ -265,7 +253,7 @@ struct OpenedDisk {
 }
 
 impl OpenedDisk {
-    fn read(dir: &Path, config: raft_engine::Config) -> Result<Self, DiskError> {
+    fn read(dir: &Path, config: raft_engine::Config) -> Result<Self, LoadError> {
         let path = dir.join(LOG);
         check_heads(&path)?;
         let (engine, entries, hard_state) = unwound(|| {
@@ -275,7 +263,7 @@ impl OpenedDisk {
         })
         .unwrap_or_else(|panic| Err(raft_engine::Error::Corruption(panic)))
         .map_err(|source| {
-            if is_damage(&source) { damaged(&path, &source) } else { DiskError::Log { path: path.clone(), source } }
+            if is_damage(&source) { damaged(&path, &source) } else { LoadError::Log { path: path.clone(), source } }
         })?;
         let (last_write, compacted) = (number(&engine, WRITE), number(&engine, COMPACTED));
         let mark = SyncMark::open(dir, last_write == 0)?;
@@ -288,14 +276,14 @@ impl OpenedDisk {
     }
 }
 
-fn damaged(log: &Path, what: &dyn Display) -> DiskError {
-    DiskError::Damaged(format!("log {} is damaged: {what}", log.display()))
+fn damaged(log: &Path, what: &dyn Display) -> LoadError {
+    LoadError::Damaged(format!("log {} is damaged: {what}", log.display()))
 }
 
 /// Refuses log files whose head contains an alignment, which this program never writes. raft-engine would allocate as
 /// much memory as the damaged number says.
-fn check_heads(log: &Path) -> Result<(), DiskError> {
-    let failed = |source: io::Error| DiskError::Log { path: log.to_owned(), source: source.into() };
+fn check_heads(log: &Path) -> Result<(), LoadError> {
+    let failed = |source: io::Error| LoadError::Log { path: log.to_owned(), source: source.into() };
     let files = match fs::read_dir(log) {
         Ok(files) => files,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

@@ -22,10 +22,10 @@ const FILE_SIZE_MAX: u64 = 64 * wire::limit::MIB as u64;
 
 pub(super) struct LedgerJournal {
     dir: PathBuf,
-    open: Option<OpenFile>,
+    open: Option<OpenJournal>,
 }
 
-struct OpenFile {
+struct OpenJournal {
     file: File,
     size: u64,
     /// Number of the next record.
@@ -74,7 +74,7 @@ impl LedgerJournal {
     }
 
     /// Opens the file to which the record `first` belongs, and removes all records from this one on.
-    fn open_at(&self, first: u64) -> io::Result<OpenFile> {
+    fn open_at(&self, first: u64) -> io::Result<OpenJournal> {
         fs::create_dir_all(&self.dir)?;
         let mut files = numbered_files(&self.dir, SUFFIX)?;
         for (_, path) in files.extract_if(.., |(begin, _)| *begin >= first) {
@@ -86,12 +86,12 @@ impl LedgerJournal {
             if next.max(begin) == first && (size as u64) < FILE_SIZE_MAX {
                 let file = File::options().write(true).open(path)?;
                 file.set_len(size as u64)?;
-                return Ok(OpenFile { file, size: size as u64, next });
+                return Ok(OpenJournal { file, size: size as u64, next });
             }
         }
         let file = File::create_new(self.dir.join(format!("{first:020}{SUFFIX}")))?;
         File::open(&self.dir)?.sync_all()?;
-        Ok(OpenFile { file, size: 0, next: first })
+        Ok(OpenJournal { file, size: 0, next: first })
     }
 }
 
@@ -108,7 +108,7 @@ fn end_of(bytes: &[u8], before: u64) -> (usize, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ledger::journal::{Input, Replay};
+    use ledger::journal::{LedgerInput, Replay};
     use ledger::{Genesis, Ledger};
 
     /// The first `count` records of a ledger.
@@ -148,7 +148,7 @@ mod tests {
         let (bytes, mut replay) = (fs::read(path).unwrap(), Replay::default());
         let mut rest = &bytes[..];
         while let Some(record) = Record::decode(&mut rest) {
-            assert!(matches!(record.input, Input::Genesis(_) | Input::Tick));
+            assert!(matches!(record.input, LedgerInput::Genesis(_) | LedgerInput::Tick));
             replay.take(record).unwrap();
         }
         assert_eq!(replay.number(), 8);

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::data_dir::write_new;
-use super::disk::DiskError;
+use super::disk::LoadError;
 
 const NAME: &str = "SYNCED";
 
@@ -25,17 +25,17 @@ pub(super) struct SyncMark {
 
 impl SyncMark {
     /// Opens the mark. Creates it if it is missing and `is_new` is true, that is, if the log is empty.
-    pub(super) fn open(dir: &Path, is_new: bool) -> Result<Self, DiskError> {
+    pub(super) fn open(dir: &Path, is_new: bool) -> Result<Self, LoadError> {
         let path = dir.join(NAME);
-        let failed = |source| DiskError::Io { path: path.clone(), source };
+        let failed = |source| LoadError::Io { path: path.clone(), source };
         if !path.try_exists().map_err(failed)? {
             if !is_new {
-                return Err(DiskError::Damaged(format!("{} is missing, but the log is not empty", path.display())));
+                return Err(LoadError::Damaged(format!("{} is missing, but the log is not empty", path.display())));
             }
             write_new(&path, &encode(0)).map_err(failed)?;
         }
         let bytes = std::fs::read(&path).map_err(failed)?;
-        let damaged = || DiskError::Damaged(format!("{} is damaged", path.display()));
+        let damaged = || LoadError::Damaged(format!("{} is damaged", path.display()));
         let synced = decode(&bytes).ok_or_else(damaged)?;
         let file = File::options().write(true).open(&path).map_err(failed)?;
         Ok(Self { path, file, synced })

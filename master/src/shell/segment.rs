@@ -2,7 +2,7 @@
 
 use std::{io, thread};
 
-use content::{Holder, HolderAddress, Holders, Ourselves, PutError, Source};
+use content::{Holder, HolderAddress, Holders, LocalIdentity, PutError, Source};
 use node::channel::{self, Inbox, Orders, Outbox};
 use node::{Bell, Certificate};
 use wire::record::{NodeRecord, StoredFile};
@@ -36,7 +36,7 @@ impl SegmentStore {
     pub(super) fn start(node: NodeId, boot: BootNonce, certificate: Certificate, bell: &Bell) -> io::Result<Self> {
         let (orders, waiting) = channel::to_helper::<SegmentUpload>(1);
         let (outbox, done) = channel::to_owner(1, bell);
-        let holders = Holders::new(Ourselves { node, boot, certificate });
+        let holders = Holders::new(LocalIdentity { node, boot, certificate });
         thread::Builder::new().name("segments".into()).spawn(move || run(holders, &waiting, &outbox))?;
         Ok(Self { orders, done, refused: Vec::new() })
     }

@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use super::data_dir::{numbered_files, write_new};
-use super::disk::DiskError;
+use super::disk::LoadError;
 
 const DIR: &str = "snapshots";
 const SUFFIX: &str = ".snapshot";
@@ -18,11 +18,11 @@ const KEPT: usize = 2;
 
 /// Reads the newest snapshot. `None` if there is none yet. It must contain all entries up to `compacted`, which the
 /// log has deleted.
-pub(super) fn load(dir: &Path, compacted: u64) -> Result<Option<Vec<u8>>, DiskError> {
+pub(super) fn load(dir: &Path, compacted: u64) -> Result<Option<Vec<u8>>, LoadError> {
     let dir = dir.join(DIR);
     let failed = |path: &Path| {
         let path = path.to_owned();
-        move |source| DiskError::Io { path, source }
+        move |source| LoadError::Io { path, source }
     };
     fs::create_dir_all(&dir).map_err(failed(&dir))?;
     let newest = numbered_files(&dir, SUFFIX).map_err(failed(&dir))?.pop();
@@ -32,13 +32,13 @@ pub(super) fn load(dir: &Path, compacted: u64) -> Result<Option<Vec<u8>>, DiskEr
         }
         let dir = dir.display();
         let what = format!("{dir} has no snapshot at index {compacted} or later, which the log requires");
-        return Err(DiskError::Damaged(what));
+        return Err(LoadError::Damaged(what));
     };
     let mut bytes = fs::read(&path).map_err(failed(&path))?;
     let content_size = bytes.len().checked_sub(HASH_SIZE);
     let is_whole = content_size.is_some_and(|size| content::hash_bytes(&bytes[..size]).0 == bytes[size..]);
     if !is_whole {
-        return Err(DiskError::Damaged(format!("{} is damaged: the hash does not match", path.display())));
+        return Err(LoadError::Damaged(format!("{} is damaged: the hash does not match", path.display())));
     }
     bytes.truncate(bytes.len() - HASH_SIZE);
     Ok(Some(bytes))

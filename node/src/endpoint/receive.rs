@@ -9,8 +9,8 @@ use crate::certificate::parse_z85;
 use crate::frame::Frame;
 use crate::inbound::InboundPeer;
 use crate::peer::Identity;
-use crate::queue::Queue;
-use crate::socket::{self, Received};
+use crate::queue::SendQueue;
+use crate::socket::{self, ReceivedMessage};
 
 impl Endpoint {
     /// Receives one message of a peer that connected to us. `None` = there is none, `Some(false)` = it was refused.
@@ -25,14 +25,14 @@ impl Endpoint {
             // A REQ socket sends an empty frame first.
             socket.receive(wire::limit::FRAMES_MAX + 1).expect("libzmq hands out whole messages")
         } else {
-            Received::default()
+            ReceivedMessage::default()
         };
         let connection = match received.frames.first() {
             Some(Frame::Message(message)) => message.connection(),
             Some(Frame::Bytes(_) | Frame::Shared(_)) | None => None,
         };
         self.routers[router].unread.note_read(connection, received.count, received.size);
-        let Received { mut frames, mut count, .. } = received;
+        let ReceivedMessage { mut frames, mut count, .. } = received;
         let has_delimiter = count > 1 && frames.first().is_some_and(|frame| frame.is_empty());
         if has_delimiter {
             frames.remove(0);
@@ -93,7 +93,7 @@ impl Endpoint {
         each: &mut dyn FnMut(PeerId, &Identity, Vec<Frame>),
     ) -> Option<bool> {
         let dealer = self.dealers.get_mut(&peer)?;
-        let Received { frames, count, .. } = dealer.socket.receive(wire::limit::FRAMES_MAX + 1)?;
+        let ReceivedMessage { frames, count, .. } = dealer.socket.receive(wire::limit::FRAMES_MAX + 1)?;
         let first = frames.first().map_or(&[][..], |frame| frame);
         let (class, bound) = (dealer.identity.class, dealer.identity.node);
         match admission::admit(first, count, dealer.grant, class, bound, |_| false) {
@@ -157,7 +157,7 @@ impl Endpoint {
             version,
             identity: Identity { role, node, key, class: self.routers[router].class, is_account },
             has_delimiter: false,
-            queue: Queue::new(self.queued_total.clone()),
+            queue: SendQueue::new(self.queued_total.clone()),
             has_logged_refusal: false,
             last_turn: self.turn,
         };

@@ -56,7 +56,7 @@ struct OwnerMetrics {
 }
 
 impl Exporter {
-    /// Listens on `address`, if there is one. `bell` wakes the owner, which must call `tell` in each turn.
+    /// Listens on `address`, if there is one. `bell` wakes the owner, which must call `publish` in each turn.
     pub fn start(address: Option<SocketAddr>, about: About, bell: Bell) -> Result<Self, MetricsError> {
         let Some(address) = address else { return Ok(Self { channels: None }) };
         let listener = TcpListener::bind(address).map_err(|source| MetricsError::Bind { address, source })?;
@@ -70,7 +70,7 @@ impl Exporter {
     }
 
     /// Calls `write` if metrics have been requested.
-    pub fn tell(&self, write: impl FnOnce(&mut Metrics)) {
+    pub fn publish(&self, write: impl FnOnce(&mut Metrics)) {
         let Some((requested, written)) = &self.channels else { return };
         if requested.try_recv().is_ok() {
             let mut metrics = Metrics::default();
@@ -231,7 +231,7 @@ mod tests {
 
         let asker = std::thread::spawn(get);
         while !asker.is_finished() {
-            exporter.tell(|metrics| metrics.gauge("files", "Files.", 3));
+            exporter.publish(|metrics| metrics.gauge("files", "Files.", 3));
             std::thread::yield_now();
         }
         let written = asker.join().unwrap();
@@ -239,7 +239,7 @@ mod tests {
             written.contains("\nziggurat_files 3\n") && written.contains("\nziggurat_numbers_age_seconds 0."),
             "{written}"
         );
-        exporter.tell(|_| panic!("there was no request"));
+        exporter.publish(|_| panic!("there was no request"));
     }
 
     #[test]

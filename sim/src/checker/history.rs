@@ -378,10 +378,10 @@ impl History {
         let balancer = balancers.max_by_key(|shell| shell.core.epoch());
         for machine in machines {
             if let (Some(balancer), Some(Process::Worker(worker))) = (balancer, machine.process.as_ref()) {
-                let believed = balancer.core.held_by(machine.node, id);
+                let assigned = balancer.core.held_by(machine.node, id);
                 let held: Vec<u32> =
                     job.open.iter().filter(|chunk| worker.core.holding_of(id, *chunk).is_some()).collect();
-                text += &format!(", {} holds {held:?}, and {believed:?} according to the load balancer", machine.name);
+                text += &format!(", {} holds {held:?}, and {assigned:?} according to the load balancer", machine.name);
             }
         }
         text

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use content::{AskRange, OutlineHasher, Refusal, hash_bytes};
-use storage::{DiskError, DiskOrder, DiskOutput, DiskResult, Sealed, Ticket};
+use content::{AskRange, OutlineHasher, ServeRefusal, hash_bytes};
+use storage::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
 use wire::{Duration, ErrorCode, FileId, Instant};
 
 use crate::random::Random;
@@ -11,7 +11,7 @@ use crate::random::Random;
 /// A completed order.
 #[derive(Debug)]
 pub struct StorageWork {
-    pub ticket: Ticket,
+    pub ticket: DiskTicket,
     pub result: DiskResult,
     /// Content that the order read.
     pub content: Vec<Vec<u8>>,
@@ -19,7 +19,7 @@ pub struct StorageWork {
 
 #[derive(Debug)]
 struct Pending {
-    ticket: Ticket,
+    ticket: DiskTicket,
     order: DiskOrder,
     payload: Vec<u8>,
 }
@@ -79,7 +79,7 @@ impl StorageDisk {
     }
 
     /// Queues an order, and returns its number for `perform`.
-    pub fn order(&mut self, ticket: Ticket, order: DiskOrder, payload: Vec<u8>) -> u64 {
+    pub fn order(&mut self, ticket: DiskTicket, order: DiskOrder, payload: Vec<u8>) -> u64 {
         self.orders += 1;
         self.pending.insert(self.orders, Pending { ticket, order, payload });
         self.orders
@@ -210,5 +210,5 @@ impl StorageDisk {
 }
 
 fn refused(code: ErrorCode) -> DiskError {
-    DiskError::Refused(Refusal { code, detail: "simulated".into() })
+    DiskError::Refused(ServeRefusal { code, detail: "simulated".into() })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use storage::{Action, CoreConfig, DiskOrder, DiskOutput, Event, Limits, Sealed, Storage, Ticket};
+use storage::{Action, CoreConfig, DiskOrder, DiskOutput, DiskTicket, Event, Sealed, Storage, StorageLimits};
 use wire::{ClientKey, Duration, FileId, Instant, NodeId, PeerId, ToClient};
 
 use super::{Context, Frames, Identity, RECEIPT_KEY};
@@ -19,7 +19,7 @@ pub const LEASE: Duration = Duration::from_secs(45);
 /// Files that are being copied to another node, one at a time.
 #[derive(Debug)]
 struct Copying {
-    ticket: Ticket,
+    ticket: DiskTicket,
     to: Host,
     waiting: VecDeque<FileId>,
     upload: Option<Upload>,
@@ -55,7 +55,7 @@ impl StorageShell {
             },
             receipt_key: RECEIPT_KEY,
             masters: identity.masters.iter().map(|host| super::master(*host)).collect(),
-            limits: Limits { lease: LEASE, ..Limits::default() },
+            limits: StorageLimits { lease: LEASE, ..StorageLimits::default() },
         };
         let (core, transfers) = (Storage::new(config, context.now), identity.number_base);
         Self { core, disk, node: identity.node, copying: Vec::new(), transfers }
@@ -98,7 +98,7 @@ impl StorageShell {
 
     /// Continues to copy files to other nodes, and reports completed orders to the core.
     fn continue_copies(&mut self, context: &mut Context<'_>) {
-        let mut completed: Vec<(Ticket, bool)> = Vec::new();
+        let mut completed: Vec<(DiskTicket, bool)> = Vec::new();
         for copying in &mut self.copying {
             while copying.upload.is_none()
                 && let Some(file) = copying.waiting.pop_front()

@@ -6,7 +6,7 @@ use wire::job::Input;
 use wire::record::NodeRecord;
 use wire::result::Bundle;
 use wire::{Duration, FixedPart, Instant, JobId, PeerId, Role, ToClient, WallTime};
-use worker::core::{Action, Event, JobDetails, Parcel, RunEnd, Server, Settings, Take, Usage, Worker};
+use worker::core::{Action, Event, JobDetails, Parcel, RunEnd, ServerAddress, Settings, Take, Usage, Worker};
 
 use super::storage::LEASE;
 use super::{Context, Identity};
@@ -71,7 +71,7 @@ pub struct WorkerShell {
 
 impl WorkerShell {
     pub fn start(identity: &Identity, context: &Context<'_>) -> Self {
-        let server = |host: &Host| Server { endpoint: network::endpoint(*host), key: None };
+        let server = |host: &Host| ServerAddress { endpoint: network::endpoint(*host), key: None };
         let settings = Settings {
             name: identity.name.clone(),
             public_key: identity.key,

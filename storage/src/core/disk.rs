@@ -1,12 +1,12 @@
 //! The orders to the disk threads, and their results.
 
-use content::{Ask, Refusal};
+use content::{Ask, ServeRefusal};
 use wire::record::NodeRecord;
 use wire::{Duration, FileId, Hash};
 
 /// Identifies an order to the disk. The result has the same ticket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub struct Ticket(pub u64);
+pub struct DiskTicket(pub u64);
 
 /// A file that is durable on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,7 +86,7 @@ pub enum DiskError {
     /// The stored copy has to be checked first.
     Unchecked(FileId),
     /// The peer gets this error.
-    Refused(Refusal),
+    Refused(ServeRefusal),
 }
 
 pub type DiskResult = Result<DiskOutput, DiskError>;

@@ -20,7 +20,7 @@ mod upload_table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use content::{Ask, Refusal, StoreError};
+use content::{Ask, ServeRefusal, StoreError};
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::record::Placement;
 use wire::{
@@ -28,7 +28,7 @@ use wire::{
     MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToStorage,
 };
 
-pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, Sealed, Ticket};
+pub use disk::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
 
 use copy_targets::CopyTargets;
 use lease::Leases;
@@ -39,7 +39,7 @@ use upload_table::UploadTable;
 
 /// Limits of one storage node.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct StorageLimits {
     /// Simultaneous uploads. Further ones are refused with `busy`.
     pub uploads_max: usize,
     /// Blocks in flight of one upload.
@@ -62,7 +62,7 @@ pub struct Limits {
     pub trash_time: Duration,
 }
 
-impl Default for Limits {
+impl Default for StorageLimits {
     fn default() -> Self {
         Self {
             uploads_max: 256,
@@ -99,7 +99,7 @@ pub struct CoreConfig {
     pub receipt_key: [u8; 32],
     /// The masters in the settings and the connections to them, in the order of the settings.
     pub masters: Vec<(PeerId, MasterAddress)>,
-    pub limits: Limits,
+    pub limits: StorageLimits,
 }
 
 /// An input of the core.
@@ -109,7 +109,7 @@ pub enum Event<'a> {
     /// frame after this event, unless an action uses it. `key` is that of an account, or zero for peers with a certificate.
     Received { from: PeerId, key: ClientKey, frame: &'a [u8], payload: u64 },
     /// The disk has finished an order.
-    Performed { ticket: Ticket, result: DiskResult },
+    Performed { ticket: DiskTicket, result: DiskResult },
     /// The answer to `Action::Connect`: the id of the new connection, which may not be established yet.
     Connecting { peer: PeerId, address: MasterAddress },
     /// A deadline has passed, or the shell has delivered all pending events.
@@ -124,7 +124,7 @@ pub enum Action {
     /// Send `frame`, followed by the content that the finished order has read.
     SendContent { to: PeerId, frame: Vec<u8> },
     /// Give an order to the disk. The answer is `Event::Performed`.
-    Order { ticket: Ticket, order: DiskOrder },
+    Order { ticket: DiskTicket, order: DiskOrder },
     /// Connect to a master. The answer is `Event::Connecting`.
     Connect { address: MasterAddress },
     /// Close the connection to a master.
@@ -208,8 +208,8 @@ pub struct Storage {
     /// Number of the last request to the masters.
     last_request: u64,
     /// Unfinished orders to the disk.
-    pending: BTreeMap<Ticket, PendingOrder>,
-    last_ticket: Ticket,
+    pending: BTreeMap<DiskTicket, PendingOrder>,
+    last_ticket: DiskTicket,
     /// Files that are being checked.
     checks: BTreeSet<FileId>,
     /// Bytes that the pending reads may return.
@@ -243,7 +243,7 @@ impl Storage {
             reconciler: Reconciler::default(),
             last_request: 0,
             pending: BTreeMap::new(),
-            last_ticket: Ticket(0),
+            last_ticket: DiskTicket(0),
             checks: BTreeSet::new(),
             read_bytes: 0,
             counts: StorageCounts::default(),
@@ -345,7 +345,7 @@ impl Storage {
         }
     }
 
-    fn on_performed(&mut self, ticket: Ticket, result: DiskResult) {
+    fn on_performed(&mut self, ticket: DiskTicket, result: DiskResult) {
         let pending = self.pending.remove(&ticket).expect("the disk performs each order once");
         match pending {
             PendingOrder::Begin { key, request } => self.on_begun(key, request, result),
@@ -416,8 +416,8 @@ impl Storage {
         self.actions.push(Action::Send { to, frame: message.frame(self.config.node, body) });
     }
 
-    fn refuse(&mut self, to: PeerId, kind: Kind, request: u64, refusal: &Refusal) {
-        let Refusal { code, detail } = refusal;
+    fn refuse(&mut self, to: PeerId, kind: Kind, request: u64, refusal: &ServeRefusal) {
+        let ServeRefusal { code, detail } = refusal;
         let frame = wire::error_frame(self.config.node, *code, Some(kind), request, JobId::NIL, detail);
         self.actions.push(Action::Send { to, frame });
     }
@@ -448,11 +448,11 @@ impl Storage {
     }
 }
 
-fn refusal(code: ErrorCode, detail: impl Into<String>) -> Refusal {
-    Refusal { code, detail: detail.into() }
+fn refusal(code: ErrorCode, detail: impl Into<String>) -> ServeRefusal {
+    ServeRefusal { code, detail: detail.into() }
 }
 
-fn busy(detail: impl Into<String>) -> Refusal {
+fn busy(detail: impl Into<String>) -> ServeRefusal {
     refusal(ErrorCode::Busy, detail)
 }
 

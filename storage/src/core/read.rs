@@ -1,6 +1,6 @@
 //! Requests that only read: file contents, and which files are stored.
 
-use content::{Ask, Refusal};
+use content::{Ask, ServeRefusal};
 use wire::{ErrorCode, FileId, HaveRequest, HaveResponse, PeerId};
 
 use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
@@ -35,7 +35,7 @@ impl Storage {
     }
 
     /// The refusal for the peer. If the stored copy may have been modified, it is checked, and the peer can try again.
-    pub(super) fn refusal_of(&mut self, error: DiskError) -> Refusal {
+    pub(super) fn refusal_of(&mut self, error: DiskError) -> ServeRefusal {
         match error {
             DiskError::Unchecked(file) => {
                 self.check_file(file);
@@ -52,7 +52,7 @@ impl Storage {
         have: &HaveRequest,
         body: &[u8],
         may_read: impl Fn(FileId) -> bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ServeRefusal> {
         let (request, num_files) = (have.request, have.num_files);
         let (ids, rest) = body.as_chunks::<16>();
         if ids.len() as u64 != u64::from(num_files) || !rest.is_empty() {

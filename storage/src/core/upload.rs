@@ -4,7 +4,7 @@
 //! never exceeds the limits of this node. Repeated messages are answered from the table or by the disk, and have no
 //! further effect.
 
-use content::Refusal;
+use content::ServeRefusal;
 use wire::limit::BLOCK_SIZE;
 use wire::{ClientKey, ErrorCode, FileId, Hash, Kind, NodeId, PeerId, PutAck, PutBegin, PutBlock, PutCommit, PutGrant};
 
@@ -29,7 +29,7 @@ impl Storage {
         sender: NodeId,
         begin: &PutBegin,
         may_read: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ServeRefusal> {
         let key = (sender, begin.upload);
         let request = begin.request;
         let length = Some(begin.file_length).filter(|length| *length != LENGTH_UNKNOWN);
@@ -146,7 +146,7 @@ impl Storage {
         sender: NodeId,
         block: &PutBlock,
         payload: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ServeRefusal> {
         let key = (sender, block.upload);
         let limits = &self.config.limits;
         if !(1..=BLOCK_SIZE as u64).contains(&payload) {
@@ -208,7 +208,7 @@ impl Storage {
         sender: NodeId,
         commit: &PutCommit,
         may_read: bool,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ServeRefusal> {
         let key = (sender, commit.upload);
         let request = commit.request;
         if commit.hash.is_nil() {

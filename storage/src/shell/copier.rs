@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use content::{Holder, HolderAddress, Holders, Ourselves, PutError, Source, Stat, Store};
+use content::{Holder, HolderAddress, Holders, LocalIdentity, PutError, Source, Stat, Store};
 use node::Clock;
 use wire::record::NodeRecord;
 use wire::{Duration, ErrorCode, FileId, NodeId};
@@ -28,7 +28,7 @@ pub(super) struct Copier {
 }
 
 impl Copier {
-    pub(super) fn new(ourselves: Ourselves, store: Arc<Store>, unavailable: Arc<Mutex<BTreeSet<NodeId>>>) -> Self {
+    pub(super) fn new(ourselves: LocalIdentity, store: Arc<Store>, unavailable: Arc<Mutex<BTreeSet<NodeId>>>) -> Self {
         Self { holders: Holders::new(ourselves), store, unavailable, clock: Clock::new() }
     }
 

@@ -14,13 +14,13 @@ use std::io;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use content::{Commit, Expected, Ourselves, Refusal, Store, StoreError};
+use content::{Commit, Expected, LocalIdentity, ServeRefusal, Store, StoreError};
 use node::channel::{self, Inbox, Outbox, Receiver, Sender};
 use node::{Bell, Frame};
 use wire::{Duration, FileId, Hash};
 
 use super::copier::Copier;
-use crate::core::{DiskError, DiskOrder, DiskOutput, DiskResult, Sealed, Ticket};
+use crate::core::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Sealed};
 
 /// Maximum number of orders whose commits share an fsync.
 const GROUP_MAX: usize = 64;
@@ -35,7 +35,7 @@ const COPIERS: usize = 4;
 
 /// An order with the bytes to write.
 struct DiskJob {
-    ticket: Ticket,
+    ticket: DiskTicket,
     order: DiskOrder,
     payload: Option<Frame>,
 }
@@ -43,13 +43,13 @@ struct DiskJob {
 /// The result of an order, with the bytes that were read.
 #[derive(Debug)]
 pub(super) struct FinishedOrder {
-    pub(super) ticket: Ticket,
+    pub(super) ticket: DiskTicket,
     pub(super) result: DiskResult,
     pub(super) content: Vec<Frame>,
 }
 
 /// Sends orders to the threads. The core limits their number, so the channels need no limit.
-pub(super) struct Disk {
+pub(super) struct StoreThreads {
     writer: Sender<DiskJob>,
     reader: Sender<DiskJob>,
     checker: Sender<DiskJob>,
@@ -60,8 +60,8 @@ pub(super) struct Disk {
     threads: [JoinHandle<()>; 2],
 }
 
-impl Disk {
-    pub(super) fn start(store: &Arc<Store>, ourselves: &Ourselves, bell: &Bell) -> io::Result<Self> {
+impl StoreThreads {
+    pub(super) fn start(store: &Arc<Store>, ourselves: &LocalIdentity, bell: &Bell) -> io::Result<Self> {
         let (outbox, finished) = channel::to_owner(FINISHED_MAX, bell);
         let start = |name: &str, work: fn(&Store, &Receiver<DiskJob>, &Outbox<FinishedOrder>)| {
             let (orders, jobs) = channel::unbounded();
@@ -93,7 +93,7 @@ impl Disk {
     }
 
     /// Starts an order. Never blocks.
-    pub(super) fn order(&self, ticket: Ticket, order: DiskOrder, payload: Option<Frame>) {
+    pub(super) fn order(&self, ticket: DiskTicket, order: DiskOrder, payload: Option<Frame>) {
         let thread = match &order {
             DiskOrder::Begin { .. }
             | DiskOrder::Write { .. }
@@ -138,7 +138,7 @@ fn read(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder
 /// Performs orders until the channel closes. Commits are performed together, after the other orders that wait.
 fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
     while let Ok(first) = jobs.recv() {
-        let mut commits: Vec<(Ticket, Commit)> = Vec::new();
+        let mut commits: Vec<(DiskTicket, Commit)> = Vec::new();
         for DiskJob { ticket, order, payload } in std::iter::once(first).chain(jobs.try_iter().take(GROUP_MAX)) {
             if let DiskOrder::Commit { upload, hash, length } = order {
                 let expected = if hash.is_nil() { Expected::Anything } else { Expected::Hash(hash) };
@@ -240,7 +240,7 @@ fn disk_error(error: StoreError) -> DiskError {
     }
 }
 
-fn refused(refusal: Refusal) -> DiskError {
+fn refused(refusal: ServeRefusal) -> DiskError {
     tracing::debug!(code = %refusal.code, detail = refusal.detail, "refused");
     DiskError::Refused(refusal)
 }

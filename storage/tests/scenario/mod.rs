@@ -1,8 +1,8 @@
 //! Scenarios for one storage node: the test plays its peers and its disk, and compares the actions as text.
 
-use content::{Refusal, hash_bytes};
+use content::{ServeRefusal, hash_bytes};
 use storage::{
-    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, Event, Limits, Sealed, Storage, Ticket,
+    Action, CoreConfig, DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Event, Sealed, Storage, StorageLimits,
 };
 use wire::record::AdmittedKey;
 use wire::{
@@ -37,8 +37,8 @@ pub struct Scenario {
     pub looked_for: Vec<FileId>,
 }
 
-pub fn limits() -> Limits {
-    Limits {
+pub fn limits() -> StorageLimits {
+    StorageLimits {
         uploads_max: 2,
         blocks_per_upload_max: 4,
         blocks_in_flight_max: 6,
@@ -56,7 +56,7 @@ pub fn address_of(master: PeerId) -> MasterAddress {
     MasterAddress { endpoint: format!("tcp://m{}:1", master.0 - 100), key: ClientKey([master.0 as u8; 32]) }
 }
 
-pub fn a_storage_node(limits: Limits, masters: &[PeerId]) -> Scenario {
+pub fn a_storage_node(limits: StorageLimits, masters: &[PeerId]) -> Scenario {
     let config = CoreConfig {
         node: NODE,
         boot: BootNonce(7),
@@ -79,7 +79,7 @@ pub fn a_storage_node(limits: Limits, masters: &[PeerId]) -> Scenario {
 
 /// The result of an order that the disk refuses.
 pub fn disk_refuses(code: ErrorCode) -> DiskResult {
-    Err(DiskError::Refused(Refusal { code, detail: "refused".into() }))
+    Err(DiskError::Refused(ServeRefusal { code, detail: "refused".into() }))
 }
 
 impl Scenario {
@@ -157,7 +157,7 @@ impl Scenario {
     }
 
     pub fn finished(&mut self, ticket: u64, result: DiskResult) -> Vec<String> {
-        self.step(Event::Performed { ticket: Ticket(ticket), result })
+        self.step(Event::Performed { ticket: DiskTicket(ticket), result })
     }
 
     pub fn pass(&mut self, duration: Duration) -> Vec<String> {
@@ -203,7 +203,7 @@ pub fn have(request: u64, num_files: u32, files: &[FileId]) -> Vec<u8> {
 /// An action as text: `#TICKET ORDER` for an order to the disk, or `to PEER: MESSAGE`.
 fn text(action: Action) -> String {
     match action {
-        Action::Order { ticket: Ticket(ticket), order } => format!("#{ticket} {}", order_text(&order)),
+        Action::Order { ticket: DiskTicket(ticket), order } => format!("#{ticket} {}", order_text(&order)),
         Action::SendContent { to, frame } => format!("{} with content", message_text(to, &frame)),
         Action::Send { to, frame } => message_text(to, &frame),
         Action::Connect { address } => format!("connect {}", address.endpoint),

@@ -18,7 +18,7 @@ use super::event::{Action, JobDetails};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
 use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
-use super::slots::{SlotRun, Stop};
+use super::slots::{SlotRun, StopReason};
 
 /// An inventory fits into one frame even if each chunk within the credit is an item of its own.
 const _: () = assert!(
@@ -157,7 +157,7 @@ impl Worker {
         }
         job.time_limit = time_limit;
         let runs = self.slots.runs().filter(|(_, run)| run.job == request.job_uuid);
-        let runs = runs.filter(|(_, run)| run.stop == Stop::No && run.result.is_none());
+        let runs = runs.filter(|(_, run)| run.stop == StopReason::No && run.result.is_none());
         for slot in runs.map(|(slot, _)| slot).collect::<Vec<_>>() {
             self.set_time_limit(slot, now);
         }
@@ -250,7 +250,7 @@ impl Worker {
         }
         // Outputs of killed chunks are still uploaded and reported: the masters keep them as the chunk's remains.
         self.results.drop_range(job, range, |ended| ended.kept.is_none(), &mut self.jobs, now, actions);
-        self.end_runs(|run| run.job == job && range.contains(run.chunk), Stop::Canceled, now, actions);
+        self.end_runs(|run| run.job == job && range.contains(run.chunk), StopReason::Canceled, now, actions);
         self.assignment.confirmed_index = self.assignment.confirmed_index.max(kill.index);
         let pending = PendingKill { from, request, job, range };
         // The load balancer repeats a kill that is dropped here, until it is answered.

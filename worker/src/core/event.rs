@@ -8,7 +8,7 @@ use wire::{
     SessionCommand, WallTime, WorkerRequest,
 };
 
-use super::settings::Server;
+use super::settings::ServerAddress;
 
 /// The number of a slot, from 0.
 pub type SlotIndex = u32;
@@ -234,7 +234,7 @@ pub enum Action {
     },
     /// Connect to a load balancer. Answered by `Connecting`, and by `Connected` once established.
     Connect {
-        server: Server,
+        server: ServerAddress,
     },
     Disconnect {
         peer: PeerId,

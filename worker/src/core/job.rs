@@ -44,11 +44,11 @@ pub(super) struct WorkerJob {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Jobs {
+pub(super) struct WorkerJobs {
     jobs: BTreeMap<JobId, WorkerJob>,
 }
 
-impl Jobs {
+impl WorkerJobs {
     pub(super) fn at(&self, job: JobId) -> Option<&WorkerJob> {
         self.jobs.get(&job)
     }

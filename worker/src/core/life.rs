@@ -14,7 +14,7 @@ use super::job::{StagingState, WorkerJob};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
 use super::settings::{JOBS_MAX, UNCONFIRMED_MAX};
-use super::slots::{SlotRun, Stop};
+use super::slots::{SlotRun, StopReason};
 use super::{Timer, Worker};
 
 const SIGKILL: u8 = 9;
@@ -90,7 +90,7 @@ impl Worker {
         };
         if request.flags & READ_REQUEUE != 0 {
             self.send(from, answer, b"", actions);
-            return self.end_run(slot, Stop::Requeued, now, actions);
+            return self.end_run(slot, StopReason::Requeued, now, actions);
         }
         if request.session != 0 {
             let Ok((command, input)) = SessionCommand::decode(body) else {
@@ -160,7 +160,7 @@ impl Worker {
                 origin,
                 need,
                 started_at: now,
-                stop: Stop::No,
+                stop: StopReason::No,
                 is_warned: false,
                 missed_input: false,
                 result: None,
@@ -244,7 +244,7 @@ impl Worker {
     pub(super) fn end_runs(
         &mut self,
         is_selected: impl Fn(&SlotRun) -> bool,
-        stop: Stop,
+        stop: StopReason,
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
@@ -255,11 +255,11 @@ impl Worker {
     }
 
     /// Stops the run in a slot, first with SIGTERM.
-    pub(super) fn end_run(&mut self, slot: SlotIndex, stop: Stop, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn end_run(&mut self, slot: SlotIndex, stop: StopReason, now: Instant, actions: &mut Vec<Action>) {
         let Some(run) = self.slots.at(slot) else { return };
-        let was_stopped = run.stop != Stop::No;
+        let was_stopped = run.stop != StopReason::No;
         // A canceled run stays canceled, and one that fills the disk cannot be requeued.
-        if run.stop != Stop::Canceled && (run.stop, stop) != (Stop::Overfull, Stop::Requeued) {
+        if run.stop != StopReason::Canceled && (run.stop, stop) != (StopReason::Overfull, StopReason::Requeued) {
             run.stop = stop;
         }
         if was_stopped || run.result.is_some() {
@@ -276,8 +276,8 @@ impl Worker {
         if held.result.is_some() {
             return;
         }
-        if held.stop != Stop::Canceled {
-            held.stop = Stop::Overfull;
+        if held.stop != StopReason::Canceled {
+            held.stop = StopReason::Overfull;
         }
         self.stop_timers(slot);
         actions.push(Action::Kill { slot, run });
@@ -303,7 +303,7 @@ impl Worker {
         // A status in the seed's form has no field for outputs.
         let take = if job.seed_peer.is_some() {
             Take::Nothing
-        } else if held.stop == Stop::Overfull {
+        } else if held.stop == StopReason::Overfull {
             Take::Heads
         } else if result.cause == Cause::None {
             Take::Everything
@@ -319,10 +319,10 @@ impl Worker {
         let (slot, _) = self.slots.find(run).expect("a run is in its slot until its outputs are collected");
         let SlotRun { job, chunk, attempt, origin, started_at, stop, result, .. } = self.slots.release(slot);
         self.pace.on_chunk(now.since(started_at));
-        if stop == Stop::Canceled {
+        if stop == StopReason::Canceled {
             self.slots.stop_keeping(job);
         }
-        if stop == Stop::Canceled && !is_kept {
+        if stop == StopReason::Canceled && !is_kept {
             self.ended.canceled += 1;
             self.jobs.release(job, ChunkRange::one(chunk), now);
             self.finish_seed_job(job, StatusState::Killed, actions);
@@ -386,11 +386,11 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
     };
     let cause = match run.stop {
         // These causes apply even if the program exited before it was killed.
-        Stop::TimedOut => Cause::Timeout,
-        Stop::Overfull => Cause::Policy,
-        Stop::Requeued => Cause::Requeued,
-        Stop::Canceled => Cause::Canceled,
-        Stop::No => match end {
+        StopReason::TimedOut => Cause::Timeout,
+        StopReason::Overfull => Cause::Policy,
+        StopReason::Requeued => Cause::Requeued,
+        StopReason::Canceled => Cause::Canceled,
+        StopReason::No => match end {
             RunEnd::OutOfMemory => Cause::Oom,
             RunEnd::OutputTooLarge => Cause::Policy,
             // Even a successful program may have computed its outputs from missing or wrong bytes.

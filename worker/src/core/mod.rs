@@ -28,17 +28,19 @@ use wire::{
 
 pub use event::{Action, Event, JobDetails, MasterAnswer, Parcel, RunEnd, SlotIndex, Take, Usage};
 pub use saves::LeftRun;
-pub use settings::{JOBS_MAX, KILLS_MAX, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, Server, Settings, UNCONFIRMED_MAX};
+pub use settings::{
+    JOBS_MAX, KILLS_MAX, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, ServerAddress, Settings, UNCONFIRMED_MAX,
+};
 
 use assignment::Assignment;
 use credit::Pace;
-use job::Jobs;
+use job::WorkerJobs;
 use question::Questions;
 use queue::Queue;
 use registration::LoadBalancers;
 use result::Results;
 use saves::Saves;
-use slots::{Slots, Stop};
+use slots::{Slots, StopReason};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
@@ -79,7 +81,7 @@ pub struct Worker {
     masters: MasterLink,
     load_balancers: LoadBalancers,
     assignment: Assignment,
-    jobs: Jobs,
+    jobs: WorkerJobs,
     queue: Queue,
     slots: Slots,
     results: Results,
@@ -103,7 +105,7 @@ impl Worker {
             masters: registration::master_link(&settings, now),
             load_balancers: LoadBalancers::new(&settings),
             assignment: Assignment::default(),
-            jobs: Jobs::default(),
+            jobs: WorkerJobs::default(),
             queue: Queue::default(),
             slots: Slots::new(settings.slots, settings.memory),
             results: Results::default(),
@@ -259,7 +261,7 @@ impl Worker {
                 Timer::Resend => self.resend_results(now, actions),
                 Timer::IdleJobs => self.remove_idle_jobs(now, actions),
                 Timer::Noops => self.end_noops(at),
-                Timer::TimeLimit(slot) => self.end_run(slot, Stop::TimedOut, now, actions),
+                Timer::TimeLimit(slot) => self.end_run(slot, StopReason::TimedOut, now, actions),
                 Timer::Signal(slot) => self.send_signal(slot, actions),
                 Timer::Grace(slot) => self.on_grace_over(slot, actions),
                 Timer::Save(slot) => self.save_run(slot, at, now, actions),

@@ -7,13 +7,13 @@ use wire::{
 };
 
 use super::event::Action;
-use super::settings::{Server, Settings};
+use super::settings::{ServerAddress, Settings};
 use super::{Timer, Worker};
 
 /// A load balancer that this worker is connected to, or should be.
 #[derive(Debug)]
 struct Link {
-    server: Server,
+    server: ServerAddress,
     /// `None` until the connection is established.
     peer: Option<PeerId>,
     /// The connection that was requested for it, established or not.
@@ -48,7 +48,8 @@ impl LoadBalancers {
     /// Updates the load balancers to the masters' list, keeping those from the settings. Returns the connections to
     /// close.
     fn follow(&mut self, nodes: &[NodeRecord]) -> Vec<PeerId> {
-        let listed: Vec<Server> = nodes.iter().filter(|node| node.role == Role::LoadBalancer).map(Server::of).collect();
+        let listed: Vec<ServerAddress> =
+            nodes.iter().filter(|node| node.role == Role::LoadBalancer).map(ServerAddress::of).collect();
         let mut left = Vec::new();
         self.links.retain(|link| {
             let stays = link.is_fixed || listed.contains(&link.server);
@@ -62,7 +63,7 @@ impl LoadBalancers {
     }
 
     /// Adds a load balancer unless its endpoint or its key is known.
-    fn add(&mut self, server: Server, is_fixed: bool) {
+    fn add(&mut self, server: ServerAddress, is_fixed: bool) {
         let is_same = |link: &Link| {
             link.server.endpoint == server.endpoint || link.server.key.is_some() && link.server.key == server.key
         };
@@ -73,7 +74,7 @@ impl LoadBalancers {
     }
 }
 
-impl Server {
+impl ServerAddress {
     fn of(node: &NodeRecord) -> Self {
         let key = (node.public_key != ClientKey::default()).then_some(node.public_key);
         Self { endpoint: node.endpoint.clone(), key }

@@ -12,7 +12,7 @@ use wire::run::{Run, encode_results};
 use wire::{Cause, ChunkRange, ChunkSet, Duration, FileId, Instant, JobId, StatusState};
 
 use super::event::{Action, Parcel};
-use super::job::Jobs;
+use super::job::WorkerJobs;
 use super::queue::Origin;
 
 /// Maximum number of chunks in a batch. Each takes less than 256 bytes, even with a file, a seal and a digest of its own.
@@ -184,7 +184,7 @@ impl Results {
         job: JobId,
         range: ChunkRange,
         is_selected: impl Fn(&EndedChunk) -> bool,
-        jobs: &mut Jobs,
+        jobs: &mut WorkerJobs,
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
@@ -226,7 +226,13 @@ impl Results {
     }
 
     /// Drops a confirmed batch and its results. Returns false if the batch is unknown.
-    pub(super) fn drop_batch(&mut self, batch: u64, jobs: &mut Jobs, now: Instant, actions: &mut Vec<Action>) -> bool {
+    pub(super) fn drop_batch(
+        &mut self,
+        batch: u64,
+        jobs: &mut WorkerJobs,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) -> bool {
         let Some(Batch { job, chunks, .. }) = self.batches.remove(&batch) else { return false };
         for range in chunks.ranges() {
             for (_, ended) in self.ended.extract_if(keys(job, range), |_, _| true) {

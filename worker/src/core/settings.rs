@@ -17,7 +17,7 @@ pub const KILLS_MAX: usize = 1024;
 
 /// A server to connect to.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Server {
+pub struct ServerAddress {
     pub endpoint: String,
     /// `None` on a local socket.
     pub key: Option<ClientKey>,
@@ -44,7 +44,7 @@ pub struct Settings {
     pub sandbox: SandboxLevel,
     /// Connections to the masters listed in the settings, in the same order.
     pub masters: Vec<(PeerId, MasterAddress)>,
-    pub load_balancers: Vec<Server>,
+    pub load_balancers: Vec<ServerAddress>,
     pub heartbeat_interval: Duration,
     /// Unconfirmed results are sent again after this interval, which doubles up to the maximum.
     pub resend_interval_min: Duration,

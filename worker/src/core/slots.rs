@@ -21,7 +21,7 @@ pub(super) struct Need {
 
 /// Why a run was stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stop {
+pub(super) enum StopReason {
     /// The run was not stopped.
     No,
     TimedOut,
@@ -42,7 +42,7 @@ pub(super) struct SlotRun {
     pub(super) origin: Origin,
     pub(super) need: Need,
     pub(super) started_at: Instant,
-    pub(super) stop: Stop,
+    pub(super) stop: StopReason,
     /// True once the warning signal before the time limit was sent.
     pub(super) is_warned: bool,
     /// True if the run could not read an input, or may have read wrong bytes.

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 use std::thread;
 use std::time::Duration;
 
-use content::{Belief, BlockState, Cached, FetchError, Fetching, Need, Wanted};
+use content::{BlockState, Cached, FetchError, Fetching, NeededData, Observation, Wanted};
 use wire::record::InputCounts;
 use wire::{ChunkRange, FileId, JobId};
 
@@ -24,7 +24,7 @@ use super::kernel::Kernel;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use crate::listing::{Listing, PAGE_CHUNKS, StoredReader};
 use crate::lock;
-use crate::slot::{Origin, origin_of};
+use crate::slot::{Ancestry, origin_of};
 use crate::supply::{Answer, Block, FileCache, Supplier};
 
 /// Time limit for opening a file and for looking up a file by id. A process that waits there cannot be killed.
@@ -111,7 +111,7 @@ struct OpenFile {
     /// Keeps the file in the cache while it is open.
     _pin: Option<CachePin>,
     /// The cache file with its state when it was opened; `None` if the file is empty.
-    cached: Option<(Arc<Cached>, Belief)>,
+    cached: Option<(Arc<Cached>, Observation)>,
     /// The mode under which it is counted in `OpenInode`; `None` if it is not counted.
     counted: Option<OpenMode>,
     /// True once a change to the file was detected.
@@ -175,10 +175,10 @@ impl<K: Kernel> FileServer<K> {
         tracing::error!(%file, %error, "cannot read an input");
         Counts::add(&self.counts.failed, 1);
         match origin_of(reader) {
-            Origin::Child(child) => drop(lock(&self.missed).insert(Missed::Process(child))),
-            Origin::Other => lock(&self.missed).extend(self.inodes().jobs_with(file).map(Missed::Job)),
+            Ancestry::Child(child) => drop(lock(&self.missed).insert(Missed::Process(child))),
+            Ancestry::Other => lock(&self.missed).extend(self.inodes().jobs_with(file).map(Missed::Job)),
             // The process has ended and receives no error.
-            Origin::Ended => {}
+            Ancestry::Ended => {}
         }
     }
 
@@ -198,9 +198,9 @@ impl<K: Kernel> FileServer<K> {
 
     /// Checks whether the file was changed since it was opened, unless each read checks that.
     fn check_for_change(&self, open_file: &OpenFile) {
-        let Some((cached, belief)) = &open_file.cached else { return };
-        let is_checked_by_reads = belief.is_of_sealed() && open_file.mode() != OpenMode::Passthrough;
-        if is_checked_by_reads || !cached.was_touched_since(belief) {
+        let Some((cached, observation)) = &open_file.cached else { return };
+        let is_checked_by_reads = observation.is_of_sealed() && open_file.mode() != OpenMode::Passthrough;
+        if is_checked_by_reads || !cached.was_touched_since(observation) {
             return;
         }
         let file = open_file.content.file;
@@ -244,16 +244,16 @@ impl<K: Kernel> FileServer<K> {
                 return K::fail_open(reply, libc::EIO);
             }
         };
-        let belief = cached.believed();
+        let observation = cached.observe();
         let facts = FileFacts {
             length: content.length,
             is_piece: !content.is_whole(),
-            is_sealed: belief.is_of_sealed(),
+            is_sealed: observation.is_of_sealed(),
             allows_passthrough: self.allows_passthrough.load(Ordering::Relaxed),
             has_waited,
         };
         if !facts.can_pass_through() {
-            let open_file = OpenFile::new(inode, content, Some(pin), Some((cached, belief)), None);
+            let open_file = OpenFile::new(inode, content, Some(pin), Some((cached, observation)), None);
             return self.opened(reply, open_file, None);
         }
         let shared = {
@@ -286,7 +286,7 @@ impl<K: Kernel> FileServer<K> {
             // The file is left from an earlier boot. Once it is verified it can use passthrough.
             self.supplier.want(wanted(&content), Fetching::Whole);
         }
-        let open_file = OpenFile::new(inode, content, Some(pin), Some((cached, belief)), Some(mode));
+        let open_file = OpenFile::new(inode, content, Some(pin), Some((cached, observation)), Some(mode));
         // Still holding the lock, so that no concurrent open uses the other mode.
         self.opened(reply, open_file, open_inode.backing.as_ref().map(|(backing, _)| backing));
     }
@@ -297,7 +297,7 @@ impl<K: Kernel> FileServer<K> {
         let server = self.clone();
         // If fetching fails, reading the file reports the error.
         let then = move |_: Result<Answer<'_>, &FetchError>| server.open(inode, reader, true, reply);
-        self.supplier.request(wanted(content), Need::Whole, OPEN_TIMEOUT, then);
+        self.supplier.request(wanted(content), NeededData::Whole, OPEN_TIMEOUT, then);
     }
 
     /// Opens a result with holes after putting it into the cache.
@@ -423,10 +423,12 @@ impl<K: Kernel> FileServer<K> {
         let Some(open_file) = open_file else { return K::fail_read(reply, libc::EBADF) };
         let left = open_file.content.length.saturating_sub(offset);
         let size = u64::from(size).min(left) as usize;
-        let Some((cached, belief)) = open_file.cached.as_ref().filter(|_| size > 0) else { return K::read(reply, &[]) };
+        let Some((cached, observation)) = open_file.cached.as_ref().filter(|_| size > 0) else {
+            return K::read(reply, &[]);
+        };
         let (content, offset) = (open_file.content, open_file.content.offset + offset);
         if cached.holds(offset, size as u64) {
-            match self.answer_read(cached, belief, offset, size, None, reply) {
+            match self.answer_read(cached, observation, offset, size, None, reply) {
                 Ok(()) => {
                     if !cached.is_whole() {
                         self.supplier.touched(content.file, offset, size as u64);
@@ -450,7 +452,7 @@ impl<K: Kernel> FileServer<K> {
                 }
             };
             let handed = match server.cache.store().cached(content.file, content.hash, content.file_length) {
-                Ok(cached) => server.answer_read(&cached, &cached.believed(), offset, size, answer.recent_block, reply),
+                Ok(cached) => server.answer_read(&cached, &cached.observe(), offset, size, answer.recent_block, reply),
                 Err(error) => Err((reply, io::Error::other(error))),
             };
             if let Err((reply, error)) = handed {
@@ -458,7 +460,7 @@ impl<K: Kernel> FileServer<K> {
                 K::fail_read(reply, libc::EIO);
             }
         };
-        let need = Need::Range { offset, length: size as u64 };
+        let need = NeededData::Range { offset, length: size as u64 };
         self.supplier.request(wanted(&content), need, self.read_timeout, then);
     }
 
@@ -466,7 +468,7 @@ impl<K: Kernel> FileServer<K> {
     fn answer_read(
         &self,
         cached: &Cached,
-        belief: &Belief,
+        observation: &Observation,
         offset: u64,
         size: usize,
         newest: Option<&Arc<Block>>,
@@ -485,7 +487,7 @@ impl<K: Kernel> FileServer<K> {
             buffer.resize(buffer.len().max(size), 0);
             let read = cached.read_at(&mut buffer[..size], offset);
             // Checked after reading, because the kernel caches the answer.
-            let is_changed = belief.is_of_sealed() && cached.was_touched_since(belief);
+            let is_changed = observation.is_of_sealed() && cached.was_touched_since(observation);
             let read = if is_changed { Err(io::Error::other("the file was changed")) } else { read };
             if let Err(error) = read {
                 return Err((reply, error));
@@ -571,7 +573,7 @@ impl<K: Kernel> FileServer<K> {
             }
         };
         let wanted = Wanted { file, hash: None, length: None };
-        self.supplier.request(wanted, Need::Length, OPEN_TIMEOUT, then);
+        self.supplier.request(wanted, NeededData::Length, OPEN_TIMEOUT, then);
     }
 
     /// Cancels fetching these files unless a job needs them. Also closes all cache files that are registered for
@@ -613,7 +615,7 @@ impl OpenFile {
         inode: u64,
         content: Content,
         pin: Option<CachePin>,
-        cached: Option<(Arc<Cached>, Belief)>,
+        cached: Option<(Arc<Cached>, Observation)>,
         counted: Option<OpenMode>,
     ) -> Self {
         Self { inode, content, _pin: pin, cached, counted, is_changed: AtomicBool::new(false) }

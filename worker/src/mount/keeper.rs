@@ -15,7 +15,7 @@ use wire::{FileId, JobId, NodeId};
 
 use super::files::FileServer;
 use super::mount_table::{self, remove_directories, unmount_all};
-use super::session::{Connection, Fuser, NameInvalidator};
+use super::session::{FuseConnection, Fuser, NameInvalidator};
 use crate::lock;
 use crate::slot::WORKER_EXECUTABLE;
 
@@ -95,7 +95,7 @@ pub(super) struct Keeper {
     current: Arc<Mutex<Option<CurrentMount>>>,
     /// Number of mounts so far.
     mounts: u64,
-    mounted: Option<(Connection, Watchdog)>,
+    mounted: Option<(FuseConnection, Watchdog)>,
 }
 
 impl Keeper {
@@ -137,12 +137,12 @@ impl Keeper {
         Ok(())
     }
 
-    fn connect(&self, path: &Path, source: &str) -> Result<Connection, MountError> {
+    fn connect(&self, path: &Path, source: &str) -> Result<FuseConnection, MountError> {
         let mut tries = 0;
         loop {
             let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
             made.map_err(|source| MountError::Directory { path: path.to_owned(), source })?;
-            match Connection::open(path, source, &self.server) {
+            match FuseConnection::open(path, source, &self.server) {
                 Ok(connection) => return Ok(connection),
                 // The watchdog of an earlier process may just have removed the directory.
                 Err(error)

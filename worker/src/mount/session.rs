@@ -112,11 +112,11 @@ fn file_type(kind: EntryKind) -> FileType {
 }
 
 /// Request handler of one connection to the kernel.
-struct Handler {
+struct FuseHandler {
     server: Arc<FileServer<Fuser>>,
 }
 
-impl Filesystem for Handler {
+impl Filesystem for FuseHandler {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         for capability in [
             InitFlags::FUSE_DO_READDIRPLUS,
@@ -223,13 +223,13 @@ impl Filesystem for Handler {
 }
 
 /// A mounted connection. Its threads run until it is unmounted.
-pub(super) struct Connection {
+pub(super) struct FuseConnection {
     session: BackgroundSession,
     /// Polls with an error once the kernel has closed the connection.
     device: OwnedFd,
 }
 
-impl Connection {
+impl FuseConnection {
     /// Mounts at `path`, an empty directory.
     pub(super) fn open(path: &Path, source: &str, server: &Arc<FileServer<Fuser>>) -> io::Result<Self> {
         server.reset_open_files();
@@ -247,7 +247,7 @@ impl Connection {
         config.acl = SessionACL::All;
         config.n_threads = Some(THREADS);
         config.clone_fd = true;
-        let session = Session::new(Handler { server: server.clone() }, path, &config)?;
+        let session = Session::new(FuseHandler { server: server.clone() }, path, &config)?;
         let device = session.as_fd().try_clone_to_owned()?;
         Ok(Self { session: session.spawn()?, device })
     }

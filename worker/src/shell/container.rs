@@ -13,7 +13,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use image::{Container, Engine, Image, ImageError, Limits, Mount, PATH_DEFAULT, User, engine};
+use image::{BindMount, Container, Engine, Image, ImageError, PATH_DEFAULT, UnpackLimits, User, engine};
 use node::disk::free_bytes;
 use serde_json::Value;
 use wire::job::JobSpec;
@@ -28,7 +28,7 @@ use crate::lock;
 use crate::slot::{ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, WORKER_EXECUTABLE, c_string};
 
 /// Limits of an unpacked image.
-const LIMITS: Limits = Limits { bytes_max: 256 << 30, entries_max: 4_000_000 };
+const LIMITS: UnpackLimits = UnpackLimits { bytes_max: 256 << 30, entries_max: 4_000_000 };
 
 /// Directory of a slot that holds the container of its run.
 pub(super) const CONTAINER: &str = "container";
@@ -165,7 +165,7 @@ impl Images {
         remove_tree(&new).map_err(in_directory)?;
         // Both stagers may be unpacking images while programs write files.
         let room = free_bytes(&self.directory).saturating_sub(self.free_bytes_min) / 2;
-        let limits = Limits { bytes_max: LIMITS.bytes_max.min(room), ..LIMITS };
+        let limits = UnpackLimits { bytes_max: LIMITS.bytes_max.min(room), ..LIMITS };
         let unpacked = match image::unpack(archive, &new, limits) {
             Ok(image) => {
                 if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
@@ -220,13 +220,13 @@ impl UnpackedImage {
             slot.join(CONTAINER).join("zg")
         };
         let mut mounts = vec![
-            Mount { source: text(zg)?, path: SLOT.into(), is_writable: true },
-            Mount { source: text(slot.join("zg/tmp"))?, path: "/tmp".into(), is_writable: true },
+            BindMount { source: text(zg)?, path: SLOT.into(), is_writable: true },
+            BindMount { source: text(slot.join("zg/tmp"))?, path: "/tmp".into(), is_writable: true },
         ];
         let mut show = |source: &CStr, below: &str, path: &str| {
             if !source.is_empty() {
                 let source = format!("{}{below}", c_text(source)?);
-                mounts.push(Mount { source, path: path.into(), is_writable: false });
+                mounts.push(BindMount { source, path: path.into(), is_writable: false });
             }
             Ok::<(), String>(())
         };
@@ -239,7 +239,7 @@ impl UnpackedImage {
         {
             let source = mount_point(directory, service, volume);
             let path = text(OsStr::from_bytes(&volume.path))?;
-            mounts.push(Mount { source: text(&source)?, path, is_writable: true });
+            mounts.push(BindMount { source: text(&source)?, path, is_writable: true });
             volumes.push(source);
         }
         let texts = |strings: &[CString]| strings.iter().map(|string| c_text(string)).collect::<Result<Vec<_>, _>>();
@@ -511,7 +511,7 @@ fn c_text(string: &CStr) -> Result<String, String> {
 /// Determines how a container's program ended from the runtime's exit code. A program killed by a signal has exit
 /// code 128 plus the signal number, as with Docker: the runtime does not distinguish it from a program that exits
 /// with that code.
-pub(super) fn program_end(slot: &Path, code: u8, used: Option<&engine::Usage>) -> Result<RunEnd, StartError> {
+pub(super) fn program_end(slot: &Path, code: u8, used: Option<&engine::ContainerUsage>) -> Result<RunEnd, StartError> {
     let is_engine_away = i32::from(code) == engine::AWAY;
     if is_engine_away || i32::from(code) == NOT_STARTED {
         let log = fs::read_to_string(slot.join(CONTAINER).join(LOG)).unwrap_or_default();
@@ -530,7 +530,7 @@ pub(super) fn program_end(slot: &Path, code: u8, used: Option<&engine::Usage>) -
 }
 
 /// Resource usage reported by a Docker Engine. With crun, the slot process measures it.
-pub(super) fn usage(slot: &Path) -> Option<engine::Usage> {
+pub(super) fn usage(slot: &Path) -> Option<engine::ContainerUsage> {
     serde_json::from_slice(&fs::read(slot.join(CONTAINER).join(engine::USAGE)).ok()?).ok()
 }
 

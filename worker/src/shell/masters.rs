@@ -20,7 +20,7 @@ const ATTEMPTS_MAX: u32 = 100;
 type AnswerSender = mpsc::Sender<Result<MasterAnswer, String>>;
 
 /// A query and the channel for its answer.
-pub(super) struct Question {
+pub(super) struct MasterQuestion {
     query: Query,
     answer: AnswerSender,
 }
@@ -30,13 +30,13 @@ pub(super) type OpenQuestions = BTreeMap<u64, AnswerSender>;
 
 /// The sending end of a helper thread. Its methods wait until the masters have answered.
 #[derive(Clone)]
-pub(super) struct Masters {
-    questions: Outbox<Question>,
+pub(super) struct MasterQueries {
+    questions: Outbox<MasterQuestion>,
     last_request: Arc<AtomicU64>,
 }
 
-impl Masters {
-    pub(super) fn new(questions: Outbox<Question>) -> Self {
+impl MasterQueries {
+    pub(super) fn new(questions: Outbox<MasterQuestion>) -> Self {
         Self { questions, last_request: Arc::default() }
     }
 
@@ -48,7 +48,7 @@ impl Masters {
         let stops = |_| "the worker is stopping".to_owned();
         let (answer, answers) = mpsc::channel();
         let request = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
-        let question = Question { query: Query { request, ..query }, answer };
+        let question = MasterQuestion { query: Query { request, ..query }, answer };
         self.questions.send(question).map_err(|_| stops(mpsc::RecvError))?;
         let MasterAnswer { next, num_records, body } = answers.recv().map_err(stops)??;
         let from = &mut Reader::new(&body);
@@ -100,7 +100,7 @@ impl Masters {
 impl Shell {
     /// Passes queries from helper threads to the core.
     pub(super) fn take_questions(&mut self) -> Result<(), ShellError> {
-        while let Ok(Question { query, answer }) = self.questions.try_recv() {
+        while let Ok(MasterQuestion { query, answer }) = self.questions.try_recv() {
             self.open_questions.insert(query.request, answer);
             self.step(Event::Ask { query })?;
         }
@@ -116,4 +116,4 @@ impl Shell {
 }
 
 /// The receiving end of the main loop.
-pub(super) type QuestionInbox = Inbox<Question>;
+pub(super) type QuestionInbox = Inbox<MasterQuestion>;

@@ -12,12 +12,12 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
-use content::{Hasher, Part};
+use content::{Hasher, SourcePart};
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::{EntryKind, FileId, Hash, bytes_text};
 
 use super::glob;
-use super::outputs::{Output, Outputs, file_entry, names_in};
+use super::outputs::{FoundOutput, Outputs, file_entry, names_in};
 use super::program::ChunkRun;
 use crate::slot::SLOT;
 
@@ -73,7 +73,7 @@ pub(super) struct RunOutputs {
 
 /// The parts of a bundle, with their lengths.
 pub(super) struct PackedOutputs {
-    pub(super) parts: Vec<Part>,
+    pub(super) parts: Vec<SourcePart>,
     /// The uploader sets its file and offset.
     pub(super) bundle: Bundle,
     /// True if a declared output is missing, or if the outputs are unreadable or too large. The chunk then fails.
@@ -89,7 +89,7 @@ impl PackedOutputs {
 }
 
 /// The reason why outputs are refused.
-enum Refusal {
+enum OutputRefusal {
     /// A declared output is missing. The others are kept.
     Incomplete(String),
     /// Only standard output and error are kept.
@@ -140,8 +140,8 @@ impl RunOutputs {
         let read = self.find(size_max, &mut found).and_then(|refusal| {
             let is_refused = refusal.is_some();
             match refusal {
-                Some(Refusal::Unusable(why)) => return Ok(Err(why)),
-                Some(Refusal::Incomplete(why)) => found.notes.push(why),
+                Some(OutputRefusal::Unusable(why)) => return Ok(Err(why)),
+                Some(OutputRefusal::Incomplete(why)) => found.notes.push(why),
                 None => {}
             }
             found.hash()?;
@@ -188,13 +188,13 @@ impl RunOutputs {
         }
         let (outputs, paths): (Vec<OutputEntry>, Vec<PathBuf>) =
             found.outputs.into_iter().map(|output| (output.entry, output.path)).unzip();
-        let mut parts = vec![Part::Bytes(Vec::new())];
+        let mut parts = vec![SourcePart::Bytes(Vec::new())];
         parts.extend(head(&self.stdout, stdout_kept).chain(head(&self.stderr, stderr_kept)));
         let notes: String = found.notes.iter().map(|note| format!("zg: {note}\n")).collect();
         let stderr_length = stderr_kept + notes.len() as u64;
-        parts.push(Part::Bytes(notes.into_bytes()));
+        parts.push(SourcePart::Bytes(notes.into_bytes()));
         for (entry, path) in outputs.iter().zip(paths) {
-            let part = |(offset, length)| Part::File { path: path.clone(), offset, length };
+            let part = |(offset, length)| SourcePart::File { path: path.clone(), offset, length };
             parts.extend(entry.stored_parts().into_iter().map(part));
         }
         let outputs_length = outputs.iter().map(OutputEntry::stored_length).sum();
@@ -213,13 +213,13 @@ impl RunOutputs {
             outputs_length,
             digest,
         };
-        parts[0] = Part::Bytes(index);
+        parts[0] = SourcePart::Bytes(index);
         PackedOutputs { parts, bundle, is_refused }
     }
 
     /// Finds all outputs. Returns the reason if they are not accepted.
-    fn find(&self, size_max: u64, found: &mut Outputs) -> io::Result<Option<Refusal>> {
-        let unusable = |why: String| Ok(Some(Refusal::Unusable(why)));
+    fn find(&self, size_max: u64, found: &mut Outputs) -> io::Result<Option<OutputRefusal>> {
+        let unusable = |why: String| Ok(Some(OutputRefusal::Unusable(why)));
         if let Some(failure) = &self.failure {
             return unusable(failure.clone());
         }
@@ -232,7 +232,7 @@ impl RunOutputs {
             if why.is_none() {
                 files.enumerate().try_for_each(|(number, output)| self.copy(output, number))?;
             }
-            return Ok(why.map(Refusal::Unusable));
+            return Ok(why.map(OutputRefusal::Unusable));
         }
         let (spec, inputs) = (&self.run.job.spec, self.run.input_names());
         let mut missing = None;
@@ -279,7 +279,7 @@ impl RunOutputs {
             Some(why) => found.notes.push(format!("the working directory is not kept: {why}")),
             None => found.merge(changes),
         }
-        Ok(missing.map(Refusal::Incomplete))
+        Ok(missing.map(OutputRefusal::Incomplete))
     }
 
     /// Adds the files that a pattern matched. A file outside of the worker's directories is copied, because it may
@@ -307,7 +307,7 @@ impl RunOutputs {
     }
 
     /// Copies a file that may still change to the outbox, without its holes. The copy has the name `number`.
-    fn copy(&self, output: &mut Output, number: usize) -> io::Result<()> {
+    fn copy(&self, output: &mut FoundOutput, number: usize) -> io::Result<()> {
         let copies = self.directory.join("copies");
         fs::create_dir_all(&copies)?;
         let copy = copies.join(number.to_string());
@@ -324,8 +324,8 @@ impl RunOutputs {
 
     /// Resolves the links among the outputs. A link stays a link if its target is also kept, in `found` or in `others`.
     /// Otherwise it is replaced by the file that it points to, if possible.
-    fn settle_links(&self, found: &mut Outputs, others: &[Output]) -> io::Result<()> {
-        let is_link = |output: &Output| output.entry.kind == EntryKind::Symlink;
+    fn settle_links(&self, found: &mut Outputs, others: &[FoundOutput]) -> io::Result<()> {
+        let is_link = |output: &FoundOutput| output.entry.kind == EntryKind::Symlink;
         if !found.outputs.iter().any(is_link) {
             return Ok(());
         }
@@ -440,11 +440,13 @@ fn hash_of(pieces: &[Piece]) -> io::Result<Hash> {
 }
 
 /// Returns the first `rest` bytes of a stream.
-fn head(pieces: &[Piece], mut rest: u64) -> impl Iterator<Item = Part> {
+fn head(pieces: &[Piece], mut rest: u64) -> impl Iterator<Item = SourcePart> {
     pieces.iter().map(move |piece| {
         let part = match piece {
-            Piece::Bytes(bytes) => Part::Bytes(bytes[..bytes.len().min(rest as usize)].to_vec()),
-            Piece::File { path, length } => Part::File { path: path.clone(), offset: 0, length: rest.min(*length) },
+            Piece::Bytes(bytes) => SourcePart::Bytes(bytes[..bytes.len().min(rest as usize)].to_vec()),
+            Piece::File { path, length } => {
+                SourcePart::File { path: path.clone(), offset: 0, length: rest.min(*length) }
+            }
         };
         rest -= part.length();
         part

@@ -27,7 +27,7 @@ const HOLES_SIZE_MIN: u64 = 1 << 20;
 const HOLES_MAX: usize = 1000;
 
 /// An output, with the path of its content if it is a file.
-pub(super) struct Output {
+pub(super) struct FoundOutput {
     pub(super) entry: OutputEntry,
     pub(super) path: PathBuf,
 }
@@ -35,7 +35,7 @@ pub(super) struct Output {
 /// The outputs of a run.
 #[derive(Default)]
 pub(super) struct Outputs {
-    pub(super) outputs: Vec<Output>,
+    pub(super) outputs: Vec<FoundOutput>,
     pub(super) is_too_deep: bool,
     pub(super) names: BTreeSet<Vec<u8>>,
     /// Bytes to store.
@@ -90,7 +90,7 @@ impl Outputs {
             kind if kind.is_dir() => EntryKind::Directory,
             kind if kind.is_symlink() => EntryKind::Symlink,
             kind if kind.is_file() => {
-                self.push(Output { entry: file_entry(name, path)?, path: path.to_owned() });
+                self.push(FoundOutput { entry: file_entry(name, path)?, path: path.to_owned() });
                 return Ok(());
             }
             _ if is_deleted_input(&metadata) => return Ok(()),
@@ -101,7 +101,7 @@ impl Outputs {
         };
         let target =
             if kind == EntryKind::Symlink { fs::read_link(path)?.into_os_string().into_vec() } else { Vec::new() };
-        self.push(Output {
+        self.push(FoundOutput {
             entry: OutputEntry { target, ..entry(name.clone(), kind, &metadata) },
             path: path.to_owned(),
         });
@@ -115,7 +115,8 @@ impl Outputs {
     /// Hashes the files for the index.
     pub(super) fn hash(&mut self) -> io::Result<()> {
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-        for Output { entry, path } in self.outputs.iter_mut().filter(|output| output.entry.kind == EntryKind::File) {
+        for FoundOutput { entry, path } in self.outputs.iter_mut().filter(|output| output.entry.kind == EntryKind::File)
+        {
             let mut file = File::open(&*path)?;
             if file.metadata()?.len() != entry.length {
                 return Err(io::Error::other(format!("'{}' is still being written", bytes_text(&entry.name))));
@@ -153,7 +154,7 @@ impl Outputs {
         (self.outputs.len() > OUTPUTS_MAX).then(|| format!("the chunk has more than {OUTPUTS_MAX} output files"))
     }
 
-    pub(super) fn push(&mut self, output: Output) {
+    pub(super) fn push(&mut self, output: FoundOutput) {
         self.length += output.entry.stored_length();
         self.names.insert(output.entry.name.clone());
         self.outputs.push(output);

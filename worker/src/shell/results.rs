@@ -11,7 +11,7 @@ use wire::segment::Segment;
 use wire::{ChunkState, EntryKind, FileAddress, FileId, bytes_text};
 
 use super::directory::place_of;
-use super::masters::Masters;
+use super::masters::MasterQueries;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{Placed, StoredReader, compose, outputs_of, restore};
@@ -35,7 +35,7 @@ impl Stager {
 
     fn result_file(
         &self,
-        masters: &Masters,
+        masters: &MasterQueries,
         job: &JobRecord,
         wanted: &ResultInput,
         number: Option<u64>,
@@ -96,7 +96,7 @@ impl Stager {
     }
 
     /// The record of a chunk that is in a segment.
-    fn archived(&self, masters: &Masters, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, String> {
+    fn archived(&self, masters: &MasterQueries, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, String> {
         let segments = masters.segments(job.job, chunk)?;
         let segment = segments.into_iter().find(|segment| segment.range.contains(chunk));
         let segment = segment.ok_or("its record is being moved to storage")?;
@@ -108,7 +108,7 @@ impl Stager {
     }
 
     /// All results of an array. They are listed when a program accesses them.
-    fn array_results(&self, masters: &Masters, job: &JobRecord, to: &[u8]) -> Result<InputFile, String> {
+    fn array_results(&self, masters: &MasterQueries, job: &JobRecord, to: &[u8]) -> Result<InputFile, String> {
         loop {
             let (id, array) = (job.job, job.array.clone());
             let bytes = ArrayResults { job: id, array, segments: masters.segments(id, 0)? }.encode();

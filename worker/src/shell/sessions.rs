@@ -35,7 +35,7 @@ const REST_TIME: Duration = Duration::from_millis(200);
 /// All sessions, by number.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
-    by_number: BTreeMap<u64, Session>,
+    by_number: BTreeMap<u64, ShellSession>,
 }
 
 /// The standard streams of a command, as paths on the machine.
@@ -49,7 +49,7 @@ pub(super) struct SessionStreams {
 
 /// One command. Dropping it hangs up its terminal or breaks its pipes.
 #[derive(Debug)]
-struct Session {
+struct ShellSession {
     slot: SlotIndex,
     run: u64,
     /// `None` once the input has ended.
@@ -166,8 +166,8 @@ impl Sessions {
             return Err(format!("too many sessions on this worker: the limit is {SESSIONS_MAX}"));
         }
         let (session, streams) = match request.rows {
-            0 => Session::with_pipes(&directory.join(format!("session-{}", request.session)), (slot, run), now),
-            _ => Session::with_terminal((slot, run), now),
+            0 => ShellSession::with_pipes(&directory.join(format!("session-{}", request.session)), (slot, run), now),
+            _ => ShellSession::with_terminal((slot, run), now),
         }
         .map_err(|error| format!("cannot open the standard streams of the command: {error}"))?;
         self.by_number.insert(request.session, session);
@@ -210,7 +210,7 @@ impl Sessions {
     }
 }
 
-impl Session {
+impl ShellSession {
     fn with_terminal(place: (SlotIndex, u64), now: Instant) -> io::Result<(Self, SessionStreams)> {
         let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?;
         grantpt(&terminal)?;

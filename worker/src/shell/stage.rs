@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::UNIX_EPOCH;
 
-use content::{Cached, FetchError, Fetching, Need, SEALED_AT, Wanted};
+use content::{Cached, FetchError, Fetching, NeededData, SEALED_AT, Wanted};
 use node::channel;
 use node::channel::Outbox;
 use wire::job::JobSpec;
@@ -26,7 +26,7 @@ use super::cache::Cache;
 use super::container::Images;
 use super::directory::{Directory, place_of};
 use super::input_tree;
-use super::masters::Masters;
+use super::masters::MasterQueries;
 use super::program::ChunkRun;
 use super::remove::remove_tree;
 use super::storage::StorageList;
@@ -59,7 +59,7 @@ pub(super) enum StageOrder {
 
 /// The result of staging a job, or the files for a run.
 #[derive(Debug)]
-pub(super) struct Staged {
+pub(super) struct StagingResult {
     pub(super) job: JobId,
     pub(super) run: Option<u64>,
     /// For a run: true if earlier attempts have left files.
@@ -79,7 +79,7 @@ pub(super) struct StagingContext {
     pub(super) mount: Option<Arc<Mount>>,
     pub(super) storage: StorageList,
     /// `None` if the settings name no masters.
-    pub(super) masters: Option<Masters>,
+    pub(super) masters: Option<MasterQueries>,
     /// False if no master will ever report storage nodes.
     pub(super) may_learn_storage: bool,
     /// False if programs run on the machine itself.
@@ -93,7 +93,7 @@ pub(super) struct StagingContext {
 
 impl StagingContext {
     /// Starts `count` threads, which send their results to `done`.
-    pub(super) fn start(&self, count: usize, done: &Outbox<Staged>) -> io::Result<channel::Orders<StageOrder>> {
+    pub(super) fn start(&self, count: usize, done: &Outbox<StagingResult>) -> io::Result<channel::Orders<StageOrder>> {
         let (orders, waiting) = channel::to_helper::<StageOrder>(ORDERS_MAX);
         for _ in 0..count {
             let (waiting, done, context) = (waiting.clone(), done.clone(), self.clone());
@@ -105,7 +105,7 @@ impl StagingContext {
                         StageOrder::Run(run) => (run.job.id, Some(run.id), stager.prepare(&run)),
                     };
                     let is_disk_full = result.is_err() && stager.context.is_disk_full();
-                    if done.send(Staged { job, run, result, is_disk_full }).is_err() {
+                    if done.send(StagingResult { job, run, result, is_disk_full }).is_err() {
                         return;
                     }
                 }
@@ -165,7 +165,7 @@ impl Stager {
             volumes::provide(&self.context.directory, run.job.id, service)?;
         }
         self.job = run.job.id;
-        let previous = |masters: &Masters| masters.previous(run.job.id, run.chunk, run.attempt);
+        let previous = |masters: &MasterQueries| masters.previous(run.job.id, run.chunk, run.attempt);
         let bundles = self.context.masters.as_ref().filter(|_| run.attempt > 1).map(previous);
         let written = bundles.unwrap_or(Ok(Vec::new())).and_then(|bundles| {
             if bundles.is_empty() {
@@ -253,7 +253,7 @@ impl Stager {
             return Ok(InputKind::Tree(Arc::new(tree)));
         }
         // Fail now if no storage node has the file, and not when it is read.
-        let need = if is_awaited { Need::Whole } else { Need::Length };
+        let need = if is_awaited { NeededData::Whole } else { NeededData::Length };
         let file_length = self.fetch(file, hash, input.file_length, need)?;
         let (offset, length) = piece.unwrap_or((0, file_length));
         if offset.checked_add(length).is_none_or(|end| end > file_length) {
@@ -361,11 +361,11 @@ impl Stager {
         if self.context.cache.holds(file, hash) {
             return Ok(());
         }
-        self.fetch(file, hash, None, Need::Whole).map(drop)
+        self.fetch(file, hash, None, NeededData::Whole).map(drop)
     }
 
     /// Waits until the cache has the required part of the file, and returns the length of the whole file.
-    fn fetch(&self, file: FileId, hash: Option<Hash>, length: Option<u64>, need: Need) -> Result<u64, String> {
+    fn fetch(&self, file: FileId, hash: Option<Hash>, length: Option<u64>, need: NeededData) -> Result<u64, String> {
         if !self.context.may_learn_storage && self.context.storage.addresses().is_empty() {
             return Err("this worker has no storage node configured".into());
         }
@@ -380,7 +380,7 @@ impl Stager {
     fn write_piece(&self, input: &InputFile, path: &Path, (offset, length): (u64, u64)) -> Result<(), String> {
         let (file, hash) = (input.address.file, input.hash);
         self.context.cache.pin_for(self.job, file);
-        let need = Need::Range { offset, length };
+        let need = NeededData::Range { offset, length };
         let file_length = self.fetch(file, hash, input.file_length, need)?;
         let end = offset.checked_add(length).filter(|end| *end <= file_length);
         let end = end.ok_or_else(|| {
@@ -453,7 +453,7 @@ impl Stager {
     /// Copies a range of a stored file.
     fn read_range(&self, file: FileId, offset: u64, length: u64, to: &mut dyn Write) -> Result<(), String> {
         self.context.cache.pin_for(self.job, file);
-        let file_length = self.fetch(file, None, None, Need::Range { offset, length })?;
+        let file_length = self.fetch(file, None, None, NeededData::Range { offset, length })?;
         let cached = self.context.cache.store.cached(file, None, file_length).map_err(|error| error.to_string())?;
         copy_range(&cached, offset, offset + length, to).map_err(|error| error.to_string())
     }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use content::{Holder, HolderAddress, Holders, Ourselves};
+use content::{Holder, HolderAddress, Holders, LocalIdentity};
 use node::EndpointError;
 use wire::record::NodeRecord;
 
@@ -37,7 +37,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn new(ourselves: Ourselves, list: StorageList) -> Self {
+    pub(super) fn new(ourselves: LocalIdentity, list: StorageList) -> Self {
         Self { list, holders: Holders::new(ourselves) }
     }
 

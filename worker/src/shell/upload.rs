@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, thread};
 
-use content::{HolderAddress, Ourselves, PutError, Source};
+use content::{HolderAddress, LocalIdentity, PutError, Source};
 use node::Clock;
 use node::channel::{self, Outbox, RecvTimeoutError};
 use node::disk::free_bytes;
@@ -90,7 +90,7 @@ impl OutboxDisk {
 
 impl Uploader {
     pub(super) fn start(
-        ourselves: Ourselves,
+        ourselves: LocalIdentity,
         storage: StorageList,
         output_size_max: u64,
         disk: OutboxDisk,
@@ -310,7 +310,7 @@ fn rotated(hash: Hash, count: usize) -> impl Iterator<Item = usize> {
 /// A file that is being assembled from the bundles of several runs.
 #[derive(Default)]
 struct ResultFile {
-    parts: Vec<content::Part>,
+    parts: Vec<content::SourcePart>,
     parcels: Vec<Parcel>,
     length: u64,
 }

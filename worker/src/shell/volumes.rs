@@ -19,7 +19,7 @@ use wire::job::{Service, Volume};
 use wire::{JobId, JobState, WallTime};
 
 use super::directory::Directory;
-use super::masters::Masters;
+use super::masters::MasterQueries;
 use super::remove::remove_tree;
 
 /// How often to look for volumes that are no longer reserved.
@@ -99,7 +99,7 @@ fn list(directory: &Directory) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Starts a thread that deletes the volumes whose reservation has ended.
-pub(super) fn sweep(directory: Directory, masters: Masters) -> io::Result<()> {
+pub(super) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<()> {
     let clock = Clock::new();
     let has_ended = move |volume: &Path| {
         let users = fs::read_to_string(volume.join("users")).unwrap_or_default();

@@ -24,7 +24,7 @@ mod streams;
 pub(crate) use group::TASKS_MAX;
 pub use group::{Group, Groups};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE};
-pub use process_tree::{Origin, origin_of};
+pub use process_tree::{Ancestry, origin_of};
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram, c_string};
 pub(crate) use sandbox::SLOT;
 

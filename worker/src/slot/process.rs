@@ -28,7 +28,7 @@ use wire::SandboxLevel;
 
 use super::group::{CpuTime, Group, Memory, OomScore};
 use super::now;
-use super::process_tree::{self as tree, Tree};
+use super::process_tree::{self as tree, ProcessTree};
 use super::protocol::{
     ENGINE_AWAY, Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram, first_frame, frame_size,
 };
@@ -185,7 +185,7 @@ struct SlotProcess {
     /// The sweeper command of the previous run, if it has not succeeded yet.
     unswept: Vec<CString>,
     /// Killed processes of earlier runs that have not ended yet. They do not count for later runs.
-    strays: Tree,
+    strays: ProcessTree,
 }
 
 impl SlotProcess {
@@ -219,7 +219,7 @@ impl SlotProcess {
             joined: BTreeMap::new(),
             waiting: VecDeque::new(),
             unswept: Vec::new(),
-            strays: Tree::new(),
+            strays: ProcessTree::new(),
         })
     }
 
@@ -328,7 +328,7 @@ impl SlotProcess {
             SlotCommand::Signal { run, number, is_for_children } => {
                 let main = self.running.as_ref().filter(|_| self.is_running(run)).map(|running| running.main);
                 if let Some((main, signal)) = main.zip(Signal::from_named_raw(number.into())) {
-                    let only_main = || Tree::from([(main, tree::own_pid())]);
+                    let only_main = || ProcessTree::from([(main, tree::own_pid())]);
                     tree::signal(&if is_for_children { tree::descendants(main) } else { only_main() }, signal);
                 }
             }

@@ -20,19 +20,19 @@ const STOP_PASSES_MAX: u32 = 64;
 const GENERATIONS_MAX: u32 = 10_000;
 
 /// Processes, each with the parent it was found under.
-pub(super) type Tree = BTreeMap<pid_t, pid_t>;
+pub(super) type ProcessTree = BTreeMap<pid_t, pid_t>;
 
 /// Fields of `/proc/<pid>/stat`.
 #[derive(Debug, PartialEq, Eq)]
-struct Stat {
+struct ProcessStat {
     state: u8,
     parent: pid_t,
     session: pid_t,
 }
 
 /// Returns all descendants of the process `root`, including zombies.
-pub(super) fn descendants(root: pid_t) -> Tree {
-    let mut tree = Tree::new();
+pub(super) fn descendants(root: pid_t) -> ProcessTree {
+    let mut tree = ProcessTree::new();
     let mut parents = vec![root];
     while let Some(parent) = parents.pop() {
         let Some(children) = children_of(parent) else {
@@ -89,7 +89,7 @@ fn is_in_overlay(path: &Path) -> bool {
 }
 
 /// Sends a signal once to all processes in the tree.
-pub(super) fn signal(tree: &Tree, signal: Signal) {
+pub(super) fn signal(tree: &ProcessTree, signal: Signal) {
     for (pid, parent) in tree {
         signal_one(*pid, *parent, signal);
     }
@@ -97,9 +97,9 @@ pub(super) fn signal(tree: &Tree, signal: Signal) {
 
 /// Kills all descendants of this process except `spared`, and returns those it found. The caller reaps them, and
 /// repeats the call until it finds none.
-pub(super) fn kill_descendants(spared: &Tree) -> Tree {
+pub(super) fn kill_descendants(spared: &ProcessTree) -> ProcessTree {
     let root = own_pid();
-    let mut found = Tree::new();
+    let mut found = ProcessTree::new();
     // A stopped process cannot fork, so this catches up with a program that forks faster than it is killed.
     for _ in 0..STOP_PASSES_MAX {
         let mut fresh = descendants(root);
@@ -135,7 +135,7 @@ pub(super) fn own_pid() -> pid_t {
 
 /// The child of this process from which another process descends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum Ancestry {
     /// The process is this child, or a descendant of it.
     Child(u32),
     /// The process is not a descendant, as far as can be determined.
@@ -145,18 +145,18 @@ pub enum Origin {
 }
 
 /// Finds the child of this process that a process or thread descends from.
-pub fn origin_of(of: u32) -> Origin {
+pub fn origin_of(of: u32) -> Ancestry {
     let mut at = of as pid_t;
     for generation in 0..GENERATIONS_MAX {
         match stat_of(at) {
-            Some(stat) if generation == 0 && matches!(stat.state, b'Z' | b'X') => return Origin::Ended,
-            Some(stat) if stat.parent == own_pid() => return Origin::Child(at as u32),
+            Some(stat) if generation == 0 && matches!(stat.state, b'Z' | b'X') => return Ancestry::Ended,
+            Some(stat) if stat.parent == own_pid() => return Ancestry::Child(at as u32),
             Some(stat) if stat.parent > 1 => at = stat.parent,
-            None if generation == 0 && of != 0 => return Origin::Ended,
-            Some(_) | None => return Origin::Other,
+            None if generation == 0 && of != 0 => return Ancestry::Ended,
+            Some(_) | None => return Ancestry::Other,
         }
     }
-    Origin::Other
+    Ancestry::Other
 }
 
 /// Returns the children of all threads of a process, or `None` if this kernel does not list them.
@@ -176,9 +176,9 @@ fn children_of(parent: pid_t) -> Option<Vec<pid_t>> {
 }
 
 /// Like [`descendants`], for kernels that do not list children: reads the parents of all processes.
-fn descendants_by_scan(root: pid_t) -> Tree {
+fn descendants_by_scan(root: pid_t) -> ProcessTree {
     let processes = all_processes();
-    let mut tree = Tree::new();
+    let mut tree = ProcessTree::new();
     let mut parents = vec![root];
     while let Some(parent) = parents.pop() {
         for (pid, stat) in &processes {
@@ -190,24 +190,24 @@ fn descendants_by_scan(root: pid_t) -> Tree {
     tree
 }
 
-fn all_processes() -> Vec<(pid_t, Stat)> {
+fn all_processes() -> Vec<(pid_t, ProcessStat)> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse::<pid_t>().ok());
     pids.filter_map(|pid| Some((pid, stat_of(pid)?))).collect()
 }
 
-fn stat_of(pid: pid_t) -> Option<Stat> {
+fn stat_of(pid: pid_t) -> Option<ProcessStat> {
     parse_stat(&fs::read(format!("/proc/{pid}/stat")).ok()?)
 }
 
-fn parse_stat(line: &[u8]) -> Option<Stat> {
+fn parse_stat(line: &[u8]) -> Option<ProcessStat> {
     // The second field is the program's name in parentheses, which may itself contain parentheses and spaces.
     let name_end = line.iter().rposition(|byte| *byte == b')')?;
     let mut fields = std::str::from_utf8(&line[name_end + 1..]).ok()?.split_ascii_whitespace();
     let state = *fields.next()?.as_bytes().first()?;
     let parent = fields.next()?.parse().ok()?;
     let session = fields.nth(1)?.parse().ok()?;
-    Some(Stat { state, parent, session })
+    Some(ProcessStat { state, parent, session })
 }
 
 /// Sends a signal to a process if it is still the one that was found under `parent`.
@@ -242,18 +242,18 @@ mod tests {
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("it prints a line");
         let deep: u32 = line.trim().parse().expect("a number");
-        assert_eq!(origin_of(deep), Origin::Child(child.id()));
-        assert_eq!(origin_of(child.id()), Origin::Child(child.id()));
-        assert_eq!(origin_of(1), Origin::Other);
-        assert_eq!(origin_of(0), Origin::Other);
+        assert_eq!(origin_of(deep), Ancestry::Child(child.id()));
+        assert_eq!(origin_of(child.id()), Ancestry::Child(child.id()));
+        assert_eq!(origin_of(1), Ancestry::Other);
+        assert_eq!(origin_of(0), Ancestry::Other);
         signal(&[(deep as pid_t, stat_of(deep as pid_t).expect("it runs").parent)].into(), Signal::KILL);
         child.kill().expect("it runs");
         // Until it is reaped, it remains as a zombie.
-        while origin_of(child.id()) != Origin::Ended {
+        while origin_of(child.id()) != Ancestry::Ended {
             std::thread::yield_now();
         }
         child.wait().expect("it has exited");
-        assert_eq!(origin_of(child.id()), Origin::Ended);
+        assert_eq!(origin_of(child.id()), Ancestry::Ended);
     }
 
     #[test]
@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn a_program_name_may_contain_parentheses() {
         let stat = parse_stat(b"42 (a) R 1 (b)) S 17 42 16 0 -1 4194560 120");
-        assert_eq!(stat, Some(Stat { state: b'S', parent: 17, session: 16 }));
+        assert_eq!(stat, Some(ProcessStat { state: b'S', parent: 17, session: 16 }));
         assert_eq!(parse_stat(b""), None);
         assert_eq!(parse_stat(b"42 (sh) S 17"), None);
     }

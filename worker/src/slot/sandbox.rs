@@ -96,14 +96,14 @@ pub(super) struct Sandbox {
     queues: Option<QueueDirectory>,
     /// Snapshot of `/dev/shm` when it was last empty.
     memory_state: Option<Snapshot>,
-    view: View,
+    view: SandboxMounts,
     /// Mount points of the current view, in the order in which they were mounted.
     mounted: Vec<PathBuf>,
 }
 
 /// The settings that determine the mounts for a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct View {
+struct SandboxMounts {
     inputs: CString,
     program: CString,
     previous: CString,
@@ -127,7 +127,7 @@ impl Sandbox {
             host: None,
             queues: None,
             memory_state: None,
-            view: View::default(),
+            view: SandboxMounts::default(),
             mounted: Vec::new(),
         };
         if *level == SandboxLevel::None {
@@ -172,7 +172,7 @@ impl Sandbox {
             return Ok(());
         }
         let directory = Path::new(OsStr::from_bytes(start.directory.to_bytes()));
-        let view = View {
+        let view = SandboxMounts {
             inputs: start.inputs.clone(),
             program: start.program_directory.clone(),
             previous: start.previous.clone(),
@@ -184,14 +184,14 @@ impl Sandbox {
         if self.view != view || view.directory.is_some() {
             self.hide()?;
             // This value matches no real view: if a mount fails, the next run must not reuse the incomplete mounts.
-            self.view = View { changes: u64::MAX, ..View::default() };
+            self.view = SandboxMounts { changes: u64::MAX, ..SandboxMounts::default() };
             self.show(&view)?;
             self.view = view;
         }
         Ok(())
     }
 
-    fn show(&mut self, view: &View) -> io::Result<()> {
+    fn show(&mut self, view: &SandboxMounts) -> io::Result<()> {
         if !view.inputs.is_empty() {
             self.mount_overlay(&view.inputs)?;
             self.bind(&with_suffix(&view.inputs, b"/work"), "/zg/in".into())?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use content::{Cached, Outcome, Store, StoreError, Task, Wanted, Work};
+use content::{Cached, Outcome, Store, StoreError, SupplyTask, SupplyTaskId, Wanted};
 use node::Frame;
 use node::channel::{Outbox, Receiver};
 use wire::FileId;
@@ -27,8 +27,8 @@ pub trait FileCache: Send + Sync + 'static {
 
 /// A task for a filler.
 pub(super) struct FillerOrder {
-    pub(super) work: Work,
-    pub(super) task: Task,
+    pub(super) work: SupplyTaskId,
+    pub(super) task: SupplyTask,
     /// `None` for the task that opens the file.
     pub(super) cached: Option<Arc<Cached>>,
     /// The received block or outline.
@@ -37,7 +37,7 @@ pub(super) struct FillerOrder {
 
 /// The result of a task.
 pub(super) struct FinishedTask {
-    pub(super) work: Work,
+    pub(super) work: SupplyTaskId,
     pub(super) outcome: Outcome,
     /// The file, if the task opened it.
     pub(super) opened: Option<Arc<Cached>>,
@@ -67,9 +67,9 @@ impl Filler {
         let FillerOrder { work, task, cached, bytes } = order;
         let mut stored = None;
         let result = match (task, cached) {
-            (Task::Open(wanted), _) => return self.open(work, wanted),
+            (SupplyTask::Open(wanted), _) => return self.open(work, wanted),
             (_, None) => unreachable!("a file is opened before it is used"),
-            (Task::Fill { block, .. }, Some(cached)) => {
+            (SupplyTask::Fill { block, .. }, Some(cached)) => {
                 let written = self.with_room(&cached, || cached.fill(block, &bytes));
                 if written.is_ok() {
                     self.bytes_fetched.fetch_add(bytes.len() as u64, Ordering::Relaxed);
@@ -81,9 +81,9 @@ impl Filler {
                 }
                 written
             }
-            (Task::Check { block }, Some(cached)) => cached.recheck(block),
-            (Task::Outline { .. }, Some(cached)) => Ok(cached.take_outline(&bytes).is_ok()),
-            (Task::Seal, Some(cached)) => {
+            (SupplyTask::Check { block }, Some(cached)) => cached.recheck(block),
+            (SupplyTask::Outline { .. }, Some(cached)) => Ok(cached.take_outline(&bytes).is_ok()),
+            (SupplyTask::Seal, Some(cached)) => {
                 let sealed = self.with_room(&cached, || self.cache.store().seal(&cached));
                 self.cache.update_size(cached.file);
                 sealed
@@ -97,7 +97,7 @@ impl Filler {
         FinishedTask { work, outcome, opened: None, block: stored }
     }
 
-    fn open(&self, work: Work, wanted: Wanted) -> FinishedTask {
+    fn open(&self, work: SupplyTaskId, wanted: Wanted) -> FinishedTask {
         let length = wanted.length.expect("a file is opened with a known length");
         let opened = self.cache.store().cached(wanted.file, wanted.hash, length);
         if let Some(error) = opened.as_ref().ok().and_then(|cached| cached.borrow().err()) {

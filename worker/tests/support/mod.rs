@@ -14,7 +14,7 @@ use wire::{
     InventoryRequest, JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message, NodeId, NodeState, NodeWelcome,
     PeerId, ResultConfirmed, Retract, Role, SandboxLevel, StatusState, U32, U64, WallTime, WorkerRequest, Writer,
 };
-use worker::core::{Action, Event, LeftRun, Parcel, RunEnd, Server, Settings, Take, Usage, Worker};
+use worker::core::{Action, Event, LeftRun, Parcel, RunEnd, ServerAddress, Settings, Take, Usage, Worker};
 
 pub const ME: NodeId = NodeId([0xee; 16]);
 pub const BOOT: u64 = 7 << 32;
@@ -49,8 +49,8 @@ pub fn address(endpoint: &str) -> MasterAddress {
     MasterAddress { endpoint: endpoint.into(), key: ClientKey([endpoint.len() as u8; 32]) }
 }
 
-fn server(endpoint: &str) -> Server {
-    Server { endpoint: endpoint.into(), key: None }
+fn server(endpoint: &str) -> ServerAddress {
+    ServerAddress { endpoint: endpoint.into(), key: None }
 }
 
 impl Builder {

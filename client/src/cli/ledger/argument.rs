@@ -3,7 +3,7 @@
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches};
 use client::argument::describe;
-use ledger::action::{Field, ROLES, Type};
+use ledger::action::{ActionField, ROLES, Type};
 use serde_json::{Map, Value};
 
 use super::table::{CommandSpec, Operation};
@@ -71,7 +71,7 @@ impl CommandSpec {
 
     /// True if the command signs something, or if an argument defaults to the signing account.
     pub fn has_signer(&self) -> bool {
-        let is_signer = |(name, _): &Field| matches!(self.default_of(name), ArgumentDefault::Signer);
+        let is_signer = |(name, _): &ActionField| matches!(self.default_of(name), ArgumentDefault::Signer);
         matches!(self.operation, Operation::Act(_) | Operation::Meet) || self.arguments().iter().any(is_signer)
     }
 
@@ -81,7 +81,7 @@ impl CommandSpec {
         arguments.iter().map(|field| self.arg(field)).collect()
     }
 
-    fn arg(&self, (name, of): &Field) -> Arg {
+    fn arg(&self, (name, of): &ActionField) -> Arg {
         let default = self.default_of(name);
         let is_required = matches!(default, ArgumentDefault::None) && of.default().is_none();
         let mut help = describe(name, of).to_owned();
@@ -112,7 +112,7 @@ impl CommandSpec {
 
     /// The values of the arguments by name, with the defaults that are known before signing.
     pub fn values(&self, matches: &ArgMatches, signer: &str) -> Map<String, Value> {
-        let given = |(name, of): &Field| match of {
+        let given = |(name, of): &ActionField| match of {
             Type::Flag => matches.get_flag(&id(name)).then_some(Value::Bool(true)),
             Type::List(_) | Type::Roles => {
                 let words = matches.get_many::<String>(&id(name));
@@ -132,7 +132,7 @@ impl CommandSpec {
             ArgumentDefault::Fixed(value) => Some(value.into()),
             ArgumentDefault::Computed | ArgumentDefault::None => None,
         };
-        let value = |field: &Field| Some((field.0.to_owned(), given(field).or_else(|| default(field.0))?));
+        let value = |field: &ActionField| Some((field.0.to_owned(), given(field).or_else(|| default(field.0))?));
         self.arguments().iter().filter_map(value).collect()
     }
 }

@@ -3,7 +3,7 @@
 //! A new ledger action needs a line here, and its arguments in `ledger::action`.
 
 use ledger::Kind;
-use ledger::action::{Field, Type};
+use ledger::action::{ActionField, Type};
 
 /// The commands that share a first word, such as `zg market`.
 pub struct CommandGroup {
@@ -38,7 +38,7 @@ use Operation::{List, Show};
 
 impl CommandSpec {
     /// All arguments, positional or not.
-    pub fn arguments(&self) -> Vec<Field> {
+    pub fn arguments(&self) -> Vec<ActionField> {
         match self.operation {
             Operation::OpenAccount => {
                 let arguments = Kind::RegisterAccount.action().arguments.iter();
@@ -55,7 +55,7 @@ impl CommandSpec {
     }
 
     /// The arguments in the path of a view.
-    pub fn path_arguments(&self) -> impl Iterator<Item = Field> {
+    pub fn path_arguments(&self) -> impl Iterator<Item = ActionField> {
         let path = match self.operation {
             Show(path) | List(path, ..) => path,
             Operation::OpenAccount | Operation::Act(_) | Operation::Meet => "",

@@ -4,7 +4,7 @@ use super::super::failure::Failure;
 
 /// A column, or the text between two columns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Piece {
+pub enum FormatPiece {
     Text(String),
     Column(Column),
 }
@@ -31,12 +31,12 @@ impl Column {
 }
 
 /// Parses a format with letters, such as `%.18i %t`. `letters` has the field and the header of each.
-pub fn of_letters(format: &str, letters: &[(char, &str, &str)]) -> Result<Vec<Piece>, Failure> {
+pub fn of_letters(format: &str, letters: &[(char, &str, &str)]) -> Result<Vec<FormatPiece>, Failure> {
     let mut pieces = Vec::new();
     let mut rest = format;
     while let Some(at) = rest.find('%') {
         if at > 0 {
-            pieces.push(Piece::Text(rest[..at].to_owned()));
+            pieces.push(FormatPiece::Text(rest[..at].to_owned()));
         }
         rest = &rest[at + 1..];
         let is_right = rest.starts_with('.');
@@ -48,11 +48,11 @@ pub fn of_letters(format: &str, letters: &[(char, &str, &str)]) -> Result<Vec<Pi
         let Some((letter, field, header)) = found else {
             return Err(Failure::usage(format!("'{format}' has an unknown column")).hint("See doc/slurm.md"));
         };
-        pieces.push(Piece::Column(Column { field: (*field).into(), header: (*header).into(), width, is_right }));
+        pieces.push(FormatPiece::Column(Column { field: (*field).into(), header: (*header).into(), width, is_right }));
         rest = &rest[end + letter.len_utf8()..];
     }
     if !rest.is_empty() {
-        pieces.push(Piece::Text(rest.to_owned()));
+        pieces.push(FormatPiece::Text(rest.to_owned()));
     }
     Ok(pieces)
 }
@@ -71,10 +71,10 @@ pub fn of_names(format: &str, separator: char, width: usize, is_right: bool) -> 
 }
 
 /// A line of cells, without spaces at its end. `value` returns the content of a column.
-pub fn line(pieces: &[Piece], value: impl Fn(&Column) -> String) -> String {
-    let cell = |piece: &Piece| match piece {
-        Piece::Text(text) => text.clone(),
-        Piece::Column(column) => column.cell(&value(column)),
+pub fn line(pieces: &[FormatPiece], value: impl Fn(&Column) -> String) -> String {
+    let cell = |piece: &FormatPiece| match piece {
+        FormatPiece::Text(text) => text.clone(),
+        FormatPiece::Column(column) => column.cell(&value(column)),
     };
     pieces.iter().map(cell).collect()
 }

@@ -11,9 +11,9 @@ use wire::{NodeState, Role, WallTime};
 use super::super::context::{CommandResult, Context};
 use super::super::failure::Failure;
 use super::super::output::print;
-use super::format::{Column, Piece, line, of_letters, of_names};
+use super::format::{Column, FormatPiece, line, of_letters, of_names};
 use super::id::{SlurmId, parse_list};
-use super::row::{PENDING, RUNNING, Row, STATES, Style, Wanted, parse_states, read};
+use super::row::{PENDING, RUNNING, Row, RowFilter, STATES, Style, parse_states, read};
 use super::{PARTITION, user_name};
 
 /// How long `squeue` still lists a job after its end. This is Slurm's `MinJobAge`.
@@ -151,7 +151,7 @@ pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
     };
     let ids = command.choice.ids(&[])?;
     let pieces = match &command.fields {
-        Some(fields) => of_names(fields, ':', 20, false).into_iter().map(Piece::Column).collect(),
+        Some(fields) => of_names(fields, ':', 20, false).into_iter().map(FormatPiece::Column).collect(),
         None => {
             let default = if command.long { QUEUE_FORMAT_LONG } else { QUEUE_FORMAT };
             let format = command.format.or_else(|| std::env::var("SQUEUE_FORMAT").ok());
@@ -171,15 +171,16 @@ pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
     let is_listed =
         |job: &JobRecord| job.finished_at == WallTime(0) || now.0.saturating_sub(job.finished_at.0) < ENDED_AGE_MAX_US;
     let jobs = jobs.into_iter().filter(is_listed).collect();
-    let rows = read(&mut connection, jobs, &Wanted { ids, states, each: command.array })?;
+    let rows = read(&mut connection, jobs, &RowFilter { ids, states, each: command.array })?;
     if !command.noheader {
         print(line(&pieces, |column| column.header.to_uppercase()).trim_end());
     }
     print_rows(&rows, &pieces, Style::Queue, now)
 }
 
-fn print_rows(rows: &[Row], pieces: &[Piece], style: Style, now: WallTime) -> CommandResult {
-    let columns = pieces.iter().filter_map(|piece| if let Piece::Column(column) = piece { Some(column) } else { None });
+fn print_rows(rows: &[Row], pieces: &[FormatPiece], style: Style, now: WallTime) -> CommandResult {
+    let columns =
+        pieces.iter().filter_map(|piece| if let FormatPiece::Column(column) = piece { Some(column) } else { None });
     for Column { field, .. } in columns {
         if rows.first().is_some_and(|row| row.field(field, style, now).is_none()) {
             return Err(Failure::usage(format!("Invalid field requested: \"{field}\"")).hint("See doc/slurm.md"));
@@ -305,7 +306,7 @@ pub fn sacct(context: &Context, words: Vec<OsString>) -> CommandResult {
         is_late && until.is_none_or(|until| job.submitted_at <= until)
     });
     let mut rows = Vec::new();
-    for row in read(&mut connection, jobs, &Wanted { ids, states, each: false })? {
+    for row in read(&mut connection, jobs, &RowFilter { ids, states, each: false })? {
         let has_step = !command.allocations && row.state != PENDING;
         rows.push(row.clone());
         rows.extend(has_step.then(|| row.step()));
@@ -314,12 +315,13 @@ pub fn sacct(context: &Context, words: Vec<OsString>) -> CommandResult {
     let mut pieces = Vec::new();
     for (position, column) in columns.iter().enumerate() {
         if position > 0 {
-            pieces.push(Piece::Text(if is_parsable { command.delimiter.clone() } else { " ".into() }));
+            pieces.push(FormatPiece::Text(if is_parsable { command.delimiter.clone() } else { " ".into() }));
         }
-        pieces.push(Piece::Column(Column { width: if is_parsable { 0 } else { column.width }, ..column.clone() }));
+        pieces
+            .push(FormatPiece::Column(Column { width: if is_parsable { 0 } else { column.width }, ..column.clone() }));
     }
     if command.parsable {
-        pieces.push(Piece::Text(command.delimiter));
+        pieces.push(FormatPiece::Text(command.delimiter));
     }
     if !command.noheader {
         print(&line(&pieces, |column| column.header.clone()));

@@ -25,7 +25,7 @@ const OWN_VARIABLES: [&str; 5] = ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"];
 const KEPT_VARIABLES: [&str; 2] = ["ZG_CLUSTER", "ZG_ACCOUNT"];
 
 /// The default destination of standard output and error.
-pub enum Streams {
+pub enum DefaultStreams {
     /// To a file in the working directory.
     File,
     /// They are kept as results.
@@ -33,7 +33,7 @@ pub enum Streams {
 }
 
 /// Converts the options to job flags. `name` is the default job name.
-pub fn flags(matches: &ArgMatches, name: &str, streams: &Streams) -> Result<JobFlags, Failure> {
+pub fn flags(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Result<JobFlags, Failure> {
     check_nodes(matches)?;
     let here = current_directory()?;
     let directory = text(matches, "chdir").map_or_else(|| here.clone(), |directory| here.join(directory));
@@ -53,8 +53,8 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &Streams) -> Result<JobF
     let default = if array.is_some() { "slurm-%A_%a.out" } else { "slurm-%j.out" };
     let stdout = match (text(matches, "output"), streams) {
         (Some(value), _) => Some(pattern(value)?),
-        (None, Streams::File) => Some(pattern(default)?),
-        (None, Streams::Kept) => None,
+        (None, DefaultStreams::File) => Some(pattern(default)?),
+        (None, DefaultStreams::Kept) => None,
     };
     let stderr = text(matches, "error").map(pattern).transpose()?.or(stdout.clone());
     let nice = text(matches, "nice").map(|value| if value.is_empty() { "100" } else { value }.parse::<i32>());
@@ -303,7 +303,7 @@ mod tests {
 
     fn flags_of(line: &str) -> Result<JobFlags, String> {
         let matches = parse("sbatch", line.split_whitespace().map(OsString::from).collect());
-        matches.and_then(|matches| flags(&matches, "run.sh", &Streams::File)).map_err(|error| error.message)
+        matches.and_then(|matches| flags(&matches, "run.sh", &DefaultStreams::File)).map_err(|error| error.message)
     }
 
     #[test]

@@ -16,11 +16,11 @@ use super::{CLUSTER, PARTITION, user_name};
 const PAGE_LENGTH: u32 = 10_000;
 
 /// The abbreviation and the full name of a state.
-pub type State = (&'static str, &'static str);
+pub type SlurmState = (&'static str, &'static str);
 
-pub const PENDING: State = ("PD", "PENDING");
-pub const RUNNING: State = ("R", "RUNNING");
-pub const STATES: [State; 8] = [
+pub const PENDING: SlurmState = ("PD", "PENDING");
+pub const RUNNING: SlurmState = ("R", "RUNNING");
+pub const STATES: [SlurmState; 8] = [
     PENDING,
     RUNNING,
     ("CD", "COMPLETED"),
@@ -32,12 +32,12 @@ pub const STATES: [State; 8] = [
 ];
 
 /// Parses a list such as `PD,running`; `all` = every state.
-pub fn parse_states(text: &str) -> Result<Vec<State>, Failure> {
+pub fn parse_states(text: &str) -> Result<Vec<SlurmState>, Failure> {
     if text.eq_ignore_ascii_case("all") {
         return Ok(STATES.to_vec());
     }
     let state = |word: &str| {
-        let is_it = |(short, long): &State| short.eq_ignore_ascii_case(word) || long.eq_ignore_ascii_case(word);
+        let is_it = |(short, long): &SlurmState| short.eq_ignore_ascii_case(word) || long.eq_ignore_ascii_case(word);
         // States that jobs never have here, such as suspended, match nothing.
         let is_other =
             ["S", "SUSPENDED", "CG", "COMPLETING", "CF", "CONFIGURING", "PR", "PREEMPTED", "BF", "BOOT_FAIL"];
@@ -50,7 +50,7 @@ pub fn parse_states(text: &str) -> Result<Vec<State>, Failure> {
     text.split(',').filter_map(|word| state(word.trim()).transpose()).collect()
 }
 
-fn state_of(chunk: &ChunkRecord) -> State {
+fn state_of(chunk: &ChunkRecord) -> SlurmState {
     let word = match chunk.state {
         ChunkState::Waiting => "PD",
         ChunkState::Running => "R",
@@ -67,7 +67,7 @@ fn state_of(chunk: &ChunkRecord) -> State {
 }
 
 #[derive(Clone)]
-enum Part {
+enum RowPart {
     /// A job without array.
     Whole,
     Element(u64),
@@ -77,8 +77,8 @@ enum Part {
 #[derive(Clone)]
 pub struct Row {
     pub job: Rc<JobRecord>,
-    part: Part,
-    pub state: State,
+    part: RowPart,
+    pub state: SlurmState,
     chunk: Option<ChunkRecord>,
     node: String,
     /// The batch step of a job that has started, which `sacct` lists too.
@@ -86,10 +86,10 @@ pub struct Row {
 }
 
 /// Selects the rows to list.
-pub struct Wanted {
+pub struct RowFilter {
     /// Empty = all.
     pub ids: Vec<SlurmId>,
-    pub states: Vec<State>,
+    pub states: Vec<SlurmState>,
     /// One row for each waiting element.
     pub each: bool,
 }
@@ -100,7 +100,7 @@ fn is_array(job: &JobRecord) -> bool {
 }
 
 /// Reads the rows of jobs. A job of another account has a single row, because its chunks cannot be read.
-pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &Wanted) -> Result<Vec<Row>, Failure> {
+pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &RowFilter) -> Result<Vec<Row>, Failure> {
     let names: BTreeMap<NodeId, String> = connection.nodes()?.into_iter().map(|node| (node.node, node.name)).collect();
     let mut rows = Vec::new();
     for job in jobs.into_iter().filter(|job| job.num_jobs == 0).map(Rc::new) {
@@ -117,7 +117,7 @@ pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &Wanted) 
                     JobState::Failed => ("F", "FAILED"),
                     JobState::Canceled | JobState::Aborted => ("CA", "CANCELLED"),
                 };
-                rows.push(Row { job, part: Part::Whole, state, chunk: None, node: String::new(), is_step: false });
+                rows.push(Row { job, part: RowPart::Whole, state, chunk: None, node: String::new(), is_step: false });
             }
             Err(error) => return Err(error.into()),
         }
@@ -129,12 +129,12 @@ pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &Wanted) 
 fn read_job(
     connection: &mut Connection,
     job: &Rc<JobRecord>,
-    wanted: &Wanted,
+    wanted: &RowFilter,
     names: &BTreeMap<NodeId, String>,
 ) -> Result<Vec<Row>, ClientError> {
     let row = |chunk: ChunkRecord| Row {
         job: job.clone(),
-        part: if is_array(job) { Part::Element(job.array.number(chunk.chunk)) } else { Part::Whole },
+        part: if is_array(job) { RowPart::Element(job.array.number(chunk.chunk)) } else { RowPart::Whole },
         state: state_of(&chunk),
         node: names.get(&chunk.node).cloned().unwrap_or_default(),
         chunk: Some(chunk),
@@ -166,7 +166,7 @@ fn read_job(
     let pending =
         |part| Row { job: job.clone(), part, state: PENDING, chunk: None, node: String::new(), is_step: false };
     if wanted.each {
-        rows.extend(waiting.into_iter().map(|number| pending(Part::Element(number))));
+        rows.extend(waiting.into_iter().map(|number| pending(RowPart::Element(number))));
     } else if !waiting.is_empty() {
         let mut parts: Vec<(u64, u64, u64)> = Vec::new();
         for number in waiting {
@@ -175,7 +175,7 @@ fn read_job(
                 None => parts.push((number, number, 1)),
             }
         }
-        rows.push(pending(Part::Waiting(ArraySpec { parts, running_max: job.control.running_max })));
+        rows.push(pending(RowPart::Waiting(ArraySpec { parts, running_max: job.control.running_max })));
     }
     Ok(rows)
 }
@@ -242,23 +242,23 @@ impl Row {
     }
 
     pub fn element(&self) -> Option<u64> {
-        if let Part::Element(element) = self.part { Some(element) } else { None }
+        if let RowPart::Element(element) = self.part { Some(element) } else { None }
     }
 
     /// The ID as Slurm displays it, such as `12`, `12_3` or `12_[4-9%2]`.
     fn id(&self) -> String {
         let job = self.job.number;
         match &self.part {
-            Part::Whole => job.to_string(),
-            Part::Element(element) => format!("{job}_{element}"),
-            Part::Waiting(elements) => format!("{job}_[{}]", array_text(elements)),
+            RowPart::Whole => job.to_string(),
+            RowPart::Element(element) => format!("{job}_{element}"),
+            RowPart::Waiting(elements) => format!("{job}_[{}]", array_text(elements)),
         }
     }
 
     fn raw_id(&self) -> String {
         match self.part {
-            Part::Element(element) => of_element(self.job.number, element).to_string(),
-            Part::Whole | Part::Waiting(_) => self.job.number.to_string(),
+            RowPart::Element(element) => of_element(self.job.number, element).to_string(),
+            RowPart::Whole | RowPart::Waiting(_) => self.job.number.to_string(),
         }
     }
 
@@ -305,9 +305,9 @@ impl Row {
             "jobidraw" => batch(self.raw_id()),
             "arrayjobid" => job.number.to_string(),
             "arraytaskid" => match &self.part {
-                Part::Whole => "N/A".into(),
-                Part::Element(element) => element.to_string(),
-                Part::Waiting(elements) => array_text(elements),
+                RowPart::Whole => "N/A".into(),
+                RowPart::Element(element) => element.to_string(),
+                RowPart::Waiting(elements) => array_text(elements),
             },
             "name" | "jobname" if self.is_step => "batch".into(),
             "name" | "jobname" => String::from_utf8_lossy(&job.name).into_owned(),
@@ -383,7 +383,7 @@ mod tests {
     use wire::JobId;
     use wire::record::ChunkCounts;
 
-    fn a_row(array: &str, part: Part) -> Row {
+    fn a_row(array: &str, part: RowPart) -> Row {
         let mut job = JobRecord::new(JobId([1; 16]), 12, ChunkCounts { waiting: 9, ..ChunkCounts::default() });
         job.array = ArraySpec::parse(array).unwrap();
         Row { job: job.into(), part, state: PENDING, chunk: None, node: String::new(), is_step: false }
@@ -395,11 +395,11 @@ mod tests {
             ["JobID", "JobIDRaw", "ArrayJobID", "ArrayTaskID"]
                 .map(|name| row.field(name, Style::Queue, WallTime(0)).unwrap())
         };
-        assert_eq!(ids(&a_row("0", Part::Whole)), ["12", "12", "12", "N/A"]);
-        assert_eq!(ids(&a_row("0-8", Part::Element(3))), ["12_3", "120000000003", "12", "3"]);
+        assert_eq!(ids(&a_row("0", RowPart::Whole)), ["12", "12", "12", "N/A"]);
+        assert_eq!(ids(&a_row("0-8", RowPart::Element(3))), ["12_3", "120000000003", "12", "3"]);
         let waiting = ArraySpec::parse("4-8%2").unwrap();
-        assert_eq!(ids(&a_row("0-8", Part::Waiting(waiting))), ["12_[4-8%2]", "12", "12", "4-8%2"]);
-        let step = Row { is_step: true, ..a_row("0", Part::Whole) };
+        assert_eq!(ids(&a_row("0-8", RowPart::Waiting(waiting))), ["12_[4-8%2]", "12", "12", "4-8%2"]);
+        let step = Row { is_step: true, ..a_row("0", RowPart::Whole) };
         assert_eq!(step.field("jobid", Style::Accounting, WallTime(0)).unwrap(), "12.batch");
         assert_eq!(step.field("nonsense", Style::Accounting, WallTime(0)), None);
     }

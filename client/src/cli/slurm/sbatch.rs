@@ -13,7 +13,7 @@ use super::super::failure::Failure;
 use super::super::output::{eprint, print};
 use super::super::{script, wait};
 use super::options::{parse, text};
-use super::request::{Streams, flags};
+use super::request::{DefaultStreams, flags};
 
 const PROGRAM: &str = "sbatch";
 const PREFIX: &str = "#SBATCH";
@@ -60,7 +60,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     // Later options override earlier ones.
     let matches = parse(PROGRAM, [script::options(PREFIX, &path, &content)?, variables.collect(), words].concat())?;
     let name = path.file_name().unwrap_or(STDIN_NAME.as_ref()).to_os_string();
-    let flags = flags(&matches, &name.to_string_lossy(), &Streams::File)?;
+    let flags = flags(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
     let mut connection = context.connect()?;
     let command = [&[[OsString::from("./"), name].join("".as_ref())], arguments].concat();
     let mut builder = DraftBuilder::new(&mut connection, &context.output);

@@ -13,7 +13,7 @@ use super::super::failure::Failure;
 use super::super::output::print;
 use super::super::submit;
 use super::options::{check_nodes, count, parse, text};
-use super::request::{Streams, flags, inherited};
+use super::request::{DefaultStreams, flags, inherited};
 use super::user_name;
 
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
@@ -25,7 +25,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     if std::env::var_os("SLURM_JOB_ID").is_some() {
         return run_step(&matches, &command);
     }
-    let flags = flags(&matches, &program.to_string_lossy(), &Streams::Kept)?;
+    let flags = flags(&matches, &program.to_string_lossy(), &DefaultStreams::Kept)?;
     let tasks = count(&matches, "ntasks")?.unwrap_or(1);
     let command = match tasks {
         1 => command,

@@ -12,10 +12,10 @@ use super::super::context::{CommandResult, Context};
 use super::super::failure::Failure;
 use super::super::output::{eprint, print};
 use super::super::requeue::requeue;
-use super::format::{Piece, line, of_names};
+use super::format::{FormatPiece, line, of_names};
 use super::id::{SlurmId, parse_list};
 use super::queue::{Choice, parsed};
-use super::row::{PENDING, RUNNING, Row, STATES, Style, Wanted, parse_states, read};
+use super::row::{PENDING, RUNNING, Row, RowFilter, STATES, Style, parse_states, read};
 use super::{CLUSTER, PARTITION, user_name};
 
 /// Signals that cancel a job. Other signals are not supported.
@@ -66,7 +66,7 @@ pub fn scancel(context: &Context, words: Vec<OsString>) -> CommandResult {
     }
     let jobs = command.choice.jobs(&mut connection, &ids, false)?;
     let states = states.unwrap_or(vec![PENDING, RUNNING]);
-    let rows = read(&mut connection, jobs, &Wanted { ids, states, each: true })?;
+    let rows = read(&mut connection, jobs, &RowFilter { ids, states, each: true })?;
     let ranges: Vec<(JobId, ChunkRange)> = rows.iter().map(|row| (row.job.job, row.range())).collect();
     connection.cancel_each(&ranges)?;
     Ok(exit)
@@ -117,7 +117,7 @@ pub fn scontrol(context: &Context, words: Vec<OsString>) -> CommandResult {
                 true => connection.jobs(false)?,
                 false => ids.iter().map(|id| connection.job(&id.job.to_string())).collect::<Result<Vec<_>, _>>()?,
             };
-            let rows = read(&mut connection, jobs, &Wanted { ids, states: STATES.to_vec(), each: false })?;
+            let rows = read(&mut connection, jobs, &RowFilter { ids, states: STATES.to_vec(), each: false })?;
             let mut texts = Vec::new();
             for row in &rows {
                 // The definition of another account's job is not readable.
@@ -286,10 +286,10 @@ pub fn sacctmgr(_: &Context, words: Vec<OsString>) -> CommandResult {
     for (position, mut column) in of_names(format.as_deref().unwrap_or(default), '%', 10, true).into_iter().enumerate()
     {
         if position > 0 {
-            pieces.push(Piece::Text(if is_parsable { "|".into() } else { " ".into() }));
+            pieces.push(FormatPiece::Text(if is_parsable { "|".into() } else { " ".into() }));
         }
         column.width = if is_parsable { 0 } else { column.width };
-        pieces.push(Piece::Column(column));
+        pieces.push(FormatPiece::Column(column));
     }
     if !is_bare {
         print(&line(&pieces, |column| column.header.clone()));

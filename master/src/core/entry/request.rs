@@ -11,7 +11,7 @@ use wire::{
     WallTime,
 };
 
-use super::super::state::{Invitation, NewToken};
+use super::super::state::{NewInvitation, NewToken};
 
 /// A request in a log entry.
 #[derive(Clone, PartialEq, Debug)]
@@ -169,7 +169,7 @@ pub struct NodeChange {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessChange {
     /// Creates an invitation, and the account if there is none.
-    Invite(Invitation),
+    Invite(NewInvitation),
     /// Registers a key of the invited person or node.
     Join {
         key: ClientKey,

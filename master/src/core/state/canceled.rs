@@ -11,13 +11,13 @@ use super::results::{RUN_COST, position};
 /// The canceled runs of one job.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CanceledRuns {
-    runs: RangeMap<PackedRun>,
+    runs: RangeMap<PackedCanceledRun>,
     /// The workers that ran the chunks. Runs refer to them by position.
     workers: Vec<NodeId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct PackedRun {
+struct PackedCanceledRun {
     worker: u32,
     started_at: WallTime,
     canceled_at: WallTime,
@@ -37,7 +37,7 @@ impl CanceledRuns {
     pub fn keep(&mut self, range: ChunkRange, run: CanceledRun) {
         let CanceledRun { worker, started_at, canceled_at } = run;
         let worker = position(&mut self.workers, worker);
-        self.runs.insert_apart(range, PackedRun { worker, started_at, canceled_at });
+        self.runs.insert_apart(range, PackedCanceledRun { worker, started_at, canceled_at });
     }
 
     /// Removes the canceled runs in `range`.
@@ -56,7 +56,7 @@ impl CanceledRuns {
     }
 
     pub fn of(&self, chunk: u32) -> Option<CanceledRun> {
-        let (_, PackedRun { worker, started_at, canceled_at }) = self.runs.with(chunk)?;
+        let (_, PackedCanceledRun { worker, started_at, canceled_at }) = self.runs.with(chunk)?;
         Some(CanceledRun { worker: self.workers[worker as usize], started_at, canceled_at })
     }
 
@@ -75,7 +75,7 @@ impl CanceledRuns {
         let workers: Vec<NodeId> = from.list()?.to_vec();
         let decode = |from: &mut Reader<'_>| {
             let (worker, started_at) = (from.varint32()?, WallTime(from.varint()?));
-            let run = PackedRun { worker, started_at, canceled_at: WallTime(from.varint()?) };
+            let run = PackedCanceledRun { worker, started_at, canceled_at: WallTime(from.varint()?) };
             let is_listed = (worker as usize) < workers.len();
             is_listed.then_some(run).ok_or(DecodeError::Body { what: "the worker of a canceled run is not listed" })
         };

@@ -34,7 +34,7 @@ const SILENCE_MAX: u64 = 10;
 
 /// The nodes on which a job may run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Placement {
+pub struct JobPlacement {
     pub nodes: BTreeSet<NodeId>,
     /// True if these nodes start no other job while this one is live.
     pub is_exclusive: bool,
@@ -42,7 +42,7 @@ pub struct Placement {
 
 /// The outcome of a chunk in one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Output {
+enum CopyOutput {
     Made {
         exit_code: Option<u8>,
         signal: Option<u8>,
@@ -181,7 +181,7 @@ impl State {
         if count < 2 || !known.is_live() {
             return;
         }
-        let mut placements = vec![Placement::default(); count];
+        let mut placements = vec![JobPlacement::default(); count];
         for (position, nodes) in self.worker_owners(owner).into_values().enumerate() {
             placements[position % count].nodes.extend(nodes);
         }
@@ -243,7 +243,7 @@ impl State {
                 accounts.iter().map(|(account, _)| *account).filter(|it| self.is_silent(*it)).collect();
             for (account, is_tester) in accounts {
                 let Some(node) = self.node_of(account) else { continue };
-                let placement = Placement { nodes: BTreeSet::from([node]), is_exclusive: !is_tester };
+                let placement = JobPlacement { nodes: BTreeSet::from([node]), is_exclusive: !is_tester };
                 self.add_copy(job, account.0, placement, is_tester.then_some(&sample), applied);
             }
             if !had_copies {
@@ -309,7 +309,7 @@ impl State {
         &mut self,
         job: JobId,
         holder: u64,
-        placement: Placement,
+        placement: JobPlacement,
         sample: Option<&ChunkSet>,
         applied: &mut AppliedEntry<'_>,
     ) {
@@ -488,7 +488,7 @@ impl State {
 
 /// The event that announces a job's placement. `None` if the job may run anywhere.
 pub fn placed_event(job: &AcceptedJob) -> Option<LogEvent<'static>> {
-    let Placement { nodes, is_exclusive } = job.placement.as_ref()?;
+    let JobPlacement { nodes, is_exclusive } = job.placement.as_ref()?;
     Some(LogEvent::JobPlaced { job: job.job, nodes: nodes.iter().copied().collect(), is_exclusive: *is_exclusive })
 }
 
@@ -503,17 +503,17 @@ fn compare_range(
 ) -> Vec<Verdict> {
     let mut results: Vec<_> = copies.iter().map(|copy| copy.results.read(range).into_iter().peekable()).collect();
     let mut decide = |chunk: u32| {
-        let mut outputs: Vec<(usize, Output, Option<AcceptedResult>)> = Vec::new();
+        let mut outputs: Vec<(usize, CopyOutput, Option<AcceptedResult>)> = Vec::new();
         for (position, (copy, results)) in copies.iter().zip(&mut results).enumerate() {
             let result = results.next_if(|accepted| accepted.chunk == chunk);
             if let Some(AcceptedResult { result: ChunkResult { exit_code, signal, cause, .. }, .. }) = result {
                 let digest = copy.digests.with(chunk).map_or(Hash::NIL, |(_, digest)| digest);
-                outputs.push((position, Output::Made { exit_code, signal, cause, digest }, result));
+                outputs.push((position, CopyOutput::Made { exit_code, signal, cause, digest }, result));
             } else if copy.lost.contains(chunk) {
-                outputs.push((position, Output::Lost, None));
+                outputs.push((position, CopyOutput::Lost, None));
             }
         }
-        let made: Vec<Output> = outputs.iter().map(|(_, output, _)| *output).collect();
+        let made: Vec<CopyOutput> = outputs.iter().map(|(_, output, _)| *output).collect();
         let Some(right) = ledger::majority(&made) else {
             let any = outputs.iter().find_map(|(.., result)| *result);
             return any.map_or(Verdict::Canceled(chunk), Verdict::Disputed);

@@ -82,7 +82,7 @@ struct ListedKey {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Account {
+struct DirectoryAccount {
     /// Numbers accounts in the order of their creation, from 1.
     number: u32,
     created_at: WallTime,
@@ -92,7 +92,7 @@ struct Account {
 
 /// An invitation to create.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Invitation {
+pub struct NewInvitation {
     /// 0 = the operators, for nodes that serve all accounts.
     pub account: u64,
     pub key: ClientKey,
@@ -120,10 +120,10 @@ pub fn gateway_account() -> u64 {
 
 /// All accounts and keys. Names of accounts are never used again.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Directory {
+pub struct AccountDirectory {
     /// Incremented with each change.
     pub version: u64,
-    accounts: BTreeMap<u64, Account>,
+    accounts: BTreeMap<u64, DirectoryAccount>,
     removed: BTreeSet<u64>,
     keys: BTreeMap<ClientKey, ListedKey>,
 }
@@ -132,7 +132,7 @@ fn refuse<T>(detail: impl Into<String>) -> Changed<T> {
     Err(RequestOutcome::not_allowed(detail))
 }
 
-impl Directory {
+impl AccountDirectory {
     /// `key` is zero for nodes and operators. `now` is the time of the newest entry.
     pub fn caller(&self, key: ClientKey, now: WallTime) -> Caller {
         match self.keys.get(&key) {
@@ -197,7 +197,7 @@ impl Directory {
             let account = if role == Role::Gateway { gateway_account() } else { 0 };
             if account != 0 {
                 let number = self.next_number();
-                self.accounts.entry(account).or_insert(Account { number, created_at: stamp, unix_user: None });
+                self.accounts.entry(account).or_insert(DirectoryAccount { number, created_at: stamp, unix_user: None });
             }
             let usage = KeyUse::Holder { node: seed.node };
             let invitation = ClientKey::default();
@@ -213,8 +213,8 @@ impl Directory {
     }
 
     /// Creates an invitation, and the account if it is new.
-    pub(super) fn invite(&mut self, invited: &Invitation, stamp: WallTime) -> Changed {
-        let Invitation { account, key, role, uses, seconds } = *invited;
+    pub(super) fn invite(&mut self, invited: &NewInvitation, stamp: WallTime) -> Changed {
+        let NewInvitation { account, key, role, uses, seconds } = *invited;
         if let Some(known) = self.keys.get(&key) {
             let is_same = (known.account, known.role) == (account, role);
             let is_invitation = matches!(known.usage, KeyUse::Invitation { .. });
@@ -260,7 +260,7 @@ impl Directory {
             if number > ACCOUNTS_MAX {
                 return refuse(format!("the limit of {ACCOUNTS_MAX} accounts, including removed ones, is reached"));
             }
-            self.accounts.insert(account, Account { number, created_at: stamp, unix_user: None });
+            self.accounts.insert(account, DirectoryAccount { number, created_at: stamp, unix_user: None });
         }
         Ok(())
     }
@@ -414,7 +414,7 @@ impl Directory {
 
     pub fn encode(&self, to: &mut Writer) {
         to.varint(self.version).varint(self.accounts.len() as u64);
-        for (account, Account { number, created_at, unix_user }) in &self.accounts {
+        for (account, DirectoryAccount { number, created_at, unix_user }) in &self.accounts {
             to.varint(*account).varint((*number).into()).varint(created_at.0);
             let (id, name) = unix_user.as_ref().map_or((0, ""), |(id, name)| (*id, name));
             to.varint(id.into()).string(name.as_bytes());
@@ -445,7 +445,7 @@ impl Directory {
             let (id, name) = (from.varint32()?, str::from_utf8(from.string()?));
             let name = name.map_err(|_| invalid("the name of a Unix user is not UTF-8"))?;
             let unix_user = (!name.is_empty()).then(|| (id, name.to_owned()));
-            directory.accounts.insert(account, Account { number, created_at, unix_user });
+            directory.accounts.insert(account, DirectoryAccount { number, created_at, unix_user });
         }
         for _ in 0..from.varint()? {
             directory.removed.insert(from.varint()?);

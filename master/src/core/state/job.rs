@@ -15,7 +15,7 @@ use wire::{DecodeError, FixedPart, Hash, Reader, SubmitJob, ToMaster, Writer, ev
 
 use super::super::entry::{RequestError, RunningRange, Submit};
 use super::canceled::{CanceledRun, CanceledRuns};
-use super::copies::Placement;
+use super::copies::JobPlacement;
 use super::dependencies::{Dependencies, EndedChunks, Settled};
 use super::job_settings::JobSettings;
 use super::ranges::{decode_ranges, encode_ranges};
@@ -93,7 +93,7 @@ pub struct AcceptedJob {
     /// True for a copy whose outputs differed from the majority.
     pub has_differed: bool,
     /// The nodes that may run the job; `None` = any worker that serves its owner.
-    pub placement: Option<Placement>,
+    pub placement: Option<JobPlacement>,
 }
 
 /// A worker that no longer holds certain chunks, up to a given attempt.
@@ -621,7 +621,7 @@ impl AcceptedJob {
         (job.is_hidden, job.has_differed) = (wire::bit(flags, 0), wire::bit(flags, 1));
         if wire::bit(flags, 2) {
             let nodes = from.list()?.iter().copied().collect();
-            job.placement = Some(Placement { nodes, is_exclusive: wire::bit(flags, 3) });
+            job.placement = Some(JobPlacement { nodes, is_exclusive: wire::bit(flags, 3) });
         }
         if !job.is_consistent() {
             return Err(DecodeError::Body { what: "the chunk states of a job are inconsistent" });

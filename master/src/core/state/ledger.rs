@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ledger::{Applied, Genesis, Kind, Ledger, MeteredWork, Name, RunEnd, SignedCommand, StoredShard};
+use ledger::{Applied, Genesis, Kind, Ledger, MeteredWork, Name, SignedCommand, StoredShard, TaskRunEnd};
 
 use wire::event::LogEvent;
 use wire::job::JobSpec;
@@ -155,7 +155,7 @@ impl State {
     pub(super) fn tick_ledger(&mut self, heard: &[Name], journal: &mut Vec<u8>) -> RequestOutcome {
         let stamp = self.stamp.0;
         if !heard.is_empty() {
-            self.change_ledger(journal, |ledger| ledger.hear(heard, stamp));
+            self.change_ledger(journal, |ledger| ledger.on_worker_heartbeats(heard, stamp));
         }
         self.change_ledger(journal, |ledger| ledger.tick(stamp))
     }
@@ -246,7 +246,7 @@ impl State {
             let Some(job) = self.jobs.get(job) else { continue };
             journal.extend(Self::end_agreement_of(ledger, job.job, self.stamp));
             let counts = job.counts();
-            let end = RunEnd {
+            let end = TaskRunEnd {
                 finished: counts.finished,
                 failed: counts.failed,
                 canceled: counts.canceled + counts.aborted - counts.killed,

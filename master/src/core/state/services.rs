@@ -9,7 +9,7 @@ use wire::job::{Input, JobBody, JobSpec, Service, Volume};
 use wire::{FileId, FixedPart, Hash, JobId, JobState, NodeId, SubmitJob, WallTime};
 
 use super::super::entry::submit_of;
-use super::copies::Placement;
+use super::copies::JobPlacement;
 use super::{AppliedEntry, State};
 
 /// The lowest port for containers. The operating system picks ephemeral ports from a higher range.
@@ -33,7 +33,7 @@ impl State {
             active.iter().filter(|workload| runs(workload) == Some(true)).map(|workload| workload.id).collect();
         if !heard.is_empty() {
             let stamp = self.stamp.0;
-            let record = self.ledger.as_mut().map(|ledger| ledger.hear_containers(&heard, stamp).record);
+            let record = self.ledger.as_mut().map(|ledger| ledger.on_container_heartbeats(&heard, stamp).record);
             applied.journal.extend(record.unwrap_or_default());
         }
         for workload in active {
@@ -105,7 +105,7 @@ impl State {
         let submit = submit_of(&frame).map_err(|error| error.to_string())?;
         let number = self.add_job(&submit, owner);
         let job = self.jobs.get_mut(&submit.job).expect("it was just added");
-        job.placement = Some(Placement { nodes: BTreeSet::from([node]), is_exclusive: false });
+        job.placement = Some(JobPlacement { nodes: BTreeSet::from([node]), is_exclusive: false });
         let owner = self.owner_of(&self.jobs[&submit.job]);
         let accepted = Cow::Owned(frame.clone());
         applied.events.push(LogEvent::JobAccepted { number, submitted_at: self.stamp, owner, frame: accepted });

@@ -7,7 +7,7 @@ use wire::record::{NodeRecord, Totals};
 use wire::{BootNonce, DecodeError, FileId, Hash, NodeState, Reader, WallTime, Writer};
 
 use super::definitions::Definitions;
-use super::{AcceptedJob, AdminEvents, DeletedJobs, Directory, Epoch, FileTable, JobGraph, Membership, State};
+use super::{AcceptedJob, AccountDirectory, AdminEvents, DeletedJobs, Epoch, FileTable, JobGraph, Membership, State};
 
 /// Version of the layout: the first byte.
 const VERSION: u8 = 15;
@@ -80,7 +80,7 @@ impl State {
             let node = NodeRecord::decode(from)?;
             state.nodes.insert(node.node, node);
         }
-        state.directory = Directory::decode(from)?;
+        state.directory = AccountDirectory::decode(from)?;
         state.admin_events = AdminEvents::decode(from)?;
         state.files = FileTable::decode(from)?;
         let leaving = state.nodes.values().filter(|node| node.state == NodeState::Draining);

@@ -93,7 +93,7 @@ type Known = (Vec<Entry>, HardState, State);
 /// Starts a core from the directory. `Err` contains the error.
 fn start(dir: &Path) -> Result<Known, String> {
     let opened = OpenedDisk::read(dir, small()).map_err(|error| {
-        assert!(matches!(error, DiskError::Damaged(_)), "{error:?}");
+        assert!(matches!(error, LoadError::Damaged(_)), "{error:?}");
         error.to_string()
     })?;
     let Recovered { entries, hard_state, .. } = opened.recovered.clone();

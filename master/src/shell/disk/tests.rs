@@ -56,7 +56,7 @@ fn a_log_file_with_an_alignment_is_refused() {
     std::fs::write(&path, bytes).unwrap();
     let refused = DiskThreads::open(dir.path(), 0, &Bell::new().unwrap()).err().expect("an error");
     let damaged = format!("log {} is damaged: the file header is invalid", path.display());
-    assert!(matches!(&refused, DiskError::Damaged(what) if *what == damaged), "{refused}");
+    assert!(matches!(&refused, LoadError::Damaged(what) if *what == damaged), "{refused}");
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn damage_to_acknowledged_entries_is_refused() {
     for _ in 0..2 {
         let refused = DiskThreads::open(dir.path(), 0, &Bell::new().unwrap()).err().expect("an error");
         let short = "it ends at write 2, but write 3 was acknowledged";
-        assert!(matches!(&refused, DiskError::Damaged(what) if what.ends_with(short)), "{refused}");
+        assert!(matches!(&refused, LoadError::Damaged(what) if what.ends_with(short)), "{refused}");
     }
 }
 
@@ -104,7 +104,7 @@ fn a_snapshot_from_the_leader_replaces_the_log() {
     std::fs::remove_dir_all(dir.path().join("snapshots")).unwrap();
     let refused = DiskThreads::open(dir.path(), 0, &Bell::new().unwrap()).err().expect("an error");
     let missing = "no snapshot at index 100 or later";
-    assert!(matches!(&refused, DiskError::Damaged(what) if what.contains(missing)), "{refused}");
+    assert!(matches!(&refused, LoadError::Damaged(what) if what.contains(missing)), "{refused}");
 }
 
 #[test]

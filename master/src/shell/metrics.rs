@@ -5,7 +5,7 @@ use node::metrics::{Histogram, labels};
 
 use crate::core::Core;
 
-pub(super) fn tell(core: &Core, log_writes: &Histogram, to: &mut Metrics) {
+pub(super) fn write(core: &Core, log_writes: &Histogram, to: &mut Metrics) {
     let (status, state) = (core.status(), core.state());
     let is_leader = core.is_ready();
     to.gauge("master_is_leader", "1 if this master leads.", u8::from(is_leader));
