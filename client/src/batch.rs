@@ -13,9 +13,9 @@ use content::{Put, PutAction, PutContent, PutError, Source, upload_number};
 use node::Frames;
 use wire::record::StoredFile;
 use wire::tree::CLASS_TREE;
-use wire::{ErrorCode, FileId, FixedPart, NodeId, RecordFile, ToClient, Writer};
+use wire::{ErrorCode, FileId, FixedPart, Hash, NodeId, RecordFile, ToClient, Writer};
 
-use crate::file::{Staged, put_failed};
+use crate::error::put_failed;
 use crate::storage::STORAGE_SILENCE_MAX;
 use crate::{ClientError, Connection};
 
@@ -32,6 +32,21 @@ const OPEN_BYTES_MAX: u64 = 16 << 20;
 
 /// Files of a tree in one `record_file` message.
 const PARTS_PER_MESSAGE: usize = 100_000;
+
+/// A file that is stored or ready to be stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Staged {
+    pub file: FileId,
+    /// Hash of the whole file.
+    pub hash: Hash,
+    /// Length of the whole file in bytes.
+    pub length: u64,
+    /// `(offset, length)`, or `None` for the whole file.
+    pub piece: Option<(u64, u64)>,
+    pub executable: bool,
+    /// The file lists the contents of a directory.
+    pub is_tree: bool,
+}
 
 /// Whether files that are stored already have to be verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,8 +10,9 @@ use wire::record::JobRecord;
 use wire::tree::Tree;
 use wire::{Duration, EntryKind, FileId, Hash, bytes_text};
 
-use crate::batch::Trust;
-use crate::file::{Staged, file_unknown, put_failed, whole};
+use crate::batch::{Staged, Trust};
+use crate::error::put_failed;
+use crate::file::{file_unknown, whole};
 use crate::{ClientError, Connection, ReadError, ResultEntry};
 
 /// Largest file that is stored again to become an input, in bytes.

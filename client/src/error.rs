@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::path::PathBuf;
 
+use content::PutError;
 use wire::job::SpecError;
 use wire::{ArraySpecError, DecodeError, Duration, ErrorCode, FileAddress};
 
@@ -112,5 +113,34 @@ from_invalid_request!(SpecError, ArraySpecError, ParseError);
 impl From<DecodeError> for ClientError {
     fn from(error: DecodeError) -> Self {
         Self::Protocol(error.to_string())
+    }
+}
+
+/// Why a download failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The caller's writer failed.
+    #[error("cannot write: {0}")]
+    Output(std::io::Error),
+}
+
+impl From<ReadError> for ClientError {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Client(error) => error,
+            ReadError::Output(error) => Self::local("cannot write", error),
+        }
+    }
+}
+
+pub(crate) fn put_failed(error: PutError) -> ClientError {
+    match error {
+        PutError::Refused { code, detail } => {
+            ClientError::Refused { code, detail: format!("the storage node refused the file: {detail}") }
+        }
+        PutError::Local { what, why } => ClientError::Local { what, why },
+        error @ (PutError::Protocol { .. } | PutError::Deadline { .. }) => ClientError::Protocol(error.to_string()),
     }
 }

@@ -8,14 +8,15 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use content::{Download, PutError, Source};
+use content::{Download, Source};
 use wire::limit::BLOCK_SIZE;
 use wire::record::ChunkRecord;
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::tree::CLASS_TREE;
 use wire::{ErrorCode, FileAddress, FileId, Hash};
 
-use crate::batch::Trust;
+use crate::batch::{Staged, Trust};
+use crate::error::{ReadError, put_failed};
 use crate::{ClientError, Connection};
 
 /// Larger output indexes are invalid: an output takes about a hundred bytes.
@@ -31,40 +32,6 @@ pub enum InputSource {
     Local(PathBuf),
     /// A stored file, or a piece of one.
     Stored(FileAddress),
-}
-
-/// A file that is stored or ready to be stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Staged {
-    pub file: FileId,
-    /// Hash of the whole file.
-    pub hash: Hash,
-    /// Length of the whole file in bytes.
-    pub length: u64,
-    /// `(offset, length)`, or `None` for the whole file.
-    pub piece: Option<(u64, u64)>,
-    pub executable: bool,
-    /// The file lists the contents of a directory.
-    pub is_tree: bool,
-}
-
-/// Why a download failed.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadError {
-    #[error(transparent)]
-    Client(#[from] ClientError),
-    /// The caller's writer failed.
-    #[error("cannot write: {0}")]
-    Output(std::io::Error),
-}
-
-impl From<ReadError> for ClientError {
-    fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::Client(error) => error,
-            ReadError::Output(error) => Self::local("cannot write", error),
-        }
-    }
 }
 
 impl Connection {
@@ -280,14 +247,4 @@ pub(crate) fn whole(hash: Hash, length: u64) -> Staged {
 
 pub(crate) fn file_unknown(file: FileId) -> ClientError {
     ClientError::Refused { code: ErrorCode::FileUnknown, detail: format!("no file {file}") }
-}
-
-pub(crate) fn put_failed(error: PutError) -> ClientError {
-    match error {
-        PutError::Refused { code, detail } => {
-            ClientError::Refused { code, detail: format!("the storage node refused the file: {detail}") }
-        }
-        PutError::Local { what, why } => ClientError::Local { what, why },
-        error @ (PutError::Protocol { .. } | PutError::Deadline { .. }) => ClientError::Protocol(error.to_string()),
-    }
 }

@@ -35,11 +35,11 @@ pub mod task;
 mod tree;
 mod watch;
 
-pub use batch::Trust;
+pub use batch::{Staged, Trust};
 pub use cluster::Cluster;
 pub use connection::{Connection, OnProgress, OnWaiting, Position};
-pub use error::{ClientError, ParseError};
-pub use file::{InputSource, ReadError, Staged, stage_reader};
+pub use error::{ClientError, ParseError, ReadError};
+pub use file::{InputSource, stage_reader};
 pub use future::{FutureResults, ParentJob};
 pub use graph::GraphDraft;
 pub use job::{JobDraft, RETRY_WAIT_MS, SINGLETON, Submitted};

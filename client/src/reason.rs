@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use ledger::Name;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord, StatusRecord};
-use wire::{ChunkState, DependencyKind, JobState, NodeState, Role, WallTime};
+use wire::{Cause, ChunkState, DependencyKind, JobState, NodeState, Role, WallTime};
 
 use crate::quantity::{cpus_text, size_text};
-use crate::{ClientError, Connection, shape};
+use crate::{ClientError, Connection};
 
 /// Why no more chunks of a job can start now.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -109,7 +109,7 @@ impl Connection {
 fn cause_text(chunk: &ChunkRecord) -> String {
     let result = chunk.result.as_ref();
     let number = result.and_then(|result| result.exit_code.or(result.signal));
-    match (shape::cause(chunk).unwrap_or("unknown"), number) {
+    match (cause(chunk).unwrap_or("unknown"), number) {
         (cause @ ("exit" | "signal"), Some(number)) => format!("{cause} {number}"),
         (cause, _) => cause.to_owned(),
     }
@@ -154,7 +154,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         return reason("held", format!("it is held; to start it: zg job release {number}"));
     }
     if control.begin_at != WallTime(0) {
-        return reason("begin", format!("it begins at {}", shape::time(control.begin_at).unwrap_or_default()));
+        return reason("begin", format!("it begins at {}", control.begin_at.rfc3339()));
     }
     if job.blocked == counts.waiting {
         let jobs: Vec<String> = job.waits_for.iter().map(u64::to_string).collect();
@@ -226,6 +226,24 @@ fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], 
         (count, _) => format!("the workers are busy with {count} jobs: {}", ahead[..count.min(10)].join(", ")),
     };
     WaitReason { code: "priority", text }
+}
+
+/// Why a chunk failed, if it did.
+pub fn cause(chunk: &ChunkRecord) -> Option<&'static str> {
+    let reported = chunk.result.as_ref().map_or(Cause::None, |result| result.cause);
+    match (chunk.state, reported) {
+        // A lost worker reports no cause.
+        (ChunkState::Failed, Cause::None) => Some(Cause::WorkerLost.word()),
+        (ChunkState::Failed, cause) => Some(cause.word()),
+        (
+            ChunkState::Waiting
+            | ChunkState::Running
+            | ChunkState::Finished
+            | ChunkState::Canceled
+            | ChunkState::Aborted,
+            _,
+        ) => None,
+    }
 }
 
 #[cfg(test)]

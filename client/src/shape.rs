@@ -1,7 +1,7 @@
 //! The JSON objects for jobs, chunks, files and nodes. Programs rely on their fields.
 
 use crate::quantity::size_text;
-use crate::reason::{FailureGroup, WaitReason, logged_reason};
+use crate::reason::{FailureGroup, WaitReason, cause, logged_reason};
 use crate::{ResultEntry, array_text};
 use ledger::Name;
 use serde_json::{Value, json};
@@ -10,10 +10,7 @@ use wire::record::{ChunkRecord, FileRecord, InputCounts, JobRecord, NodeRecord, 
 use wire::result::OutputEntry;
 use wire::segment::CLASS_SEGMENT;
 use wire::tree::{CLASS_TREE, Tree};
-use wire::{
-    ArraySpec, Cause, ChunkState, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role,
-    WallTime,
-};
+use wire::{ArraySpec, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role, WallTime};
 
 /// The exit code of `zg job wait` for an ended job: 1 if a chunk did not finish.
 pub fn job_exit(job: &JobRecord) -> Option<u8> {
@@ -144,24 +141,6 @@ pub fn job_input(file: FileId, input: &Input) -> Value {
     })
 }
 
-/// Why a chunk failed, if it did.
-pub fn cause(chunk: &ChunkRecord) -> Option<&'static str> {
-    let reported = chunk.result.as_ref().map_or(Cause::None, |result| result.cause);
-    match (chunk.state, reported) {
-        // A lost worker reports no cause.
-        (ChunkState::Failed, Cause::None) => Some(Cause::WorkerLost.word()),
-        (ChunkState::Failed, cause) => Some(cause.word()),
-        (
-            ChunkState::Waiting
-            | ChunkState::Running
-            | ChunkState::Finished
-            | ChunkState::Canceled
-            | ChunkState::Aborted,
-            _,
-        ) => None,
-    }
-}
-
 /// A file that was just stored. Its record may not be readable yet.
 pub fn put_file(file: FileId, length: u64, hash: Hash) -> Value {
     json!({ "id": file.to_string(), "length": length, "blake3": hash.to_string() })
@@ -282,7 +261,7 @@ mod tests {
     use super::*;
     use wire::record::ChunkCounts;
     use wire::result::{Bundle, ChunkResult};
-    use wire::{BootNonce, ClientKey, JobId, SandboxLevel};
+    use wire::{BootNonce, Cause, ChunkState, ClientKey, JobId, SandboxLevel};
 
     fn keys(value: &Value) -> Vec<&str> {
         value.as_object().unwrap().keys().map(String::as_str).collect()

@@ -21,8 +21,9 @@ use wire::tree::{
 };
 use wire::{FileAddress, FileId, Hash};
 
-use crate::batch::Trust;
-use crate::file::{Staged, put_failed, whole};
+use crate::batch::{Staged, Trust};
+use crate::error::put_failed;
+use crate::file::whole;
 use crate::{ClientError, Connection, ReadError};
 
 /// The file that lists the paths to exclude when its directory is stored.

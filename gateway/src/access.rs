@@ -7,7 +7,6 @@
 //!   it.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Mutex;
 
 use axum::http::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
@@ -23,6 +22,7 @@ use wire::{Duration, Instant, Scope, WallTime};
 use crate::config::Config;
 use crate::pool::Pool;
 use crate::problem::Problem;
+use crate::token::{AccessToken, TokenOwner};
 
 /// How long a token stays cached, and so stays valid after it was revoked.
 const CACHE_TIME: Duration = Duration::from_secs(1);
@@ -34,28 +34,6 @@ const SEALED_SIZE: usize = size_of::<Secret>() + crypto_box::SEALBYTES;
 /// Name of the cookie that authorizes the page's downloads and event stream. Scripts cannot add a token to these
 /// requests.
 const COOKIE_NAME: &str = "zg_session";
-
-/// An access token: the secret key of the connections that act for its owner.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct AccessToken(pub Secret);
-
-impl fmt::Debug for AccessToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token")
-    }
-}
-
-/// The owner of a token.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct TokenOwner {
-    pub account: Name,
-    /// True if the token acts for the operators.
-    pub is_operator: bool,
-    pub scope: Scope,
-    /// Zero = never.
-    ends_at: WallTime,
-    pub token: AccessToken,
-}
 
 pub struct AccessControl {
     clock: Clock,

@@ -10,11 +10,11 @@ use ledger::{Name, text};
 use serde_json::Value;
 use wire::Scope;
 
-use crate::access::TokenOwner;
 use crate::field::{ApiField, FieldType, JsonBody, LIMIT_MAX};
 use crate::pool::Pool;
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
+use crate::token::TokenOwner;
 use crate::uploads::ReceivedFile;
 
 /// The number of rows in a page if the request has no limit.

@@ -30,6 +30,7 @@ mod schema;
 mod server;
 mod signer;
 mod tasks;
+mod token;
 mod uploads;
 
 pub use config::{Config, Error};

@@ -17,9 +17,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::access::{AccessToken, TokenOwner};
 use crate::events::Feed;
 use crate::problem::Problem;
+use crate::token::{AccessToken, TokenOwner};
 
 /// Maximum number of tokens whose connections are kept open.
 const TOKENS_MAX: usize = 64;

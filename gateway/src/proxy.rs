@@ -7,8 +7,6 @@ use axum::http::header::{LINK, LOCATION};
 use axum::http::{HeaderMap, Uri};
 use serde::Deserialize;
 
-use crate::route;
-
 /// The address of the gateway at its proxy.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(try_from = "String")]
@@ -33,19 +31,23 @@ impl TryFrom<String> for Proxy {
         let port =
             uri.port_u16().filter(|port| *port != default_port).map(|port| format!(":{port}")).unwrap_or_default();
         let prefix = uri.path().trim_end_matches('/').to_owned();
-        // Such a path would be ambiguous, because the proxy may have removed the prefix.
-        let own =
-            route::all().map(|route| route.path).chain(["/page/", "/session", "/healthz", "/readyz", "/openapi.json"]);
-        if let Some(path) = own.into_iter().find(|path| !prefix.is_empty() && below(&prefix, path).is_some()) {
-            return Err(format!(
-                "the path {prefix} is the beginning of {path}, a path of the gateway: choose another one"
-            ));
-        }
         Ok(Self { origin: format!("{scheme}://{host}{port}").to_lowercase(), host: host.to_owned(), prefix })
     }
 }
 
 impl Proxy {
+    /// Fails if one of the gateway's `paths` begins with the prefix. Such a path would be ambiguous, because the proxy may
+    /// have removed the prefix.
+    pub fn check<'a>(&self, mut paths: impl Iterator<Item = &'a str>) -> Result<(), String> {
+        let prefix = &self.prefix;
+        match paths.find(|path| !prefix.is_empty() && below(prefix, path).is_some()) {
+            Some(path) => {
+                Err(format!("the prefix {prefix} conflicts with the gateway's path {path}: choose another one"))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// The path and query of a request without the prefix. `None` if it does not begin with the prefix and a slash.
     pub fn without_prefix(&self, uri: &Uri) -> Option<Uri> {
         below(&self.prefix, uri.path_and_query()?.as_str()).filter(|rest| rest.starts_with('/'))?.parse().ok()
@@ -76,7 +78,7 @@ mod tests {
         let parse = |url: &str| Proxy::try_from(url.to_owned()).map(|proxy| (proxy.origin, proxy.prefix)).ok();
         assert_eq!(parse("https://Example.org:443/a/zg/"), Some(("https://example.org".into(), "/a/zg".into())));
         assert_eq!(parse("http://10.0.0.1:8080"), Some(("http://10.0.0.1:8080".into(), String::new())));
-        for url in ["example.org", "/zg", "ftp://example.org", "https://example.org/?a", "https://example.org/api"] {
+        for url in ["example.org", "/zg", "ftp://example.org", "https://example.org/?a"] {
             assert_eq!(parse(url), None, "{url}");
         }
     }

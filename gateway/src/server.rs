@@ -62,12 +62,18 @@ struct Gateway {
 
 /// Serves requests until SIGTERM or SIGINT.
 pub fn run(config: &Config) -> Result<(), Error> {
+    config.proxy.as_ref().map_or(Ok(()), check_proxy)?;
     let mut cluster = Cluster::load(&config.cluster)?;
     cluster.masters = node::settings::masters(cluster.masters)?;
     // Fails only if a default provider is already installed.
     #[expect(deprecated, reason = "the alternative takes longer to build than this whole workspace: it is C")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?.block_on(serve(config, cluster))
+}
+
+fn check_proxy(proxy: &Proxy) -> Result<(), String> {
+    let others = ["/page/", "/session", "/healthz", "/readyz", "/openapi.json"];
+    proxy.check(route::all().map(|route| route.path).chain(others)).map_err(|why| format!("settings: proxy: {why}"))
 }
 
 async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
@@ -347,4 +353,18 @@ async fn stream_events(gateway: &Arc<Gateway>, call: Call, pool: &Pool) -> ApiRe
         }))
     });
     Ok(while_allowed(gateway, call.headers, response))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_path_of_a_proxy_must_differ_from_those_of_the_gateway() {
+        let check = |path| check_proxy(&Proxy::try_from(format!("https://example.org{path}")).unwrap());
+        assert_eq!(
+            ["", "/zg", "/ta", "/api", "/page"].map(|path| check(path).is_ok()),
+            [true, true, true, false, false]
+        );
+    }
 }

@@ -5,9 +5,10 @@ use std::borrow::Cow;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::packed::pack;
-use crate::{
-    Address, ComparedChunks, Digest, Genesis, MeteredWork, Name, ResultState, StoredShard, TaskRunEnd, WorkloadId,
-};
+use crate::{Address, ComparedChunks, Digest, Genesis, MeteredWork, Name, ResultState, StoredShard, TaskRunEnd};
+
+/// A reservation and the number of its workload.
+pub type WorkloadId = (u32, u32);
 
 /// Anything that changes a ledger. All inputs come from the masters' log.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]

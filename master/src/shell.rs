@@ -3,6 +3,7 @@
 mod data_dir;
 mod disk;
 mod journal;
+mod load_error;
 mod mark;
 mod metrics;
 mod segment;
@@ -21,7 +22,8 @@ use crate::config::{Config, CoreConfig, Limits};
 use crate::core::{Action, Core, Event, LogLevel, RecoverError};
 
 use data_dir::DataDir;
-use disk::{DiskEvent, DiskThreads, LoadError};
+use disk::{DiskEvent, DiskThreads};
+use load_error::LoadError;
 use segment::SegmentStore;
 
 const EVENTS_PER_TURN_MAX: usize = 512;

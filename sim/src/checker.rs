@@ -19,7 +19,7 @@ use wire::{Instant, Kind, Message, Role};
 
 use crate::network::Host;
 use crate::process::Journal;
-use crate::shell::Process;
+use crate::role::Process;
 use crate::world::Machine;
 
 use acknowledgements::AcknowledgementChecker;

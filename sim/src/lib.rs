@@ -11,6 +11,7 @@ pub mod many;
 pub mod network;
 pub mod process;
 pub mod random;
+pub mod role;
 pub mod scenario;
 pub mod seed;
 pub mod shell;

@@ -10,8 +10,9 @@ use wire::{
 use crate::client::{Client, JobPlan};
 use crate::network::{Envelope, Host};
 use crate::process::RunEntry;
+use crate::role::Process;
 use crate::seed;
-use crate::shell::{Context, LoadBalancerShell, MasterShell, Process, WorkerShell};
+use crate::shell::{Context, LoadBalancerShell, MasterShell, WorkerShell};
 use crate::world::{Change, FilterId, LOAD_BALANCER, MASTER, STORAGE, SentMessage, Settings, World};
 
 /// The longest that `Cluster::until` waits.

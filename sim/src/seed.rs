@@ -8,7 +8,7 @@ use wire::{Duration, Instant, NodeId, NodeState};
 use crate::client::Workload;
 use crate::faults;
 use crate::network::LinkQuality;
-use crate::shell::Process;
+use crate::role::Process;
 use crate::world::{Change, Settings, World};
 
 /// Time limit for the recovery after the faults.

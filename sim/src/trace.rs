@@ -4,7 +4,7 @@ use wire::record::{self, ChunkItem};
 use wire::{Instant, Inventory, Lost, Message};
 
 use crate::network::Host;
-use crate::shell::Process;
+use crate::role::Process;
 use crate::world::Change;
 
 #[derive(Debug)]

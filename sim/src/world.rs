@@ -18,7 +18,8 @@ use crate::disk::{MasterDisk, StorageDisk};
 use crate::network::{self, Envelope, Host, LinkQuality, Network};
 use crate::process::Journal;
 use crate::random::Random;
-use crate::shell::{Context, Disk, Frames, Process};
+use crate::role::Process;
+use crate::shell::{Context, Disk, Frames};
 use crate::trace::Trace;
 
 use filter::Filter;

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use crate::record::Receipt;
 use crate::{
     BootNonce, ChunkRange, ChunkSet, ClientKey, DecodeError, FileId, Hash, I32, JobId, NodeId, Reader, WallTime, Writer,
 };
@@ -52,7 +51,6 @@ encodings! {
     FileId: |id, to| to.plain(id), |from| Ok(*from.plain()?);
     Hash: |hash, to| to.plain(hash), |from| Ok(*from.plain()?);
     ClientKey: |key, to| to.plain(key), |from| Ok(*from.plain()?);
-    Receipt: |receipt, to| to.plain(receipt), |from| Ok(*from.plain()?);
     &'a [u8]: |bytes, to| to.string(bytes), |from| from.string();
     Cow<'a, [u8]>: |bytes, to| to.string(bytes), |from| from.string().map(Cow::Borrowed);
     String: |text, to| to.string(text.as_bytes()), |from| {

@@ -9,7 +9,7 @@ use std::fmt;
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use crate::{BootNonce, ClientKey, ErrorCode, FileId, Hash, JobId, Kind, NodeId, U16, U32, U64};
+use crate::{BootNonce, ClientKey, FileId, Hash, JobId, Kind, NodeId, U16, U32, U64};
 
 /// Size of `generic_message` in bytes.
 pub const HEADER_SIZE: usize = 25;
@@ -106,19 +106,6 @@ pub enum DecodeError {
     HeaderBeyondFrame { kind: Kind, header_length: u64, length: usize },
     #[error("malformed body: {what}")]
     Body { what: &'static str },
-}
-
-impl DecodeError {
-    /// Code of the `error` that answers the frame.
-    pub fn code(self) -> ErrorCode {
-        match self {
-            Self::UnknownType { .. } => ErrorCode::UnknownType,
-            Self::NotTaken { .. } => ErrorCode::NotAllowed,
-            Self::Short { .. } | Self::HeaderShort { .. } | Self::HeaderBeyondFrame { .. } | Self::Body { .. } => {
-                ErrorCode::Malformed
-            }
-        }
-    }
 }
 
 /// The fixed part of a message.

@@ -5,7 +5,6 @@
 
 use std::fmt;
 
-use crate::master_link::MasterAction;
 use crate::record::{AdmittedKey, NodeRecord};
 use crate::{ClientKey, PeerId, Role, parse_z85, z85};
 
@@ -48,6 +47,26 @@ impl fmt::Display for MasterAddress {
 pub struct Contacts {
     pub masters: Vec<MasterAddress>,
     pub keys: Vec<AdmittedKey>,
+}
+
+/// Actions for the shell.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MasterAction {
+    Send {
+        to: PeerId,
+        frame: Vec<u8>,
+    },
+    /// Connect to a master. `on_connecting` takes the connection's number.
+    Connect {
+        address: MasterAddress,
+    },
+    Disconnect {
+        peer: PeerId,
+    },
+    /// Admit exactly these keys, and keep the contacts for the next start.
+    Remember {
+        contacts: Contacts,
+    },
 }
 
 /// The connected masters in the order in which they are tried, starting with those in the settings.

@@ -5,7 +5,7 @@
 //! with the leader's address. The registration is in the masters' log and survives a change of leader. It is repeated
 //! only if a leader does not know this boot, or has a newer list of nodes, which it sends with its welcome.
 
-use crate::master::{Contacts, Masters};
+use crate::master::{Contacts, MasterAction, Masters};
 use crate::record::NodeRecord;
 use crate::{
     Duration, ErrorCode, FixedPart, HEARTBEAT_LEADER, Hash, Instant, LeaderHeartbeat, MasterAddress, NodeHello,
@@ -18,26 +18,6 @@ const HELLO_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// Time without a message after which a leader counts as unknown. Heartbeats are sent and answered at least every
 /// second.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
-
-/// Actions for the shell.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MasterAction {
-    Send {
-        to: PeerId,
-        frame: Vec<u8>,
-    },
-    /// Connect to a master. `on_connecting` takes the connection's number.
-    Connect {
-        address: MasterAddress,
-    },
-    Disconnect {
-        peer: PeerId,
-    },
-    /// Admit exactly these keys, and keep the contacts for the next start.
-    Remember {
-        contacts: Contacts,
-    },
-}
 
 /// The strings in the body of a `node_hello`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

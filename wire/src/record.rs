@@ -169,6 +169,16 @@ impl Seal {
     }
 }
 
+impl Encoding<'_> for Receipt {
+    fn put(&self, to: &mut Writer) {
+        to.plain(self);
+    }
+
+    fn take(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(*from.plain()?)
+    }
+}
+
 /// A durable file on storage, with the receipts that prove it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StoredFile {

@@ -201,3 +201,16 @@ error_codes! {
     UnknownNode = 18 "unknown_node": "no such node",
     Excluded = 20 "excluded": "this master was removed, or another process uses its identity",
 }
+
+impl DecodeError {
+    /// Code of the `error` that answers the frame.
+    pub fn code(self) -> ErrorCode {
+        match self {
+            Self::UnknownType { .. } => ErrorCode::UnknownType,
+            Self::NotTaken { .. } => ErrorCode::NotAllowed,
+            Self::Short { .. } | Self::HeaderShort { .. } | Self::HeaderBeyondFrame { .. } | Self::Body { .. } => {
+                ErrorCode::Malformed
+            }
+        }
+    }
+}

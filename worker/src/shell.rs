@@ -27,6 +27,7 @@ mod cache;
 mod collect;
 mod container;
 mod cpus;
+mod current_run;
 mod directory;
 mod disk;
 mod glob;

@@ -124,7 +124,7 @@ fn text(output: &Output, job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeR
             chunk.state.word().to_owned(),
             chunk.attempt.to_string(),
             end,
-            shape::cause(chunk).map_or_else(none, str::to_owned),
+            client::reason::cause(chunk).map_or_else(none, str::to_owned),
             result.map(|result| result.duration_us).or(run_time).map_or_else(none, seconds),
             result.map_or_else(none, |result| seconds(result.cpu_us)),
             result.map_or_else(none, |result| size_text(result.max_rss_kib.saturating_mul(1024))),

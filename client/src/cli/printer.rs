@@ -6,9 +6,7 @@
 use std::io::{self, Write};
 
 use client::reason::logged_reason;
-use client::{
-    ClientError, Connection, JobDraft, OUTPUT_INTERVAL, OutputCursor, ReadError, ReadOutcome, Submitted, shape,
-};
+use client::{ClientError, Connection, JobDraft, OUTPUT_INTERVAL, OutputCursor, ReadError, ReadOutcome, Submitted};
 use wire::record::ChunkRecord;
 use wire::{ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, OutputStream};
 
@@ -242,7 +240,7 @@ fn failure_reason(chunk: &ChunkRecord) -> Option<String> {
     match (chunk.result.map_or(Cause::None, |result| result.cause), signal) {
         (Cause::Exit, None) => None,
         (Cause::Exit | Cause::Signal, Some(signal)) => Some(format!("was killed by signal {signal}")),
-        _ => Some(format!("failed: {}", shape::cause(chunk).unwrap_or("cause unknown"))),
+        _ => Some(format!("failed: {}", client::reason::cause(chunk).unwrap_or("cause unknown"))),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::command::SignedCommand;
 use crate::event::emit;
 use crate::kind::Kind;
 use crate::ledger::{Applied, Ledger};
-use crate::record::LedgerInput;
+use crate::record::{LedgerInput, WorkloadId};
 use crate::reply::require;
 use crate::table::earnings::Work;
 use crate::table::reservation_data::{Category, Workload};
@@ -20,9 +20,6 @@ use crate::{Name, Result};
 
 /// A longer gap between two reports of a container counts as downtime.
 const SILENCE_MAX_US: u64 = 10_000_000;
-
-/// A reservation and the number of its workload.
-pub type WorkloadId = (u32, u32);
 
 /// A workload that nodes have to provide or delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

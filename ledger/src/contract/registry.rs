@@ -5,8 +5,8 @@ use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::rate::Due;
 use crate::reply::ensure;
-use crate::table::jobs::ContributorRole;
-use crate::table::registry::{Protocol, ProtocolKey};
+use crate::table::jobs::{ContributorRole, ProtocolKey};
+use crate::table::registry::Protocol;
 use crate::{Asset, Name, Result, SignedCommand};
 
 impl Ledger {

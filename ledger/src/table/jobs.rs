@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::registry::ProtocolKey;
 use super::shards::Shards;
 use crate::reply::require;
 use crate::word::worded;
@@ -16,6 +15,9 @@ worded!(
     /// The role in which an account works for a researcher.
     ContributorRole { Worker = "worker", Dispatcher = "dispatcher" }
 );
+
+/// Owner and researcher of a protocol.
+pub(crate) type ProtocolKey = (Name, Name);
 
 /// Time that a contributor worked for a researcher.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]

@@ -4,13 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::jobs::ContributorRole;
+use super::jobs::{ContributorRole, ProtocolKey};
 use crate::rate::Due;
 use crate::reply::require;
 use crate::{Asset, Name, Rate, Result};
-
-/// Owner and researcher of a protocol.
-pub(crate) type ProtocolKey = (Name, Name);
 
 /// A protocol of an owner for a researcher.
 #[derive(Clone, PartialEq, Debug, BorshSerialize, BorshDeserialize)]

@@ -20,8 +20,8 @@ use super::entry::{
 };
 use super::event::{ErrorReply, LogLevel, Received, Turn};
 use super::raft::raft_id;
-use super::state::{Caller, Membership, RequestOutcome};
-use super::{Core, access, task};
+use super::state::{Caller, Membership, RequestOutcome, access};
+use super::{Core, task};
 
 /// The result of checking a request. `Ok(None)` means that it needs a log entry. An outcome answers a request that
 /// needs none, because it was applied before or has no effect.

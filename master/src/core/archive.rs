@@ -17,7 +17,7 @@ use wire::record::StoredFile;
 use wire::{ChunkRange, Duration, Hash, Instant, JobId};
 
 use super::entry::{ArchivedDefinition, ArchivedSegment, ArchivedShard};
-use super::raft::Ticket;
+use super::event::Ticket;
 use super::state::{AcceptedJob, State};
 use crate::config::Limits;
 

@@ -7,8 +7,8 @@ use super::Core;
 use super::archive::ArchiveItem;
 use super::backlog::{PendingReply, RequestKey};
 use super::entry::{MasterChange, MasterStep, founding_frame, hello_frame, import_frame, tick_frame};
-use super::event::{Action, LogLevel, Turn};
-use super::raft::{Ticket, raft_id};
+use super::event::{Action, LogLevel, Ticket, Turn};
+use super::raft::raft_id;
 use super::state::{AcceptedJob, Membership};
 
 /// Entries that a learner may lack when it is promoted.

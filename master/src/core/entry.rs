@@ -20,8 +20,6 @@ use wire::{
     ToMaster, WallTime, WorkerStatus, Writer, bytes_text,
 };
 
-use super::state::{NewInvitation, NewToken};
-
 pub use request::*;
 
 /// The first number that is only used in the log.

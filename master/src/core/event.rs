@@ -5,7 +5,7 @@ use wire::record::{AdmittedKey, NodeRecord, StoredFile};
 use wire::{ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role, ToMaster, WallTime};
 
 use super::entry::RequestError;
-use super::raft::{Persist, Ticket};
+use raft::eraftpb::{Entry, HardState};
 
 /// An event for a master.
 #[derive(Clone, Copy, Debug)]
@@ -39,6 +39,22 @@ pub enum Event<'a> {
     /// A timer expired, or the turn ends: requests of this turn are proposed now.
     Tick,
 }
+
+/// Data to make durable before `Event::Persisted` returns the ticket. Tickets are in order.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Persist {
+    pub ticket: Ticket,
+    /// Entries to append. They replace all entries on disk from the first one's index on.
+    pub entries: Vec<Entry>,
+    /// Replaces the previous hard state.
+    pub hard_state: HardState,
+    /// Index and term of a durable snapshot that replaces the whole log on disk.
+    pub snapshot: Option<(u64, u64)>,
+}
+
+/// Identifies a `Persist`, `SaveSnapshot` or `StoreSegment` until it is done.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Ticket(pub u64);
 
 /// An action that a master requests. Actions must be performed in order.
 #[derive(Clone, PartialEq, Debug)]

@@ -11,7 +11,6 @@
 #![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 mod accept;
-pub mod access;
 mod archive;
 mod backlog;
 mod clocks;
@@ -48,8 +47,8 @@ use wire::{ClientKey, ErrorCode, Instant, JobId, Kind, PeerId, Role, Scope, Time
 use crate::config::CoreConfig;
 
 pub use ::raft::eraftpb::{Entry, HardState};
-pub use event::{Action, Event, LogLevel};
-pub use raft::{LogError, Persist, Ticket, raft_id};
+pub use event::{Action, Event, LogLevel, Persist, Ticket};
+pub use raft::{LogError, raft_id};
 pub use recovery::{RecoverError, Recovered, decode_snapshot, encode_snapshot};
 
 use archive::Archiver;
@@ -64,7 +63,7 @@ use raft::Raft;
 use reads::{PendingRead, PendingReads};
 use retention::RetentionClock;
 use snapshots::Snapshots;
-use state::{AdminEvents, State};
+use state::{AdminEvents, State, access};
 use state_hash::StateHashes;
 use succession::Succession;
 use watch::{Topic, WatchSource, Watchers};

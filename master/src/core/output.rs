@@ -11,11 +11,11 @@ use wire::{
     Duration, ErrorCode, FixedPart, Instant, JobId, NodeId, OutputRead, OutputStream, PeerId, READ_REQUEUE, ReadOutput,
 };
 
-use super::access::{may_see, name_of, owns};
 use super::event::{ErrorReply, Turn};
 use super::presence::Presence;
 use super::shares::{Owner, Shares};
-use super::state::{Caller, State};
+use super::state::access::{may_see, owns};
+use super::state::{Caller, State, name_of};
 
 /// Requests that workers have not answered. If all answers arrive at once, they take 16 MiB.
 const READS_MAX: usize = 256;

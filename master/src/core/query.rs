@@ -18,11 +18,11 @@ use wire::{
 };
 
 use super::Core;
-use super::access::{may_see, name_of, owns, refusal};
 use super::entry::RunningRange;
 use super::event::{Action, ErrorReply, Received, Turn};
 use super::raft::raft_id;
-use super::state::{AcceptedJob, AcceptedResult, Caller, JobGraph, Membership, TrackedFile, gateway_account};
+use super::state::access::{may_see, owns, refusal};
+use super::state::{AcceptedJob, AcceptedResult, Caller, JobGraph, Membership, TrackedFile, gateway_account, name_of};
 
 /// Records per answer.
 const RECORDS_MAX: u32 = 10_000;

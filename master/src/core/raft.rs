@@ -9,13 +9,13 @@ mod log;
 
 use std::collections::VecDeque;
 
-use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, HardState, Message as Step, MessageType};
+use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, Message as Step, MessageType};
 use raft::prelude::RawNode;
 use raft::{Config as RaftConfig, ReadOnlyOption, SnapshotStatus, StateRole};
 use wire::NodeId;
 use wire::limit::MIB;
 
-use super::event::{Action, Turn};
+use super::event::{Action, Persist, Ticket, Turn};
 use frame::SnapshotFile;
 pub use frame::raft_id;
 pub use log::{Log, LogError};
@@ -23,22 +23,6 @@ pub use log::{Log, LogError};
 /// Ticks without a leader after which a follower may campaign. raft-rs chooses a value between this and twice as much.
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 2;
-
-/// Data to make durable before `Event::Persisted` returns the ticket. Tickets are in order.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct Persist {
-    pub ticket: Ticket,
-    /// Entries to append. They replace all entries on disk from the first one's index on.
-    pub entries: Vec<Entry>,
-    /// Replaces the previous hard state.
-    pub hard_state: HardState,
-    /// Index and term of a durable snapshot that replaces the whole log on disk.
-    pub snapshot: Option<(u64, u64)>,
-}
-
-/// Identifies a `Persist`, `SaveSnapshot` or `StoreSegment` until it is done.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
-pub struct Ticket(pub u64);
 
 /// A `Ready` of raft-rs that is not durable yet.
 struct PendingReady {

@@ -4,7 +4,8 @@ use raft::eraftpb::{Entry, HardState};
 use wire::compress::{compress, decompress};
 use wire::{DecodeError, NodeId, Reader, Writer};
 
-use super::raft::{Log, LogError, Persist};
+use super::event::Persist;
+use super::raft::{Log, LogError};
 use super::state::State;
 
 /// The durable data of a master, from a disk or a simulated one.

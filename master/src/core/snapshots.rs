@@ -9,9 +9,9 @@ use raft::eraftpb::{ConfState, Message};
 use wire::limit::BLOCK_SIZE;
 use wire::{Duration, ErrorCode, FileId, FileRequest, FileResponse, FixedPart, Instant, JobId, Kind, NodeId};
 
-use super::event::{Action, LogLevel, Turn};
+use super::event::{Action, LogLevel, Ticket, Turn};
 use super::raft::frame::SnapshotFile;
-use super::raft::{Raft, Ticket, raft_id};
+use super::raft::{Raft, raft_id};
 use super::recovery::{decode_snapshot, encode_snapshot};
 use super::state::State;
 use crate::config::{CoreConfig, Limits};

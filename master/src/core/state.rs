@@ -3,12 +3,12 @@
 //! `State::apply` is a pure function of the state and an entry's bytes. It accepts any bytes. Masters that applied the
 //! same entries hold the same state, so time comes only from the entries' stamps.
 
+pub mod access;
 mod admin_events;
 mod archive;
 mod canceled;
 mod copies;
 mod definitions;
-mod dependencies;
 mod directory;
 mod file_use;
 mod files;
@@ -21,7 +21,6 @@ mod masters;
 mod nodes;
 mod outcome;
 mod ranges;
-mod remains;
 mod results;
 mod services;
 mod snapshot;
@@ -37,23 +36,21 @@ use wire::run::Alike;
 use wire::segment::CLASS_SEGMENT;
 use wire::{ChunkRange, ClientKey, FileId, Hash, JobId, LOST_STOPPED, Lost, NodeId, Role, StatusState, WallTime, log};
 
-use super::access;
 use super::entry::{
     AccessChange, ArchivedDefinition, ArchivedSegment, Cancel, EpochGrant, JobChange, JobShare, JobStep, LogRequest,
-    ResultBatch, split_account,
+    NewInvitation, ResultBatch, split_account,
 };
 
 pub use admin_events::{AdminEvents, describe};
 pub use canceled::CanceledRun;
-pub use copies::{JobPlacement, placed_event};
+pub use copies::placed_event;
 use definitions::Definitions;
-use dependencies::EndedChunks;
-pub use directory::{AccountDirectory, Caller, NewInvitation, NewToken, gateway_account};
+pub use directory::{AccountDirectory, Caller, gateway_account, name_of};
 pub use files::{FileTable, TrackedFile};
 use forget::DeletedJobs;
 pub use graphs::JobGraph;
-pub use job::{AcceptedJob, event_ranges};
-use job::{ChunkHolder, JobChanges};
+pub use job::{AcceptedJob, JobPlacement, event_ranges};
+use job::{ChunkHolder, EndedChunks, JobChanges};
 use job_settings::JobSettings;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};

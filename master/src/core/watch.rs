@@ -13,9 +13,9 @@ use wire::{
     Watch, WatchBatch, WatchSubject, Writer,
 };
 
-use super::access::may_see;
 use super::event::{ErrorReply, Turn};
 use super::shares::{Owner, Shares};
+use super::state::access::may_see;
 use super::state::{AcceptedJob, Caller, Epoch, State, event_ranges, placed_event};
 
 /// The events that a watcher receives.

@@ -31,6 +31,7 @@ use crate::core::{Persist, Recovered, Ticket};
 
 use super::data_dir::LOG;
 use super::journal::LedgerJournal;
+use super::load_error::LoadError;
 use super::mark::SyncMark;
 use super::snapshot;
 
@@ -55,20 +56,6 @@ const WRITE_SIZE_MAX: usize = 16 * wire::limit::MIB;
 const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// 1/`UNTOUCHED_PART` of `free_bytes_min` is never used, because a write that fails halfway would abort the master.
 const UNTOUCHED_PART: u64 = 4;
-
-/// Reports that the data of a master cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum LoadError {
-    /// Acknowledged data may be lost, so that trying again is useless.
-    #[error("{0}")]
-    Damaged(String),
-    #[error("log {}: {source}", path.display())]
-    Log { path: PathBuf, source: raft_engine::Error },
-    #[error("{}: {source}", path.display())]
-    Io { path: PathBuf, source: io::Error },
-    #[error("cannot start the disk threads: {0}")]
-    Thread(io::Error),
-}
 
 /// An event from the disk threads.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::data_dir::write_new;
-use super::disk::LoadError;
+use super::load_error::LoadError;
 
 const NAME: &str = "SYNCED";
 

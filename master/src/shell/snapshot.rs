@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 
 use super::data_dir::{numbered_files, write_new};
-use super::disk::LoadError;
+use super::load_error::LoadError;
 
 const DIR: &str = "snapshots";
 const SUFFIX: &str = ".snapshot";

@@ -10,7 +10,7 @@ use wire::{Instant, JobId};
 use super::history::History;
 use crate::client::{Acknowledgement, Client, ClientRequest};
 use crate::network::Host;
-use crate::shell::Process;
+use crate::role::Process;
 use crate::world::Machine;
 
 #[derive(Debug, Default)]

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use wire::Message;
 
 use crate::network::Host;
-use crate::shell::{Process, WorkerShell};
+use crate::role::Process;
+use crate::shell::WorkerShell;
 use crate::world::Machine;
 
 #[derive(Debug, Default)]

@@ -19,7 +19,8 @@ use super::metering;
 use super::records::Records;
 use crate::network::Host;
 use crate::process::{Ending, Journal};
-use crate::shell::{MasterShell, Process};
+use crate::role::Process;
+use crate::shell::MasterShell;
 use crate::trace;
 use crate::world::Machine;
 

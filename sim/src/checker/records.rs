@@ -7,7 +7,7 @@ use wire::record::ChunkRecord;
 use wire::segment::Segment;
 use wire::{ChunkRange, FileId, JobId};
 
-use crate::shell::Process;
+use crate::role::Process;
 use crate::world::Machine;
 
 #[derive(Debug, Default)]

@@ -13,7 +13,8 @@ use wire::{BootNonce, ChunkRange, ChunkState, Duration, Instant, JobId, Message,
 use super::history::{Effect, History};
 use crate::network::Host;
 use crate::process::{Journal, RunEntry};
-use crate::shell::{LoadBalancerShell, Process, WorkerShell};
+use crate::role::Process;
+use crate::shell::{LoadBalancerShell, WorkerShell};
 use crate::world::Machine;
 
 /// A worker that is silent for this long may be declared lost.

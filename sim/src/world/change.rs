@@ -9,9 +9,8 @@ use super::{Scheduled, World};
 use crate::client::Client;
 use crate::client::ledger_client::LedgerClient;
 use crate::network::{self, Host, LinkQuality};
-use crate::shell::{
-    self, Disk, DiskPace, Identity, LoadBalancerShell, MasterShell, Process, StorageShell, WorkerShell,
-};
+use crate::role::Process;
+use crate::shell::{self, Disk, DiskPace, Identity, LoadBalancerShell, MasterShell, StorageShell, WorkerShell};
 
 /// Shorter than any write.
 const MOMENT_US: u64 = 50;

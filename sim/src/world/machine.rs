@@ -7,7 +7,8 @@ use crate::disk::MasterDisk;
 use crate::network::Host;
 use crate::process::Journal;
 use crate::random::Random;
-use crate::shell::{Context, Disk, DiskPace, Process};
+use crate::role::Process;
+use crate::shell::{Context, Disk, DiskPace};
 
 #[derive(Debug)]
 pub struct Machine {

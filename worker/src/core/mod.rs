@@ -27,9 +27,8 @@ use wire::{
 };
 
 pub use event::{Action, Event, JobDetails, MasterAnswer, Parcel, RunEnd, SlotIndex, Take, Usage};
-pub use saves::LeftRun;
 pub use settings::{
-    JOBS_MAX, KILLS_MAX, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, ServerAddress, Settings, UNCONFIRMED_MAX,
+    JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, ServerAddress, Settings, UNCONFIRMED_MAX,
 };
 
 use assignment::Assignment;

@@ -14,22 +14,12 @@ use wire::{
 };
 
 use super::event::{Action, Parcel, SlotIndex};
+use super::settings::LeftRun;
 use super::{Timer, Worker};
 
 /// The pause between two saves of a run is at least this multiple of the last save's duration, so that saving does not
 /// slow the run down.
 const PAUSE_FACTOR: u32 = 10;
-
-/// A run that was interrupted when the worker's previous process ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct LeftRun {
-    pub job: JobId,
-    pub chunk: u32,
-    pub attempt: u32,
-    pub started_at: WallTime,
-    /// Time at which its outputs were found.
-    pub found_at: WallTime,
-}
 
 #[derive(Clone, Debug)]
 struct Save {

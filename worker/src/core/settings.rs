@@ -1,8 +1,6 @@
 //! The settings of a worker's core, and its fixed limits.
 
-use wire::{BootNonce, ClientKey, Duration, Executor, MasterAddress, NodeId, PeerId, SandboxLevel};
-
-use super::saves::LeftRun;
+use wire::{BootNonce, ClientKey, Duration, Executor, JobId, MasterAddress, NodeId, PeerId, SandboxLevel, WallTime};
 
 /// Maximum number of ended chunks with unconfirmed results. At this limit, the worker's credit is 0.
 pub const UNCONFIRMED_MAX: usize = 65_536;
@@ -21,6 +19,17 @@ pub struct ServerAddress {
     pub endpoint: String,
     /// `None` on a local socket.
     pub key: Option<ClientKey>,
+}
+
+/// A run that was interrupted when the worker's previous process ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeftRun {
+    pub job: JobId,
+    pub chunk: u32,
+    pub attempt: u32,
+    pub started_at: WallTime,
+    /// Time at which its outputs were found.
+    pub found_at: WallTime,
 }
 
 /// The identity, resources, servers and intervals of a worker.

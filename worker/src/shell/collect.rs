@@ -11,10 +11,11 @@ use std::path::{Path, PathBuf};
 use wire::SandboxLevel;
 
 use super::container;
-use super::directory::{Directory, metadata, move_away, restore_mode};
+use super::current_run::CurrentRun;
+use super::directory::{Directory, restore_mode};
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
 use super::program::ChunkRun;
-use super::slots::CurrentRun;
+use super::remove::{metadata, move_away};
 use crate::core::Take;
 use crate::directory_state::{DirState, directory_state};
 

@@ -22,7 +22,7 @@
 //! Only the identity, the cache, the volumes and the outputs of interrupted runs survive a restart. Everything else is deleted at the
 //! next start.
 
-use std::fs::{self, Metadata, Permissions};
+use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{lgetxattr, lremovexattr};
 use wire::{JobId, OutputStream};
 
-use super::remove::remove_tree;
+use super::remove::{metadata, remove_tree};
 use super::sweep::Sweeper;
 use crate::directory_state::{DEFAULT_ACL, DirState, directory_state};
 
@@ -170,28 +170,6 @@ pub(super) fn held_by_tree(path: &Path) -> u64 {
         }
     }
     held
-}
-
-/// Metadata of `path` without following symbolic links; `None` if nothing exists there.
-pub(super) fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
-    match fs::symlink_metadata(path) {
-        Ok(metadata) => Ok(Some(metadata)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Renames a file or directory. A directory without write permission gets it first, because moving a directory changes
-/// its `..` entry.
-pub(super) fn move_away(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::rename(from, to) {
-        // Not for a link: its target would be changed.
-        Err(error) if error.kind() == ErrorKind::PermissionDenied && metadata(from)?.is_some_and(|it| it.is_dir()) => {
-            fs::set_permissions(from, Permissions::from_mode(0o700))?;
-            fs::rename(from, to)
-        }
-        renamed => renamed,
-    }
 }
 
 /// Restores a directory's mode and removes its default ACL.

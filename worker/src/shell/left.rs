@@ -13,10 +13,10 @@ use wire::job::{JobBody, JobSpec};
 use wire::{DecodeError, JobId, Reader, SandboxLevel, WallTime, Writer};
 
 use super::collect::collect;
+use super::current_run::CurrentRun;
 use super::directory::Directory;
 use super::outbox::RunOutputs;
 use super::program::ChunkRun;
-use super::slots::CurrentRun;
 use crate::core::{JobDetails, LeftRun, Take};
 
 /// The file that names the run of a slot.

@@ -8,13 +8,13 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use wire::job::{PlaceholderValues, expand, replace};
+use wire::job::{JobSpec, PlaceholderValues, expand, replace};
+use wire::limit::NAME_SIZE_MAX;
 use wire::{JobId, NodeId, SessionCommand};
 
 use super::container::UnpackedImage;
 use super::directory::{Directory, place_of};
 use super::sessions::SessionStreams;
-use super::stage::program_name;
 use super::user::{HOME, NAME, UnixUser};
 use crate::core::JobDetails;
 use crate::slot::{SLOT, StartProgram, c_string};
@@ -325,6 +325,13 @@ impl Variables {
 fn thousandths(count: u64) -> String {
     let text = format!("{}.{:03}", count / 1000, count % 1000);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+/// The file name of a program that comes with its job.
+pub(super) fn program_name(spec: &JobSpec) -> &[u8] {
+    let name = spec.arguments.first().and_then(|word| word.rsplit(|byte| *byte == b'/').next());
+    name.filter(|name| !matches!(*name, b"" | b"." | b"..") && name.len() <= NAME_SIZE_MAX)
+        .unwrap_or(NAMELESS.to_bytes())
 }
 
 #[cfg(test)]

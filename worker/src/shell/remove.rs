@@ -1,7 +1,7 @@
 //! Deletes directory trees, regardless of their depth and permissions.
 
 use std::ffi::OsString;
-use std::fs::{self, Permissions};
+use std::fs::{self, Metadata, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -92,6 +92,28 @@ fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
     match removed {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
+    }
+}
+
+/// Metadata of `path` without following symbolic links; `None` if nothing exists there.
+pub(super) fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
+    match fs::symlink_metadata(path) {
+        Ok(metadata) => Ok(Some(metadata)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Renames a file or directory. A directory without write permission gets it first, because moving a directory changes
+/// its `..` entry.
+pub(super) fn move_away(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        // Not for a link: its target would be changed.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && metadata(from)?.is_some_and(|it| it.is_dir()) => {
+            fs::set_permissions(from, Permissions::from_mode(0o700))?;
+            fs::rename(from, to)
+        }
+        renamed => renamed,
     }
 }
 

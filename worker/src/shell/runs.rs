@@ -8,10 +8,10 @@ use wire::{Duration, Instant, SandboxLevel};
 
 use super::collect::{collect, collect_so_far};
 use super::container;
+use super::current_run::CurrentRun;
 use super::left::RunRecord;
 use super::outbox::RunOutputs;
 use super::program::{ChunkRun, SlotPlace, working_directory};
-use super::slots::CurrentRun;
 use super::stage::StageOrder;
 use super::user::UnixUser;
 use super::{Pending, Shell, ShellError};

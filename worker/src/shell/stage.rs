@@ -16,8 +16,7 @@ use std::time::UNIX_EPOCH;
 use content::{Cached, FetchError, Fetching, NeededData, SEALED_AT, Wanted};
 use node::channel;
 use node::channel::Outbox;
-use wire::job::JobSpec;
-use wire::limit::{BLOCK_SIZE, MIB, NAME_SIZE_MAX};
+use wire::limit::{BLOCK_SIZE, MIB};
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::tree::{EntryTime, SIZE_MAX};
 use wire::{ChunkRange, Duration, EntryKind, FileAddress, FileId, Hash, JobId, SandboxLevel};
@@ -27,7 +26,7 @@ use super::container::Images;
 use super::directory::{Directory, place_of};
 use super::input_tree;
 use super::masters::MasterQueries;
-use super::program::ChunkRun;
+use super::program::{ChunkRun, program_name};
 use super::remove::remove_tree;
 use super::storage::StorageList;
 use super::user::{give, owner_of_inputs};
@@ -47,9 +46,6 @@ const ORDERS_MAX: usize = crate::core::JOBS_MAX;
 /// Total size of the inputs that are fetched before the job's first chunk starts, in bytes. Larger ones are fetched
 /// while it runs.
 const AWAITED_TOTAL_MAX: u64 = 64 * MIB as u64;
-/// Name of a program whose command does not have one.
-const NAMELESS: &[u8] = b"program";
-
 /// An order to the stager threads.
 pub(super) enum StageOrder {
     Job(Arc<JobDetails>),
@@ -510,10 +506,4 @@ fn copy_range(from: &Cached, offset: u64, end: u64, to: &mut dyn Write) -> io::R
         at += size as u64;
     }
     Ok(())
-}
-
-/// The file name of a program that comes with its job.
-pub(super) fn program_name(spec: &JobSpec) -> &[u8] {
-    let name = spec.arguments.first().and_then(|word| word.rsplit(|byte| *byte == b'/').next());
-    name.filter(|name| !matches!(*name, b"" | b"." | b"..") && name.len() <= NAME_SIZE_MAX).unwrap_or(NAMELESS)
 }

@@ -7,8 +7,7 @@ use std::{fs, io, thread};
 
 use node::channel::{self, Orders};
 
-use super::directory::move_away;
-use super::remove::remove_tree;
+use super::remove::{move_away, remove_tree};
 
 /// Trees that may be queued for deletion. Further trees are deleted by the caller.
 const WAITING_MAX: usize = 1024;

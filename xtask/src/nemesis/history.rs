@@ -4,12 +4,18 @@
 //! not have a smaller index, and everything that refers to the same entry must agree.
 
 use super::fault::Fault;
-use super::journal::Journal;
+use super::journal::{Journal, Start};
 use crate::Result;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Further errors are not reported.
 const ERRORS_MAX: usize = 20;
+
+/// A worker may lose the results of this time before a fault, so that their chunks run again.
+const LOST_RESULTS_US: u64 = 5_000_000;
+
+/// A worker may run chunks that others have taken over for this time after a fault.
+const OBSOLETE_RUNS_US: u64 = 10_000_000;
 
 /// An answer. All times are microseconds of one clock.
 #[derive(Clone, Copy, Debug)]
@@ -215,7 +221,7 @@ impl<'a> History<'a> {
         self.check_jobs(&mut errors);
         self.check_replies(&mut errors);
         self.check_ledger(&mut errors);
-        self.journal.check(self, &mut errors);
+        self.check_starts(&mut errors);
         for (file, what) in self.reads.iter().filter(|(_, what)| *what != "right") {
             errors.push(format!("wrong content of the stored file {file}: {what}"));
         }
@@ -384,6 +390,37 @@ fn chunk_results(results: &str) -> Vec<[&str; 3]> {
         std::array::from_fn(|_| parts.next().unwrap_or_default())
     };
     results.split(',').map(parts).collect()
+}
+
+impl History<'_> {
+    /// Checks that each finished chunk ran as the attempt in its result, and that no chunk ran twice unless its worker had a
+    /// fault.
+    pub(super) fn check_starts(&self, errors: &mut Vec<String>) {
+        let chunks = self.journal.chunks();
+        let mut jobs: Vec<&str> = chunks.keys().map(|(job, _)| *job).collect();
+        jobs.dedup();
+        for job in jobs {
+            for (chunk, attempt) in self.finished(job) {
+                let starts = chunks.get(&(job, chunk)).map_or(&[][..], Vec::as_slice);
+                if !starts.iter().any(|start| start.attempt == attempt) {
+                    errors.push(format!(
+                        "chunk {chunk} of {job} has a result of attempt {attempt}, but ran as {starts:?}"
+                    ));
+                }
+                let is_excused = |start: &&&Start| self.faults.iter().any(|fault| excuses(fault, start, self));
+                if starts.iter().filter(|start| !is_excused(start)).count() > 1 {
+                    errors.push(format!("chunk {chunk} of {job} ran again without a fault: {starts:?}"));
+                }
+            }
+        }
+    }
+}
+
+/// True if the fault may have caused another run of this chunk.
+fn excuses(fault: &Injection, start: &Start, history: &History) -> bool {
+    let has_hit = fault.targets.iter().any(|name| history.nodes.get(name) == Some(&start.node));
+    let from = fault.begun.saturating_sub(LOST_RESULTS_US);
+    has_hit && (from..fault.ended.saturating_add(OBSOLETE_RUNS_US)).contains(&start.at)
 }
 
 #[cfg(test)]

@@ -1,23 +1,17 @@
 //! Which chunks ran, when and where, according to the chunks themselves: each adds a line to the journal as soon as it starts.
 
-use super::history::{History, Injection};
 use crate::Result;
 use std::collections::BTreeMap;
 
-/// A worker may lose the results of this time before a fault, so that their chunks run again.
-const LOST_RESULTS_US: u64 = 5_000_000;
-/// A worker may run chunks that others have taken over for this time after a fault.
-const OBSOLETE_RUNS_US: u64 = 10_000_000;
-
 /// One start of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct Start<'a> {
+pub(super) struct Start<'a> {
     /// Microseconds, of the same clock as in the history, with a precision of 10 ms.
-    at: u64,
+    pub(super) at: u64,
     job: &'a str,
     chunk: &'a str,
-    attempt: &'a str,
-    node: &'a str,
+    pub(super) attempt: &'a str,
+    pub(super) node: &'a str,
 }
 
 /// All starts, ordered by time.
@@ -60,46 +54,18 @@ impl<'a> Journal<'a> {
         self.chunks().values().map(|starts| starts.len() - 1).sum()
     }
 
-    fn chunks(&self) -> BTreeMap<(&'a str, &'a str), Vec<&Start<'a>>> {
+    pub(super) fn chunks(&self) -> BTreeMap<(&'a str, &'a str), Vec<&Start<'a>>> {
         let mut chunks: BTreeMap<_, Vec<&Start>> = BTreeMap::new();
         for start in &self.starts {
             chunks.entry((start.job, start.chunk)).or_default().push(start);
         }
         chunks
     }
-
-    /// Checks that each finished chunk ran as the attempt in its result, and that no chunk ran twice unless its worker had a
-    /// fault.
-    pub(super) fn check(&self, history: &History, errors: &mut Vec<String>) {
-        let chunks = self.chunks();
-        let mut jobs: Vec<&str> = chunks.keys().map(|(job, _)| *job).collect();
-        jobs.dedup();
-        for job in jobs {
-            for (chunk, attempt) in history.finished(job) {
-                let starts = chunks.get(&(job, chunk)).map_or(&[][..], Vec::as_slice);
-                if !starts.iter().any(|start| start.attempt == attempt) {
-                    errors.push(format!(
-                        "chunk {chunk} of {job} has a result of attempt {attempt}, but ran as {starts:?}"
-                    ));
-                }
-                let is_excused = |start: &&&Start| history.faults.iter().any(|fault| excuses(fault, start, history));
-                if starts.iter().filter(|start| !is_excused(start)).count() > 1 {
-                    errors.push(format!("chunk {chunk} of {job} ran again without a fault: {starts:?}"));
-                }
-            }
-        }
-    }
-}
-
-/// True if the fault may have caused another run of this chunk.
-fn excuses(fault: &Injection, start: &Start, history: &History) -> bool {
-    let has_hit = fault.targets.iter().any(|name| history.nodes.get(name) == Some(&start.node));
-    let from = fault.begun.saturating_sub(LOST_RESULTS_US);
-    has_hit && (from..fault.ended.saturating_add(OBSOLETE_RUNS_US)).contains(&start.at)
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::history::History;
     use super::*;
 
     const HISTORY: &str = "node n1 worker1\nnode n2 worker2\nsubmit 0 10 1 1 a 1 2\nharm 20000000 kill-worker worker1\n\
@@ -107,8 +73,8 @@ mod tests {
     const JOURNAL: &str = "19.98 a 0 1 n2\n19.99 a 1 1 n1\n25.5 a 1 2 n2\n";
 
     fn errors(history: &str, journal: &str) -> usize {
-        let (history, mut errors) = (History::parse(history, "").unwrap(), Vec::new());
-        Journal::parse(journal).unwrap().check(&history, &mut errors);
+        let (history, mut errors) = (History::parse(history, journal).unwrap(), Vec::new());
+        history.check_starts(&mut errors);
         errors.len()
     }
 

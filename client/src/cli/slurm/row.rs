@@ -56,7 +56,7 @@ fn state_of(chunk: &ChunkRecord) -> SlurmState {
         ChunkState::Running => "R",
         ChunkState::Finished => "CD",
         ChunkState::Canceled | ChunkState::Aborted => "CA",
-        ChunkState::Failed => match shape::cause(chunk) {
+        ChunkState::Failed => match client::reason::cause(chunk) {
             Some("timeout") => "TO",
             Some("oom") => "OOM",
             Some("worker_lost") => "NF",

@@ -7,11 +7,9 @@ use wire::job::{JobBody, JobControl, JobSpec};
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Seal, StoredFile};
 use wire::run::Run;
 use wire::{
-    BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, JobId, Lost, NodeId, PinFile, StatusState,
-    WallTime,
+    BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, JobId, Lost, NodeId, PinFile, Role, Scope,
+    StatusState, WallTime,
 };
-
-use super::super::state::{NewInvitation, NewToken};
 
 /// A request in a log entry.
 #[derive(Clone, PartialEq, Debug)]
@@ -163,6 +161,29 @@ pub enum MasterStep {
 pub struct NodeChange {
     pub node: NodeId,
     pub step: NodeStep,
+}
+
+/// An invitation to create.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NewInvitation {
+    /// 0 = the operators, for nodes that serve all accounts.
+    pub account: u64,
+    pub key: ClientKey,
+    pub role: Role,
+    pub uses: u32,
+    pub seconds: u64,
+}
+
+/// An access token to create.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewToken {
+    /// 0 = the operators.
+    pub account: u64,
+    pub key: ClientKey,
+    pub scope: Scope,
+    /// 0 = it never expires.
+    pub seconds: u64,
+    pub note: String,
 }
 
 /// A change of who may use the cluster.

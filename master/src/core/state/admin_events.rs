@@ -7,9 +7,9 @@ use std::collections::VecDeque;
 use wire::record::EventRecord;
 use wire::{DecodeError, JobId, Reader, WallTime, Writer};
 
-use super::super::access::name_of;
 use super::super::entry::{AccessChange, LogRequest, MasterStep, NodeStep};
 use super::State;
+use super::directory::name_of;
 
 /// Maximum number of events to keep.
 const EVENTS_MAX: usize = 1_000;

@@ -19,7 +19,7 @@ use wire::{
 };
 
 use super::super::entry::submit_of;
-use super::job::JobChanges;
+use super::job::{JobChanges, JobPlacement};
 use super::{AcceptedJob, AcceptedResult, AppliedEntry, RequestOutcome, State};
 
 /// Maximum number of a job's chunks that testers run again.
@@ -31,14 +31,6 @@ pub(super) const COMPARED_MAX: u64 = 1_000_000;
 
 /// Ledger blocks without a heartbeat after which chunks are decided without that worker.
 const SILENCE_MAX: u64 = 10;
-
-/// The nodes on which a job may run.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct JobPlacement {
-    pub nodes: BTreeSet<NodeId>,
-    /// True if these nodes start no other job while this one is live.
-    pub is_exclusive: bool,
-}
 
 /// The outcome of a chunk in one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

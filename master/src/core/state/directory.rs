@@ -11,6 +11,7 @@ use wire::event::{JobOwner, USER_ID_FIRST};
 use wire::record::{AccountRecord, AdmittedKey, KeyRecord};
 use wire::{ClientKey, DecodeError, KeyKind, NodeId, Reader, Role, Scope, WallTime, Writer};
 
+use super::super::entry::{NewInvitation, NewToken};
 use super::outcome::{Changed, RequestOutcome};
 
 const ACCOUNTS_MAX: u32 = 29_999;
@@ -90,27 +91,9 @@ struct DirectoryAccount {
     unix_user: Option<(u32, String)>,
 }
 
-/// An invitation to create.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NewInvitation {
-    /// 0 = the operators, for nodes that serve all accounts.
-    pub account: u64,
-    pub key: ClientKey,
-    pub role: Role,
-    pub uses: u32,
-    pub seconds: u64,
-}
-
-/// An access token to create.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewToken {
-    /// 0 = the operators.
-    pub account: u64,
-    pub key: ClientKey,
-    pub scope: Scope,
-    /// 0 = it never expires.
-    pub seconds: u64,
-    pub note: String,
+/// The name of an account in messages.
+pub fn name_of(account: u64) -> String {
+    if account == 0 { "an operator".into() } else { Name(account).to_string() }
 }
 
 /// The account of the gateways. Its only extra right is to look up the owner of a token.

@@ -3,6 +3,9 @@
 //! Each chunk accepts one result, and the first one in the log wins. The cost of every operation depends on the number
 //! of ranges, not of chunks, so that a job of billions of chunks is cheap until they run.
 
+mod dependencies;
+mod remains;
+
 use std::collections::BTreeSet;
 
 use wire::job::{Input, JobBody, JobControl, JobSpec};
@@ -15,13 +18,13 @@ use wire::{DecodeError, FixedPart, Hash, Reader, SubmitJob, ToMaster, Writer, ev
 
 use super::super::entry::{RequestError, RunningRange, Submit};
 use super::canceled::{CanceledRun, CanceledRuns};
-use super::copies::JobPlacement;
-use super::dependencies::{Dependencies, EndedChunks, Settled};
 use super::job_settings::JobSettings;
 use super::ranges::{decode_ranges, encode_ranges};
-use super::remains::Remains;
 use super::results::ResultRuns;
 use super::tries::{Tries, TryMap};
+pub use dependencies::EndedChunks;
+use dependencies::{Dependencies, Settled};
+use remains::Remains;
 
 /// Ranges per event, so that an event fits into a frame.
 const EVENT_RANGES_MAX: usize = 65_536;
@@ -102,6 +105,14 @@ pub struct ChunkHolder {
     pub worker: NodeId,
     pub boot: BootNonce,
     pub attempt_max: u32,
+}
+
+/// The nodes on which a job may run.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct JobPlacement {
+    pub nodes: BTreeSet<NodeId>,
+    /// True if these nodes start no other job while this one is live.
+    pub is_exclusive: bool,
 }
 
 /// How a request changed the chunks of one job.

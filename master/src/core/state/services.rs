@@ -9,7 +9,7 @@ use wire::job::{Input, JobBody, JobSpec, Service, Volume};
 use wire::{FileId, FixedPart, Hash, JobId, JobState, NodeId, SubmitJob, WallTime};
 
 use super::super::entry::submit_of;
-use super::copies::JobPlacement;
+use super::job::JobPlacement;
 use super::{AppliedEntry, State};
 
 /// The lowest port for containers. The operating system picks ephemeral ports from a higher range.

@@ -9,7 +9,7 @@ use wire::job::Dependency;
 use wire::{DependencyKind, JobId, WallTime, bytes_text};
 
 use super::super::entry::Submit;
-use super::dependencies::EndedChunks;
+use super::job::EndedChunks;
 use super::{AcceptedJob, AppliedEntry, Changed, JobSettings, RequestOutcome, State};
 
 impl State {

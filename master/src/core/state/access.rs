@@ -7,8 +7,8 @@ use ledger::{Kind, Name, SignedCommand};
 use wire::record::NodeRecord;
 use wire::{ClientKey, JobId, PIN_DELETE, Role, Scope};
 
-use super::entry::{AccessChange, Cancel, JobChange, JobStep, LogRequest, NodeStep, Submit};
-use super::state::{AcceptedJob, Caller, RequestOutcome, State};
+use super::super::entry::{AccessChange, Cancel, JobChange, JobStep, LogRequest, NodeStep, Submit};
+use super::{AcceptedJob, Caller, RequestOutcome, State, name_of};
 
 /// Refuses a request that the holder of this key may not make. `key` is zero for nodes and operators.
 pub fn check(state: &State, key: ClientKey, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
@@ -172,11 +172,6 @@ fn check_owner(state: &State, account: u64, job: JobId) -> Result<(), RequestOut
         // A job that does not exist is refused later, in the same way.
         Some(_) | None => Ok(()),
     }
-}
-
-/// The name of an account in messages.
-pub fn name_of(account: u64) -> String {
-    if account == 0 { "an operator".into() } else { Name(account).to_string() }
 }
 
 fn check_id(state: &State, account: u64, id: JobId) -> Result<(), RequestOutcome> {

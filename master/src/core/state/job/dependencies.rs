@@ -6,7 +6,7 @@
 use wire::job::Dependency;
 use wire::{ChunkRange, ChunkSet, ChunkState, DecodeError, DependencyKind, JobId, JobState, Reader, Writer};
 
-use super::job::{AcceptedJob, JobChanges, TERMINAL};
+use super::{AcceptedJob, JobChanges, TERMINAL};
 
 /// The dependencies of a job that are still open.
 #[derive(Clone, PartialEq, Debug, Default)]

@@ -10,8 +10,8 @@ use wire::result::ChunkResult;
 use wire::run::{Alike, Run};
 use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, NodeId, Reader, Writer};
 
-use super::job::AcceptedJob;
-use super::results::{AcceptedResult, ResultRuns};
+use super::super::results::{AcceptedResult, ResultRuns};
+use super::AcceptedJob;
 
 /// Maximum memory for the remains of one job, in bytes. Further remains are dropped.
 const BYTES_MAX: u64 = 16 << 20;

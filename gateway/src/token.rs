@@ -1,0 +1,29 @@
+//! Access tokens and their owners.
+
+use std::fmt;
+
+use client::key::Secret;
+use ledger::Name;
+use wire::{Scope, WallTime};
+
+/// An access token: the secret key of the connections that act for its owner.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AccessToken(pub Secret);
+
+impl fmt::Debug for AccessToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Token")
+    }
+}
+
+/// The owner of a token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TokenOwner {
+    pub account: Name,
+    /// True if the token acts for the operators.
+    pub is_operator: bool,
+    pub scope: Scope,
+    /// Zero = never.
+    pub ends_at: WallTime,
+    pub token: AccessToken,
+}
