@@ -218,7 +218,7 @@ impl Ledger {
 
     /// Completes an input that changed the ledger.
     pub(crate) fn applied(&mut self, input: LedgerInput<'_>, reply: Reply) -> Applied {
-        let record = self.record(input, &reply.encode());
+        let record = self.record(input, &reply.encode_without_message());
         Applied { reply, events: std::mem::take(&mut self.events), record }
     }
 

@@ -1,7 +1,6 @@
 //! The reply to a command.
 //!
-//! Replies are part of the ledger's hash and of its snapshots, texts included. Changing the message of a rejection that
-//! `Ledger::apply` writes to the journal makes the replay of older journals fail.
+//! Replies are part of the ledger's hash, except for the messages of rejections: these may be reworded.
 
 use std::borrow::Cow;
 
@@ -75,9 +74,18 @@ type PackedReply = (bool, bool, u64, u64, u64, String, String, Vec<u8>);
 
 impl Reply {
     pub fn encode(&self) -> Vec<u8> {
-        let (code, message, result) = match &self.outcome {
-            Ok(result) => ("", "", result.as_slice()),
-            Err(Rejection { code, message }) => (code.as_ref(), message.as_str(), &[][..]),
+        self.encode_with(self.outcome.as_ref().err().map_or("", |rejection| &rejection.message))
+    }
+
+    /// The encoding that goes into the ledger's hash.
+    pub(crate) fn encode_without_message(&self) -> Vec<u8> {
+        self.encode_with("")
+    }
+
+    fn encode_with(&self, message: &str) -> Vec<u8> {
+        let (code, result) = match &self.outcome {
+            Ok(result) => ("", result.as_slice()),
+            Err(rejection) => (rejection.code.as_ref(), &[][..]),
         };
         let Self { is_replayed, height, epoch, seq, ref outcome } = *self;
         pack(&(outcome.is_err(), is_replayed, height, epoch, seq, code, message, result))
@@ -89,5 +97,20 @@ impl Reply {
             borsh::from_slice(bytes).ok()?;
         let outcome = if is_rejected { Err(Rejection { code: code.into(), message }) } else { Ok(result) };
         Some(Self { is_replayed, height, epoch, seq, outcome })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_covers_the_code_of_a_rejection_but_not_its_message() {
+        let hashed = |code, message| {
+            let outcome = Err(Rejection::new(code, message));
+            Reply { is_replayed: false, height: 1, epoch: 2, seq: 3, outcome }.encode_without_message()
+        };
+        assert_eq!(hashed("overdrawn", "too little"), hashed("overdrawn", "the balance is too low"));
+        assert_ne!(hashed("overdrawn", "too little"), hashed("not_authorized", "too little"));
     }
 }

@@ -33,8 +33,7 @@ impl Epoch {
 
 /// The outcome of one request in an entry, which the leader turns into a reply.
 ///
-/// Outcomes are part of the hash chain, including the texts of refusals. A changed text makes masters of different
-/// versions disagree if such a refusal occurs while an entry is applied.
+/// Outcomes are part of the hash chain, except for their texts: masters of different versions may word them differently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestOutcome {
     /// The job is in the log, because of this request or an earlier one.
@@ -97,13 +96,15 @@ impl RequestOutcome {
         match self {
             Self::Accepted { job, number, index } => to.raw(&[1]).plain(job).varint(*number).varint(*index),
             Self::Changed { changed } => to.raw(&[2]).varint(*changed),
-            Self::ExistsDifferent { detail } => to.raw(&[3]).string(detail.as_bytes()),
+            Self::ExistsDifferent { .. } => to.raw(&[3]),
             Self::UnknownJob { job } => to.raw(&[4]).plain(job),
             Self::UnknownFile { file } => to.raw(&[7]).plain(file),
             Self::NeededFile { file } => to.raw(&[8]).plain(file),
             Self::StaleEpoch { current } => to.raw(&[5]).varint(*current),
-            Self::Replied { reply, hash } => to.raw(&[9]).string(reply).raw(hash),
-            Self::Refused(error) => to.raw(&[6]).string(error.to_string().as_bytes()),
+            Self::Replied { hash, .. } => to.raw(&[9]).raw(hash),
+            Self::Refused(RequestError::Malformed(_)) => to.raw(&[6]),
+            Self::Refused(RequestError::Rule(_)) => to.raw(&[10]),
+            Self::Refused(RequestError::NotAllowed(_)) => to.raw(&[11]),
         };
     }
 }
@@ -116,5 +117,17 @@ impl AppliedEntry<'_> {
         self.outcomes.iter().for_each(|outcome| outcome.encode(&mut to));
         self.events.iter().for_each(|event| event.encode(&mut to));
         content::hash_bytes(&to.bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_chain_covers_the_kind_of_a_refusal_but_not_its_text() {
+        let chain = |outcome| AppliedEntry { outcomes: vec![outcome], ..Default::default() }.chained(Hash::NIL, b"");
+        assert_eq!(chain(RequestOutcome::refused("too late")), chain(RequestOutcome::refused("the job has ended")));
+        assert_ne!(chain(RequestOutcome::refused("too late")), chain(RequestOutcome::not_allowed("too late")));
     }
 }

@@ -1,4 +1,6 @@
 //! Reserved containers. Each runs as a job that is placed on its node and restarted whenever it fails.
+//!
+//! The messages of results are data of the ledger. Masters that word them differently cannot run in one group.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -10,7 +10,7 @@ use super::definitions::Definitions;
 use super::{AcceptedJob, AccountDirectory, AdminEvents, DeletedJobs, Epoch, FileTable, JobGraph, Membership, State};
 
 /// Version of the layout: the first byte.
-const VERSION: u8 = 15;
+const VERSION: u8 = 16;
 
 /// Upper bound of all counters. No cluster reaches it, and counting on from it cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
