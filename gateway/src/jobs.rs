@@ -108,7 +108,7 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
         }
     };
     if let (Some([]), Some(state)) = (chunks.as_deref(), call.query.get("state")) {
-        return Err(ClientError::NotFound(format!("job {} has no chunk that is {state}", job.number)).into());
+        return Err(ClientError::NotFound(format!("job {} has no {state} chunks", job.number)).into());
     }
     let mut again = connection.again(&job, chunks.as_deref(), false)?;
     if let Some(key) = call.idempotency_key() {
