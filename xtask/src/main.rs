@@ -40,7 +40,7 @@ fn main() -> ExitCode {
         ["mutants", ref options @ ..] => mutants::mutants(options),
         ["nemesis", ref options @ ..] => nemesis::nemesis(options),
         ["nemesis-inside", ref options @ ..] => nemesis::run_inside(options),
-        ["setup"] => setup::setup(),
+        ["setup"] => setup::toolchain().and_then(|()| setup::packages()),
         ["screenshot"] => screenshot::screenshot(),
         ["wire-doc"] => test::wire_doc(),
         ["help" | "--help" | "-h"] => {
@@ -66,9 +66,13 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a directory of the repository")
 }
 
+fn own_path() -> Result<PathBuf> {
+    std::env::current_exe().map_err(|error| format!("cannot get the path of this program: {error}"))
+}
+
 /// Cargo's target directory. This program is in the directory of a profile there.
 fn target() -> Result<PathBuf> {
-    let program = std::env::current_exe().map_err(|error| format!("cannot get the path of this program: {error}"))?;
+    let program = own_path()?;
     program.ancestors().nth(2).map(Path::to_owned).ok_or(format!("{} is not in a target directory", program.display()))
 }
 
@@ -79,11 +83,28 @@ fn command(program: &str, arguments: &[&str]) -> Command {
     command
 }
 
+/// Cargo with the settings that are fastest for a build of everything: not incremental, and few codegen units.
+fn cargo(arguments: &str) -> Command {
+    let mut cargo = command("cargo", &arguments.split(' ').collect::<Vec<_>>());
+    cargo.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_CODEGEN_UNITS", "4");
+    cargo
+}
+
+fn line_of(command: &Command) -> String {
+    let words = std::iter::once(command.get_program()).chain(command.get_args()).map(|word| word.to_string_lossy());
+    words.collect::<Vec<_>>().join(" ")
+}
+
 /// Prints a command and runs it in the root of the repository, in this terminal.
 fn run(program: &str, arguments: &[&str]) -> Result {
-    let line = format!("{program} {}", arguments.join(" "));
+    execute(&mut command(program, arguments))
+}
+
+/// Prints a command and runs it in this terminal.
+fn execute(command: &mut Command) -> Result {
+    let line = line_of(command);
     eprintln!("+ {line}");
-    let status = command(program, arguments).status().map_err(|error| format!("cannot start {program}: {error}"))?;
+    let status = command.status().map_err(|error| format!("cannot start `{line}`: {error}"))?;
     if status.success() { Ok(()) } else { Err(format!("`{line}` failed ({status})")) }
 }
 
@@ -94,8 +115,7 @@ fn output(program: &str, arguments: &[&str]) -> Result<String> {
 
 /// Runs a command and returns its standard output.
 fn output_of(command: &mut Command) -> Result<String> {
-    let words = std::iter::once(command.get_program()).chain(command.get_args()).map(|word| word.to_string_lossy());
-    let line = words.collect::<Vec<_>>().join(" ");
+    let line = line_of(command);
     let output = command.output().map_err(|error| format!("cannot start `{line}`: {error}"))?;
     if !output.status.success() {
         let errors = String::from_utf8_lossy(&output.stderr);

@@ -6,7 +6,7 @@
 
 mod table;
 
-use crate::{Result, read, root, run, target, tidy};
+use crate::{Result, cargo, execute, read, root, target, tidy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -117,13 +117,9 @@ fn build() -> Result<PathBuf> {
     for file in ["Cargo.toml", "Cargo.lock"] {
         write_changed(&copy.join(file), &read(file)?)?;
     }
-    let (manifest, folder) = (copy.join("Cargo.toml"), target.to_string_lossy());
     // The same packages and kinds of targets as in `cargo xtask test`, so that dependencies have the same features.
     let build = "build --profile test --workspace --bin sim --example wire_doc --manifest-path";
-    let mut arguments: Vec<&str> = build.split(' ').collect();
-    let manifest = manifest.to_string_lossy();
-    arguments.extend([&*manifest, "--target-dir", &*folder]);
-    run("cargo", &arguments)?;
+    execute(cargo(build).arg(copy.join("Cargo.toml")).arg("--target-dir").arg(&target))?;
     Ok(target.join("debug/sim"))
 }
 

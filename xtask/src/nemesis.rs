@@ -77,7 +77,7 @@ pub(crate) fn nemesis(options: &[&str]) -> Result {
     };
     // An interrupted run leaves it.
     remove_dir()?;
-    let xtask = std::env::current_exe().map_err(|error| format!("cannot get the path of this program: {error}"))?;
+    let xtask = crate::own_path()?;
     let status = Command::new("unshare").arg("--mount").arg(xtask).arg("nemesis-inside").args(options).status();
     let status = status.map_err(|error| format!("cannot start unshare: {error}"))?;
     if status.success() { remove_dir() } else { remove_dir().and(Err("nemesis failed".into())) }

@@ -33,9 +33,14 @@ const PACKAGES: &[&str] = &[
 /// Pins schemathesis, which tests the REST API against its OpenAPI description, and all its dependencies.
 const SCHEMATHESIS: &str = "client/tests/cluster/requirements.txt";
 
-pub(crate) fn setup() -> Result {
+/// Installs the Debian and Python packages. Clippy and tidy need none of them.
+pub(crate) fn packages() -> Result {
     install(&[PACKAGES, BROWSER].concat())?;
-    python_packages("schemathesis", SCHEMATHESIS)?;
+    python_packages("schemathesis", SCHEMATHESIS).map(drop)
+}
+
+/// Installs clippy, rustfmt and nextest.
+pub(crate) fn toolchain() -> Result {
     for (command, component) in [("clippy", "clippy"), ("fmt", "rustfmt")] {
         if output("cargo", &[command, "--version"]).is_err() {
             run("rustup", &["component", "add", component])?;

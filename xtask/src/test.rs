@@ -1,27 +1,52 @@
 //! `cargo xtask test`: the tests, quick checks first. `cargo xtask tools`, `cargo xtask wire-doc`.
 
-use crate::{Result, is_root, mutants, nemesis, output, root, run, setup, target, tidy, write};
+use crate::{
+    Result, cargo, command, execute, is_root, nemesis, output, own_path, root, run, setup, target, tidy, write,
+};
 
 pub(crate) fn test() -> Result {
-    setup::setup()?;
-    tidy::tidy()?;
-    // One profile for all, so that nothing is built twice. Tests of clusters start the programs that are built here.
-    let clippy = ["clippy", "--locked", "--workspace", "--all-targets", "--profile", "test", "--", "-D", "warnings"];
-    run("cargo", &clippy)?;
+    setup::toolchain()?;
+    together(setup::packages, || {
+        tidy::tidy()?;
+        // One profile for all, so that nothing is built twice.
+        execute(&mut cargo("clippy --locked --workspace --all-targets --profile test -- -D warnings"))
+    })?;
     build()?;
-    mutants::mutants(&[])?;
-    if is_root()? {
-        let programs = target()?.join("debug");
-        nemesis::nemesis(&["--seconds", "60", "--programs", &programs.to_string_lossy()])?;
-    } else {
+    // The tests are built first, so that nextest does not wait for the build of the mutants.
+    let list = target()?.join("tests.json").to_string_lossy().into_owned();
+    together(run_nemesis, || build_tests(&list))?;
+    // Tests of clusters wait much of the time. The mutants get only the CPU time that they leave.
+    let mutants = || execute(command("nice", &["-n", "19"]).arg(own_path()?).arg("mutants"));
+    together(mutants, || run("cargo", &["nextest", "run", "--binaries-metadata", &list]))
+}
+
+fn run_nemesis() -> Result {
+    if !is_root()? {
         eprintln!("skipping nemesis: only root can create its networks and disks");
+        return Ok(());
     }
-    run("cargo", &["nextest", "run", "--locked", "--workspace"])
+    nemesis::nemesis(&["--seconds", "60", "--programs", &target()?.join("debug").to_string_lossy()])
+}
+
+/// Builds the test programs, and lists them in the file `list`.
+fn build_tests(list: &str) -> Result {
+    let file = std::fs::File::create(list).map_err(|error| format!("cannot write {list}: {error}"))?;
+    execute(cargo("nextest list --locked --workspace --list-type binaries-only --message-format json").stdout(file))
+}
+
+/// Runs two steps at the same time, and returns the errors of both.
+fn together(one: impl FnOnce() -> Result + Send, other: impl FnOnce() -> Result) -> Result {
+    let results = std::thread::scope(|scope| {
+        let one = scope.spawn(one);
+        [other(), one.join().expect("no step panics")]
+    });
+    let errors: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 
 /// Builds the programs that the tests start. The same options each time, or cargo would build the dependencies again.
 fn build() -> Result {
-    run("cargo", &["build", "--locked", "--workspace", "--bins", "--examples", "--profile", "test"])
+    execute(&mut cargo("build --locked --workspace --bins --examples --profile test"))
 }
 
 /// Pins the tools that drive Slurm, scikit-learn, the generators of API clients, and all their dependencies.
