@@ -42,11 +42,13 @@ impl Replay {
             (None, _) | (Some(_), LedgerInput::Genesis(_)) => return Err(JournalError::Different { number }),
             (Some(ledger), LedgerInput::Command(command)) => drop(ledger.apply(&command, epoch_us)),
             (Some(ledger), LedgerInput::Tick) => drop(ledger.tick(epoch_us)),
-            (Some(ledger), LedgerInput::Heard(workers)) => drop(ledger.on_worker_heartbeats(&workers, epoch_us)),
+            (Some(ledger), LedgerInput::WorkerHeartbeats(workers)) => {
+                drop(ledger.on_worker_heartbeats(&workers, epoch_us))
+            }
             (Some(ledger), LedgerInput::NodeJoined(name, node)) => drop(ledger.bind_own_node(name, node, epoch_us)),
             (Some(ledger), LedgerInput::Compared(address, chunks)) => drop(ledger.compare(address, &chunks, epoch_us)),
             (Some(ledger), LedgerInput::AgreementEnded(address)) => drop(ledger.end_agreement(address, epoch_us)),
-            (Some(ledger), LedgerInput::ContainersHeard(running)) => {
+            (Some(ledger), LedgerInput::ContainerHeartbeats(running)) => {
                 drop(ledger.on_container_heartbeats(&running, epoch_us))
             }
             (Some(ledger), LedgerInput::WorkloadReported(at, state, message, data)) => {

@@ -27,7 +27,7 @@ pub enum LedgerInput<'a> {
     /// The masters stored the rows of a shard in a file.
     ShardStored(StoredShard),
     /// These workers of the market are up.
-    Heard(Vec<Name>),
+    WorkerHeartbeats(Vec<Name>),
     /// This node joined the cluster with the account's invitation.
     NodeJoined(Name, [u8; 16]),
     /// The outputs of accounts that run the job of an agreement were compared.
@@ -35,7 +35,7 @@ pub enum LedgerInput<'a> {
     /// The job of an agreement has ended.
     AgreementEnded(Address),
     /// These reserved containers are running.
-    ContainersHeard(Vec<WorkloadId>),
+    ContainerHeartbeats(Vec<WorkloadId>),
     /// The result of a reserved workload: its state, a message, and data in JSON.
     WorkloadReported(WorkloadId, ResultState, Cow<'a, str>, Cow<'a, str>),
 }

@@ -76,7 +76,7 @@ fn check_pattern(option: &str, values: &[OsString], command: &[OsString]) -> Res
     let Some(pattern) = pattern::of_files(&files) else { return Ok(()) };
     let mut meant = vec![option.to_owned(), quoted(pattern), "--".to_owned()];
     meant.extend(rest.iter().skip(usize::from(is_separated)).map(quoted));
-    let message = format!("{option} takes one value, but the shell has replaced a pattern by {} files", files.len());
+    let message = format!("{option} takes one value, but the shell expanded a pattern to {} files", files.len());
     Err(Failure::usage(message).hint(format!("Quote the pattern: {}", meant.join(" "))))
 }
 
@@ -291,7 +291,7 @@ mod tests {
             *(if option == "--input" { &mut flags.input } else { &mut flags.output }) = words(&[&a]);
             for command in [&[b.as_str(), "--", "wc", "-l"][..], &[&b, "wc", "-l"]] {
                 let error = refused(command, &flags).unwrap();
-                assert!(error.contains("replaced a pattern by 2 files"), "{error}");
+                assert!(error.contains("expanded a pattern to 2 files"), "{error}");
                 assert!(error.contains(&format!("{option} '")) && error.contains(&meant), "{error}");
             }
         }

@@ -103,7 +103,7 @@ fn arguments(command: &[OsString]) -> Result<Vec<Vec<u8>>, Failure> {
     let size: usize = command.iter().map(|word| word.len() + 1).sum();
     if size > limit::ARGUMENTS_SIZE_MAX {
         let max = limit::ARGUMENTS_SIZE_MAX;
-        return Err(Failure::usage(format!("the arguments have {size} bytes, the limit is {max}"))
+        return Err(Failure::usage(format!("the arguments total {size} bytes; the limit is {max}"))
             .hint("Pass them in a file with --input, or with --each-line to run one chunk for each line"));
     }
     Ok(command.iter().map(|word| word.as_bytes().to_vec()).collect())

@@ -73,7 +73,7 @@ pub enum FileCommand {
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
         pin: u64,
     },
-    /// Unpin a stored file, so that it is deleted one day after its last use
+    /// Unpin a stored file, so that it may be deleted one day after its last use
     Unpin {
         /// UUID of the file
         file: FileId,

@@ -200,7 +200,7 @@ pub fn inputs(word: &OsStr) -> Result<Vec<(InputSource, Vec<u8>)>, Failure> {
 fn matches(pattern: &OsStr, files: Vec<PathBuf>, directory: &Path) -> Result<Vec<(InputSource, Vec<u8>)>, Failure> {
     let mut names = BTreeSet::new();
     if let Some(twice) = files.iter().filter_map(|file| file.file_name()).find(|name| !names.insert(*name)) {
-        let message = format!("several files that match '{}' are called '{}'", pattern.display(), twice.display());
+        let message = format!("'{}' matches several files named '{}'", pattern.display(), twice.display());
         return Err(Failure::usage(message).hint("Pass the directory that contains them: --input DIR"));
     }
     let input = |file: &PathBuf| {
@@ -259,7 +259,7 @@ mod tests {
         assert_eq!(names_of(OsStr::new(&format!("{}:x/", pattern.display()))), [b"x/a b", b"x/c:d"]);
         std::fs::write(sub.join("a b"), "").unwrap();
         let twice = inputs(dir.path().join("**/a b").as_os_str()).unwrap_err();
-        assert!(format!("{twice:?}").contains("are called 'a b'"), "{twice:?}");
+        assert!(format!("{twice:?}").contains("files named 'a b'"), "{twice:?}");
     }
 
     #[test]

@@ -360,7 +360,8 @@ fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) 
     }
     let is_directory = |group: &&Vec<ResultEntry>| group.iter().any(|result| !result.path.is_empty());
     if groups.values().filter(is_directory).count() > DIRECTORIES_HERE_MAX {
-        let message = format!("{option}: more than {DIRECTORIES_HERE_MAX} directories in the working directory");
+        let message =
+            format!("{option} would put more than {DIRECTORIES_HERE_MAX} directories into the working directory");
         return Err(Failure::usage(message).hint(in_one));
     }
     // Inputs cannot be links, so a link to another of these files is replaced by its target.

@@ -71,7 +71,7 @@ pub fn standard_input_is_passed_on_request_and_noted_if_unread(dev: &Dev) {
 }
 
 pub fn a_pattern_is_expanded_if_quoted_and_explained_if_not(dev: &Dev) {
-    typed(dev, "zg run --input fa/*.fa -- wc -l").expect_error(2, &["by 3 files", "--input 'fa/*.fa' -- wc -l"]);
+    typed(dev, "zg run --input fa/*.fa -- wc -l").expect_error(2, &["to 3 files", "--input 'fa/*.fa' -- wc -l"]);
     typed(dev, "cd fa && zg run --input *.fa wc -l").expect_error(2, &["--input '*.fa' -- wc -l"]);
     assert_eq!(
         typed(dev, "zg run --input 'fa/*.fa' -- sh -c 'cat *.fa'").expect_success().text(),

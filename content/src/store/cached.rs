@@ -144,7 +144,7 @@ impl Cached {
     /// Whether the file is sealed and unchanged since it was verified, so that programs may read it without further
     /// checks. If it has changed, all its blocks are claimed from now on.
     pub fn is_sealed(&self) -> bool {
-        self.observe().is_of_sealed()
+        self.observe().was_sealed()
     }
 
     /// Like `is_sealed`, but the result can later be passed to `was_changed_since`.
@@ -362,7 +362,7 @@ impl Cached {
             state.fingerprint = Some(after);
         }
         self.detect_changes(&mut state)?;
-        Ok(Some(self.observation(&state)).filter(Observation::is_of_sealed))
+        Ok(Some(self.observation(&state)).filter(Observation::was_sealed))
     }
 
     /// Moves the complete file to `files/`.

@@ -413,7 +413,7 @@ fn changed_content_is_detected_later_and_changed_links_are_ignored() {
     cached.fill(1, remote.block(1)).expect("valid");
     store.seal(&cached).expect("complete");
     let sealed = cached.observe();
-    assert!(!in_part.is_of_sealed() && sealed.is_of_sealed());
+    assert!(!in_part.was_sealed() && sealed.was_sealed());
     let path = store.path(remote.file).expect("found");
     fs::hard_link(&path, dir.path().join("a")).expect("linked");
     fs::remove_file(dir.path().join("a")).expect("removed");
@@ -427,7 +427,7 @@ fn changed_content_is_detected_later_and_changed_links_are_ignored() {
         "programs may have read the wrong content"
     );
     let again = cached.observe();
-    assert!(again.is_of_sealed() && !cached.was_changed_since(&again));
+    assert!(again.was_sealed() && !cached.was_changed_since(&again));
     store.evict(remote.file).expect("evicted");
     assert!(cached.was_changed_since(&again));
 }
@@ -498,7 +498,7 @@ fn a_changed_or_deleted_borrowed_file_is_detected() {
     assert!(cached.borrow().expect("found"));
     remote.complete(&store).expect("valid");
     let observation = cached.observe();
-    assert!(observation.is_of_sealed() && !cached.was_changed_since(&observation));
+    assert!(observation.was_sealed() && !cached.was_changed_since(&observation));
     flip(&path, 5 * MIB as u64);
     assert!(cached.was_changed_since(&observation) && !cached.is_sealed());
     assert_eq!(cached.state(5), BlockState::Claimed);

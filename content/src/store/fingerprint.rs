@@ -40,7 +40,7 @@ pub struct Observation {
 }
 
 impl Observation {
-    pub fn is_of_sealed(&self) -> bool {
+    pub fn was_sealed(&self) -> bool {
         self.sealed.is_some()
     }
 }

@@ -57,7 +57,11 @@ impl Ledger {
             "self-registration is closed: ask an operator"
         );
         let is_allowed = if is_self { account.roles == 0 } else { self.is_operator(sender) };
-        ensure!(is_allowed, "not_authorized", "only an operator may register '{name}' with roles or on its behalf");
+        ensure!(
+            is_allowed,
+            "not_authorized",
+            "only an operator may assign roles or register another account ('{name}')"
+        );
         ensure!(!self.accounts.by_name.contains_key(&name), "account_exists", "account '{name}' already exists");
         ensure!(is_usable(&key), "pubkey_invalid", "the key is not a usable Ed25519 public key");
         if let Some(other) = self.accounts.by_key.get(&key) {

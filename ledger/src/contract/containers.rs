@@ -139,11 +139,11 @@ impl Ledger {
         for (id, number) in running {
             let Some(reservation) = self.reservations.by_id.get_mut(id) else { continue };
             if let Some(charge) = reservation.charges.get_mut(number) {
-                let since = now.saturating_sub(std::mem::replace(&mut charge.heard_us, now));
+                let since = now.saturating_sub(std::mem::replace(&mut charge.heartbeat_us, now));
                 charge.served_us += if since <= SILENCE_MAX_US { since } else { 0 };
             }
         }
-        self.finish(LedgerInput::ContainersHeard(running.to_vec()))
+        self.finish(LedgerInput::ContainerHeartbeats(running.to_vec()))
     }
 
     /// Records the result of a workload on all its nodes, as the masters report it.
@@ -186,7 +186,7 @@ impl Ledger {
             let node = self.farm_node(workload.nodes.first()?)?;
             let farmer = self.accounts.name_of(self.reservations.farms[&node.farm].owner_tid)?;
             let cpus = content["capacity"]["cpu"].as_u64().unwrap_or(1);
-            Some((workload.id, Charge { farmer, cpus, price: node.price, heard_us: 0, served_us: 0 }))
+            Some((workload.id, Charge { farmer, cpus, price: node.price, heartbeat_us: 0, served_us: 0 }))
         };
         containers.into_iter().filter_map(charge).collect()
     }

@@ -98,7 +98,11 @@ impl Ledger {
         let JobRow { worker, time, researcher } = row;
         expect_time(duration)?;
         let before = self.jobs.find(ContributorRole::Worker, worker, researcher)?;
-        ensure!(!self.jobs.shards.has(worker, time), "job_exists", "'{worker}' already has a job of {time} us");
+        ensure!(
+            !self.jobs.shards.has(worker, time),
+            "job_exists",
+            "'{worker}' already has a job row with the key {time}"
+        );
         let after = before.add(duration)?;
         self.jobs.shards.insert(row);
         self.jobs.contributions.insert((ContributorRole::Worker, worker, researcher), after);

@@ -162,7 +162,7 @@ impl Ledger {
             self.count_uptime(*worker);
             self.count_service(*worker);
         }
-        self.finish(LedgerInput::Heard(workers.to_vec()))
+        self.finish(LedgerInput::WorkerHeartbeats(workers.to_vec()))
     }
 
     /// Buys an agreement. Returns its address, cost, change and end, or the zero address and the reason for the

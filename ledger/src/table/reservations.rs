@@ -82,7 +82,7 @@ pub(crate) struct Charge {
     pub(crate) cpus: u64,
     pub(crate) price: Rate,
     /// Time at which the container was last reported running, in microseconds since 1970.
-    pub(crate) heard_us: u64,
+    pub(crate) heartbeat_us: u64,
     /// Total run time in microseconds.
     pub(crate) served_us: u64,
 }

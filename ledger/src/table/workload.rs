@@ -35,7 +35,9 @@ impl Resources {
             ("GiB on SSDs", asked.ssd, self.ssd),
         ];
         let short = pairs.into_iter().find(|(_, asked, there)| asked > there);
-        short.map(|(what, asked, there)| format!("reservations would total {asked} {what}, but it has {there}"))
+        short.map(|(what, asked, there)| {
+            format!("reservations would total {asked} {what}, but the node has only {there}")
+        })
     }
 }
 

@@ -53,7 +53,7 @@ impl LoadBalancer {
         self.retract_held();
         self.end_delays();
         let runs_containers =
-            |worker: &WorkerView| !worker.lacks_containers && self.now.since(worker.last_heard) < CONTAINERS_TIMEOUT;
+            |worker: &WorkerView| !worker.lacks_containers && self.now.since(worker.last_received) < CONTAINERS_TIMEOUT;
         let usable = Usable {
             nodes: self.workers.iter().filter(|(_, it)| self.is_usable(it)).map(|(node, _)| *node).collect(),
             has_containers: self.workers.values().any(runs_containers),
@@ -118,7 +118,7 @@ impl LoadBalancer {
     fn is_responsive(&self, worker: &WorkerView) -> bool {
         worker.peer.is_some()
             && Some(worker.inventory_epoch) == self.epoch()
-            && self.now.since(worker.last_heard) < QUIET_AFTER
+            && self.now.since(worker.last_received) < QUIET_AFTER
             && worker.unanswered.len() < UNANSWERED_MAX
     }
 

@@ -41,8 +41,8 @@ impl LoadBalancer {
 
     /// Sends a heartbeat to every master, since any of them may lead next and should know this boot by then.
     pub(super) fn send_heartbeat(&mut self) {
-        let is_up = |last_heard: Instant| self.now.since(last_heard) < QUIET_AFTER;
-        let up = self.workers.values().filter(|worker| worker.peer.is_some() && is_up(worker.last_heard));
+        let is_up = |last_received: Instant| self.now.since(last_received) < QUIET_AFTER;
+        let up = self.workers.values().filter(|worker| worker.peer.is_some() && is_up(worker.last_received));
         let items = if self.primary.is_some() { self.running_items() } else { Vec::new() };
         let heartbeat = LoadBalancerHeartbeat {
             boot: self.config.boot,
@@ -62,8 +62,8 @@ impl LoadBalancer {
     /// still count it. A worker's report is trusted only for jobs that it serves.
     fn running_items(&self) -> Vec<RunningItem> {
         let serves = |worker: &WorkerView, job| self.log.jobs.get(&job).is_some_and(|view| worker.serves(view));
-        let heard = self.workers.iter().filter(|(_, worker)| self.now.since(worker.last_heard) < QUIET_AFTER);
-        let items = heard.flat_map(|(node, worker)| {
+        let alive = self.workers.iter().filter(|(_, worker)| self.now.since(worker.last_received) < QUIET_AFTER);
+        let items = alive.flat_map(|(node, worker)| {
             let reported = worker.running.iter().filter(move |item| serves(worker, item.job()));
             reported.map(|item| {
                 let ChunkRange { first, count } = item.range();

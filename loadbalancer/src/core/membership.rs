@@ -34,7 +34,7 @@ impl LoadBalancer {
         worker.bodies.clear();
         worker.kills.clear();
         worker.running.clear();
-        worker.last_heard = self.now;
+        worker.last_received = self.now;
         worker.next_inventory_request_at = self.now;
         worker.next_loss_at = self.now;
         self.note(format!("new boot {:x} of worker {node}", boot.0));
@@ -48,7 +48,7 @@ impl LoadBalancer {
         }
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
         worker.peer = Some(peer);
-        worker.last_heard = self.now;
+        worker.last_received = self.now;
         true
     }
 
@@ -123,8 +123,8 @@ impl LoadBalancer {
         let epoch = own.number;
         // In a new epoch, the worker's silence is measured from the start of the epoch until its first inventory
         // arrives.
-        let heard_at = if worker.inventory_epoch == epoch { worker.last_heard } else { own.since };
-        let is_silent = self.now.since(heard_at) >= self.config.timings.grace && worker.deferred_inventory.is_none();
+        let received_at = if worker.inventory_epoch == epoch { worker.last_received } else { own.since };
+        let is_silent = self.now.since(received_at) >= self.config.timings.grace && worker.deferred_inventory.is_none();
         let is_stopped = worker.stopped.contains(&worker.boot);
         let flags = |boot, flags| if worker.stopped.contains(&boot) { flags | LOST_STOPPED } else { flags };
         let former = worker.former.iter();

@@ -201,7 +201,7 @@ pub struct WorkerView {
     /// True if the worker starts no chunks because its disk is almost full.
     pub is_full: bool,
     /// Time of the last message, or of registration if there was none.
-    pub last_heard: Instant,
+    pub last_received: Instant,
     /// The epoch of the last applied inventory; 0 = none from this boot in our epoch.
     pub inventory_epoch: u64,
     /// True if the worker may hold chunks from earlier epochs that no inventory has listed yet.
@@ -247,7 +247,7 @@ pub struct WorkerView {
 
 impl WorkerView {
     pub fn new(node: NodeId, now: Instant, resend_wait: Duration) -> Self {
-        Self { node, last_heard: now, next: 1, resend_wait, ..Self::default() }
+        Self { node, last_received: now, next: 1, resend_wait, ..Self::default() }
     }
 
     /// True if the worker gets no new chunks, and its unstarted chunks are reassigned.

@@ -87,10 +87,10 @@ pub fn import_frame(seeds: &[AdmittedKey]) -> Vec<u8> {
 }
 
 /// Encodes a request to add a block to the ledger.
-pub fn tick_frame(heard: &[Name], running: &[JobId]) -> Vec<u8> {
+pub fn tick_frame(alive: &[Name], running: &[JobId]) -> Vec<u8> {
     let mut to = Writer::new();
-    to.raw(&[TICK_LEDGER]).list(running).varint(heard.len() as u64);
-    for name in heard {
+    to.raw(&[TICK_LEDGER]).list(running).varint(alive.len() as u64);
+    for name in alive {
         to.varint(name.0);
     }
     to.bytes
@@ -184,8 +184,8 @@ impl<'a> LogRequest<'a> {
             }
             TICK_LEDGER => {
                 let running = from.list()?.iter().copied().collect();
-                let heard = (0..from.varint()?).map(|_| from.varint().map(Name)).collect::<Result<_, _>>()?;
-                Self::TickLedger { heard, running }
+                let alive = (0..from.varint()?).map(|_| from.varint().map(Name)).collect::<Result<_, _>>()?;
+                Self::TickLedger { alive, running }
             }
             IMPORT_KEYS => Self::ImportKeys(from.slice(content.len() / size_of::<AdmittedKey>())?),
             RUN_TASK => {

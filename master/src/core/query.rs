@@ -560,9 +560,9 @@ impl Core {
         let is_learner = self.state.members.get(&record.node) == Some(&Membership::Learner);
         let grace = self.config.timings.grace_ms;
         // A new leader gives a node time to send its first message before it reports the node as lost.
-        let is_unheard = self.presence.last_contact(record.node).is_none()
+        let has_no_contact = self.presence.last_contact(record.node).is_none()
             && self.leading_since.is_some_and(|since| now.since(since) < grace);
-        let is_up = is_leader || is_unheard || self.presence.is_alive(record.node, now, grace);
+        let is_up = is_leader || has_no_contact || self.presence.is_alive(record.node, now, grace);
         let epoch = &self.state.epoch;
         NodeRecord {
             state: if is_up { record.state } else { NodeState::Lost },

@@ -221,8 +221,8 @@ impl State {
             }
             LogRequest::RunTask(command, submit) => self.run_task(command, &submit, by.account(), applied),
             LogRequest::FoundLedger(genesis) => self.found_ledger(&genesis, &mut applied.journal),
-            LogRequest::TickLedger { heard, running } => {
-                let outcome = self.tick_ledger(&heard, &mut applied.journal);
+            LogRequest::TickLedger { alive, running } => {
+                let outcome = self.tick_ledger(&alive, &mut applied.journal);
                 self.serve_agreements(applied);
                 self.serve_reservations(Some(&running), applied);
                 outcome

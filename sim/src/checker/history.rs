@@ -36,7 +36,7 @@ const STUCK_LISTED_MAX: usize = 3;
 pub enum Effect {
     /// A live worker was declared lost while it held these chunks.
     Lost { job: JobId, range: ChunkRange },
-    /// A success was accepted that had reached the leader only after its worker's boot had died.
+    /// The leader accepted a success that arrived after its worker had died.
     LateResult { job: JobId, range: ChunkRange },
 }
 
@@ -126,11 +126,11 @@ impl History {
             leader_term.last_received.insert((sender, hello.boot), now);
         } else if let Message::Lost(lost, _) = message {
             let worker = (lost.worker_uuid, lost.worker_boot);
-            let heard = leader_term.last_received.get(&worker).copied().unwrap_or(leader_term.since);
+            let received_at = leader_term.last_received.get(&worker).copied().unwrap_or(leader_term.since);
             let statement = (machines[from.0].boot, lost.request);
-            if is_alive(machines, worker.0, worker.1) && now.since(heard) < GRACE {
+            if is_alive(machines, worker.0, worker.1) && now.since(received_at) < GRACE {
                 if !leader_term.accepted_losses.contains(&statement) {
-                    leader_term.early_losses.insert(statement, heard + GRACE);
+                    leader_term.early_losses.insert(statement, received_at + GRACE);
                 }
             } else {
                 leader_term.early_losses.remove(&statement);

@@ -199,7 +199,7 @@ impl<K: Kernel> FileServer<K> {
     /// Checks whether the file was changed since it was opened, unless each read checks that.
     fn check_for_change(&self, open_file: &OpenFile) {
         let Some((cached, observation)) = &open_file.cached else { return };
-        let is_checked_by_reads = observation.is_of_sealed() && open_file.mode() != OpenMode::Passthrough;
+        let is_checked_by_reads = observation.was_sealed() && open_file.mode() != OpenMode::Passthrough;
         if is_checked_by_reads || !cached.was_touched_since(observation) {
             return;
         }
@@ -248,7 +248,7 @@ impl<K: Kernel> FileServer<K> {
         let facts = FileFacts {
             length: content.length,
             is_piece: !content.is_whole(),
-            is_sealed: observation.is_of_sealed(),
+            is_sealed: observation.was_sealed(),
             allows_passthrough: self.allows_passthrough.load(Ordering::Relaxed),
             has_waited,
         };
@@ -487,7 +487,7 @@ impl<K: Kernel> FileServer<K> {
             buffer.resize(buffer.len().max(size), 0);
             let read = cached.read_at(&mut buffer[..size], offset);
             // Checked after reading, because the kernel caches the answer.
-            let is_changed = observation.is_of_sealed() && cached.was_touched_since(observation);
+            let is_changed = observation.was_sealed() && cached.was_touched_since(observation);
             let read = if is_changed { Err(io::Error::other("the file was changed")) } else { read };
             if let Err(error) = read {
                 return Err((reply, error));

@@ -178,7 +178,7 @@ impl RunOutputs {
     /// Builds the bundle. `stdout` is the hash of standard output, or `None` if the index is left out.
     fn bundle(&self, mut found: Outputs, stdout: Option<Hash>, is_refused: bool, size_max: u64) -> PackedOutputs {
         let (stdout_length, stderr_length) = (length_of(&self.stdout), length_of(&self.stderr));
-        // Each stream gets at least half of the space, and more only if the other does not need its half.
+        // Each stream may use half of the space, and more only if the other does not need its half.
         let stdout_kept = stdout_length.min(size_max - stderr_length.min(size_max / 2));
         let stderr_kept = stderr_length.min(size_max - stdout_kept);
         for (stream, kept, length) in [("output", stdout_kept, stdout_length), ("error", stderr_kept, stderr_length)] {

@@ -281,7 +281,7 @@ impl Shell {
             let pause = TRY_PAUSE * (1 << current.tries.min(TRIES_MAX));
             current.tries += 1;
             current.not_started = Some(message);
-            // Close the port: its container has not started.
+            // Close the port: it may lead to a container that never started.
             current.port = None;
             self.retries.insert(slot, (self.now + pause, Retry::Start));
             return Ok(());

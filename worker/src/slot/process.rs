@@ -44,14 +44,14 @@ const STARTED_DELAY: Duration = Duration::from_millis(4);
 /// How long the output of a new run stays in its pipes, so that a short run's output is read only once, after it ends.
 const OUTPUT_DELAY: Duration = Duration::from_millis(1);
 
-/// How long to wait for killed processes. Those that remain hang in the kernel, most likely on a dead mount: the run
+/// How long to wait for killed processes. Any that remain are stuck in the kernel, most likely on a dead mount: the run
 /// is reported as ended, and they are reaped whenever they end.
 const KILL_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Interval of checking for remaining processes after a kill.
 const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time limit of a sweeper command. Shorter than the worker waits for a slot process to exit.
+/// Time limit of a sweeper command. Shorter than the worker's timeout for a slot process to exit.
 const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// Interval of checking whether a run with a memory limit has exceeded it. A killed process may not be a child of

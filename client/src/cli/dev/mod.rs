@@ -67,7 +67,7 @@ pub struct DevCommand {
     users: Vec<Name>,
 }
 
-/// Interval for asking whether a job can run.
+/// Interval between checks that the cluster is ready for jobs.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of such a request.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);

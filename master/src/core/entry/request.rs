@@ -47,7 +47,7 @@ pub enum LogRequest<'a> {
     /// Adds a block to the ledger.
     TickLedger {
         /// The workers of the market that are up.
-        heard: Vec<ledger::Name>,
+        alive: Vec<ledger::Name>,
         /// The jobs of running reserved containers.
         running: BTreeSet<JobId>,
     },

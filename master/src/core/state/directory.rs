@@ -96,7 +96,7 @@ pub fn name_of(account: u64) -> String {
     if account == 0 { "an operator".into() } else { Name(account).to_string() }
 }
 
-/// The account of the gateways. Its only extra right is to look up the owner of a token.
+/// The account of the gateways. Outside the ledger, its only extra right is to look up the owner of a token.
 pub fn gateway_account() -> u64 {
     ledger::GATEWAY_ACCOUNT.parse::<Name>().expect("it is a valid name").0
 }

@@ -152,10 +152,10 @@ impl State {
         outcome
     }
 
-    pub(super) fn tick_ledger(&mut self, heard: &[Name], journal: &mut Vec<u8>) -> RequestOutcome {
+    pub(super) fn tick_ledger(&mut self, alive: &[Name], journal: &mut Vec<u8>) -> RequestOutcome {
         let stamp = self.stamp.0;
-        if !heard.is_empty() {
-            self.change_ledger(journal, |ledger| ledger.on_worker_heartbeats(heard, stamp));
+        if !alive.is_empty() {
+            self.change_ledger(journal, |ledger| ledger.on_worker_heartbeats(alive, stamp));
         }
         self.change_ledger(journal, |ledger| ledger.tick(stamp))
     }

@@ -21,7 +21,7 @@ pub const IMAGE_PATH: &[u8] = b".zg/image";
 /// Delay before a container is restarted. It doubles up to `SERVICE_WAIT_MS_MAX`.
 const SERVICE_WAIT_MS: u64 = 1_000;
 /// Time until a running container is certain to appear in its worker's heartbeats, in microseconds.
-const HEARD_AFTER_US: u64 = 3_000_000;
+const REPORTED_AFTER_US: u64 = 3_000_000;
 const GIB: u64 = 1 << 30;
 
 impl State {
@@ -31,11 +31,11 @@ impl State {
         let Some(ledger) = &self.ledger else { return };
         let active: Vec<ActiveWorkload> = ledger.active_workloads().collect();
         let runs = |workload: &ActiveWorkload| running.map(|running| running.contains(&JobId(workload.job)));
-        let heard: Vec<WorkloadId> =
+        let alive: Vec<WorkloadId> =
             active.iter().filter(|workload| runs(workload) == Some(true)).map(|workload| workload.id).collect();
-        if !heard.is_empty() {
+        if !alive.is_empty() {
             let stamp = self.stamp.0;
-            let record = self.ledger.as_mut().map(|ledger| ledger.on_container_heartbeats(&heard, stamp).record);
+            let record = self.ledger.as_mut().map(|ledger| ledger.on_container_heartbeats(&alive, stamp).record);
             applied.journal.extend(record.unwrap_or_default());
         }
         for workload in active {
@@ -148,7 +148,7 @@ impl State {
         }
         // A container that has just started does not appear in heartbeats yet.
         let ended_at = self.jobs.get(&id).map_or(0, |job| job.finished_at.0);
-        let is_known = self.stamp.0 >= ended_at.saturating_add(HEARD_AFTER_US);
+        let is_known = self.stamp.0 >= ended_at.saturating_add(REPORTED_AFTER_US);
         (is_running == Some(false) && is_known).then(|| (ResultState::Deleted, String::new(), String::new()))
     }
 
