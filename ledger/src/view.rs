@@ -188,7 +188,7 @@ impl ViewPage {
         let (mut body, mut size, mut last) = (Vec::new(), 0, None);
         for (key, row) in rows {
             size += row.to_string().len();
-            // The first row is always included, whatever its size, so that paging makes progress.
+            // Include the first row even if it exceeds the size limit, so that paging makes progress.
             if body.len() == self.limit || size > PAGE_SIZE_MAX && !body.is_empty() {
                 return View { body: body.into(), next: last };
             }

@@ -1,4 +1,4 @@
-//! A chunk that may have missed an input or read wrong data fails, whatever its program reports.
+//! A chunk fails if it may have missed an input or read wrong data, even if its program succeeds.
 //!
 //! Tests that need a mount are skipped on machines that cannot mount file systems.
 

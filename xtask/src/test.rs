@@ -12,10 +12,10 @@ pub(crate) fn test() -> Result {
         execute(&mut cargo("clippy --locked --workspace --all-targets --profile test -- -D warnings"))
     })?;
     build()?;
-    // The tests are built first, so that nextest does not wait for the build of the mutants.
+    // Build the tests now: later, the build of the mutants holds cargo's lock.
     let list = target()?.join("tests.json").to_string_lossy().into_owned();
     together(run_nemesis, || build_tests(&list))?;
-    // Tests of clusters wait much of the time. The mutants get only the CPU time that they leave.
+    // Tests of clusters often leave the CPUs idle, so the mutants run beside them at the lowest priority.
     let mutants = || execute(command("nice", &["-n", "19"]).arg(own_path()?).arg("mutants"));
     together(mutants, || run("cargo", &["nextest", "run", "--binaries-metadata", &list]))
 }

@@ -7,7 +7,7 @@
 // - `ledger`: an event of the ledger
 // - `refresh`: events may have been missed, so views have to read their data again
 //
-// Each change is sent once. So these events, except `status`, wait for the reads that began before them: see `beforeEvents`.
+// The gateway sends each change only once. All events except `status` therefore wait for earlier reads: see `beforeEvents`.
 //
 // A browser opens at most six connections to a host, for all tabs together, so a hidden tab closes its own.
 
