@@ -15,8 +15,8 @@ const BLOCK: u64 = BLOCK_SIZE as u64;
 /// Messages handled per turn.
 const MESSAGES_PER_TURN_MAX: usize = 64;
 
-/// The download of one file or piece. The caller sets the holders, which are the nodes to read from, and has its own
-/// timeout.
+/// The download of one file or piece. The caller sets the holders, which are the nodes to read from, and is responsible
+/// for the timeout.
 #[derive(Debug)]
 pub struct Download {
     node: NodeId,
@@ -46,7 +46,8 @@ pub struct Download {
 }
 
 impl Download {
-    /// The download of a whole file. It sends as `node` and numbers its requests from `first_request`.
+    /// Creates the download of a whole file. Its requests carry the node id `node`, and are numbered from
+    /// `first_request`.
     pub fn of_file(node: NodeId, first_request: u64, hash: Hash, length: u64) -> Self {
         Self::new(node, first_request, FileAddress { file: FileId::of(hash), piece: None }, Some(hash), length)
     }
@@ -113,7 +114,8 @@ impl Download {
         self.outline.is_some()
     }
 
-    /// Skips the next block if these are its bytes. Returns false if they are not.
+    /// Skips the next block if the caller already has it, that is, if `block` is its correct content. Returns whether
+    /// it was skipped.
     pub fn skip(&mut self, block: &[u8]) -> bool {
         let is_right = self.outline.as_ref().is_some_and(|outline| outline.holds(self.next, block));
         self.next += u64::from(is_right);
@@ -250,7 +252,7 @@ impl Download {
     }
 }
 
-/// Removes the content that follows the header of a message.
+/// Removes and returns the payload of a message: the frames after the first.
 pub fn take_payload(frames: &mut Vec<Frame>) -> Frame {
     if frames.len() == 2 {
         return frames.pop().expect("there are two");

@@ -22,7 +22,7 @@ const MESSAGES_PER_TURN_MAX: usize = 32;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before repeating a query that a busy holder refused.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-/// Number of request numbers reserved for each transfer or query.
+/// Size of the range of request numbers reserved for each transfer or query.
 const NUMBERS_PER_TRANSFER: u64 = 1 << 32;
 
 /// The address and key of a holder.
@@ -120,8 +120,8 @@ impl Holder {
         Ok(())
     }
 
-    /// Returns those of `files` that the holder has. Takes at most 100,000 files per call. The query is repeated until
-    /// it is answered or refused.
+    /// Returns, for each of `files`, whether the holder has it. Takes at most 100,000 files per call. The query is
+    /// repeated until it is answered or refused.
     pub fn have(&mut self, files: &[FileId], timeout: Duration) -> Result<Vec<bool>, FetchError> {
         let address = FileAddress { file: files.first().copied().unwrap_or(FileId::NIL), piece: None };
         let request = self.number();

@@ -166,7 +166,8 @@ fn subtree(values: &[[u8; VALUE_SIZE]]) -> [u8; VALUE_SIZE] {
     merge_subtrees_non_root(&subtree(left), &subtree(right), Mode::Hash)
 }
 
-/// Size of the left subtree: in BLAKE3 the largest power of two that leaves at least one value for the right one.
+/// Size of the left subtree. In BLAKE3 this is the largest power of two that leaves at least one value for the right
+/// one.
 fn left_of(count: usize) -> usize {
     count.next_power_of_two() / 2
 }

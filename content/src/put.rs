@@ -1,8 +1,8 @@
 //! Uploads one file to one receiver, as a state machine without I/O.
 //!
 //! An upload begins, sends blocks while it has credit, and commits. After any loss it begins again under the same
-//! upload number: the grant reports how many bytes the receiver has. Committing a stored file again succeeds, so a lost
-//! receipt costs only one repetition.
+//! upload number: the grant reports how many bytes the receiver has. Committing a stored file again succeeds, so if a
+//! receipt is lost, only the commit has to be repeated.
 
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
@@ -49,7 +49,7 @@ pub struct PutContent {
     pub is_copy: bool,
 }
 
-/// An action of the driver.
+/// An action for the caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PutAction {
     /// Send `frame`.
@@ -95,7 +95,7 @@ pub struct Put {
 }
 
 impl Put {
-    /// Creates an upload of `content` with the number `upload`, which sends as `sender`.
+    /// Creates upload number `upload` for `content`. Its messages carry the node id `sender`.
     pub fn new(sender: NodeId, upload: u64, content: PutContent) -> Self {
         Self {
             sender,
@@ -154,7 +154,7 @@ impl Put {
     pub fn actions(&mut self, now: Instant) -> Vec<PutAction> {
         if self.deadline.is_some_and(|deadline| deadline <= now) {
             self.deadline = None;
-            // `put_begin` asks how many bytes have arrived.
+            // After a timeout, send `put_begin` again to find out how many bytes have arrived.
             if self.state == PutState::Sending {
                 self.state = PutState::Beginning;
                 self.is_repeating = true;
@@ -282,8 +282,8 @@ impl Put {
             ErrorCode::HashMismatch if regarding == Kind::PutCommit as u8 && self.state == PutState::Beginning => {
                 Ok(())
             }
-            // A receiver that restarted may have only part of the upload when the commit arrives, and drops it. If
-            // it happens twice, the content changes while it is read.
+            // A receiver that restarted may have only part of the upload when the commit arrives, and drops it. So
+            // start over once. A second mismatch means that the content is changing while it is read.
             ErrorCode::HashMismatch if regarding == Kind::PutCommit as u8 && !self.is_restarted => {
                 self.is_restarted = true;
                 self.go_to(PutState::Beginning);

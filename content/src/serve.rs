@@ -1,8 +1,8 @@
 //! Responses to `file_request`.
 //!
-//! The request has two forms. The bare form, the only one in the seed's protocol, gets the whole file in one
-//! `file_response`, up to a size limit, because all of it stays in memory until it is sent. The ranged form gets a
-//! range of at most 1 MiB of the file or of its outline.
+//! The request has two forms. The bare form, the only one in the original protocol, gets the whole file in one
+//! `file_response`. The file's size is limited, because all of it stays in memory until it is sent. The ranged form
+//! gets a range of at most 1 MiB of the file or of its outline.
 
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -83,7 +83,8 @@ impl Ask {
         }
     }
 
-    /// The `file_response` header: 49 bytes as in the seed's protocol for the bare form, otherwise with all fields.
+    /// Builds the `file_response` header. The bare form gets the 49 bytes of the original protocol; other requests get
+    /// all fields.
     pub fn response(&self, sender: NodeId, file_length: u64) -> Vec<u8> {
         let fixed = FileResponse { file_uuid: self.file, file_length, request: self.request, ..FileResponse::DEFAULT };
         match self.range {
@@ -184,7 +185,7 @@ impl Ask {
     }
 }
 
-/// `length` bytes at `offset` in frames of at most one block; without any bytes one empty frame.
+/// Splits the `length` bytes at `offset` into frames of at most one block. An empty range gives one empty frame.
 fn frames(map: Arc<Mmap>, offset: u64, length: u64) -> Vec<Frame> {
     let (start, end) = (offset as usize, (offset + length) as usize);
     if length > 0 {

@@ -15,10 +15,10 @@
 //! and only then is the upload acknowledged. So after a crash a file is absent or complete. Syncing several files
 //! at once takes about as long as syncing one, so uploads that end at the same time are synced together.
 //!
-//! The full hash is stored in a user attribute. Hash and outline can be computed again at any time, so neither has
-//! to be durable. All sealed files have the same modification time, in 1980: a write changes it, and the file is
-//! then verified again before it is used. Damage below the filesystem does not show that way; readers and `check`
-//! find it.
+//! The full hash is stored in a user attribute. Hash and outline can be computed again at any time, so neither has to
+//! be durable. All sealed files have the same modification time, in 1980: a write changes it, and the file is then
+//! verified again before it is used. Damage below the filesystem, such as bit rot, leaves the time unchanged; it is
+//! found by readers and by `check`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -84,7 +84,7 @@ pub struct Stat {
 pub struct Store {
     layout: StoreLayout,
     disk: Arc<Disk>,
-    /// With their lengths.
+    /// The stored files, with their lengths.
     files: Mutex<BTreeMap<FileId, u64>>,
     /// Computed hashes of unmodified files, for filesystems without user attributes.
     hashes: Mutex<BTreeMap<FileId, Hash>>,
@@ -262,7 +262,7 @@ impl Store {
     pub fn abort(&self, upload: u64) {
         let Some(state) = lock(&self.uploads).remove(&upload) else { return };
         if let Err(error) = self.disk.remove(&lock(&state).path) {
-            tracing::warn!(%error, upload, "cannot delete an aborted upload before the next start");
+            tracing::warn!(%error, upload, "cannot delete an aborted upload; it will be deleted at the next start");
         }
     }
 
@@ -305,7 +305,8 @@ impl Store {
         Ok(())
     }
 
-    /// Whether the store belongs to this group of masters. A new store belongs to the first group that asks.
+    /// Whether the store belongs to this group of masters. A new store is bound to the first group passed to this
+    /// method.
     pub fn is_of(&self, group: u64) -> Result<bool, StoreError> {
         match self.layout.check("GROUP", &format!("{group:016x}\n"), "the group of masters") {
             Ok(()) => Ok(true),

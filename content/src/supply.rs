@@ -1,6 +1,9 @@
 //! Fetches files block by block from several holders, as a state machine without I/O. All downloads use it: workers
 //! fetch into a cache on disk, clients into memory (`Download`).
 //!
+//! A *holder* is a node that stores files. The *driver* is the code that runs the state machine and performs its I/O.
+//! The driver requests data with a *ticket*, which is later answered or failed.
+//!
 //! Blocks that a ticket waits for come first, then those that a sequential reader will need next, then files that are
 //! fetched whole. Requests for the same block are merged. A holder that does not answer is skipped, and wrong data is
 //! requested from another holder; a ticket fails at once if every holder sent wrong data or refused the request,
@@ -38,7 +41,8 @@ use incoming::{BLOCK, BlockProgress, FileStage, IncomingFile, Priority};
 /// A part of a file: the unit of requests and exclusions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Part {
-    /// The file with its outline and all blocks. A request for it asks for its length.
+    /// The file as a whole. In an exclusion it covers the outline and all blocks; a request for it fetches only the
+    /// length.
     File,
     Outline,
     Block(u64),
@@ -92,7 +96,7 @@ pub struct Supply {
     whole: BTreeSet<(u64, FileId)>,
     /// Current limit of blocks in flight, adapted to the holders' response time.
     window: usize,
-    /// Responses to requests before this one do not halve the window again.
+    /// Slow responses to requests with a lower number than this do not halve the window again.
     window_halved_before: u64,
     next_request: u64,
     next_work: u64,
@@ -107,7 +111,7 @@ const FAST_RESPONSE: Duration = Duration::from_millis(300);
 const SLOW_RESPONSE: Duration = Duration::from_secs(1);
 const WINDOW_MIN: usize = 2;
 const WINDOW_FIRST: usize = 4;
-/// Blocks beyond the window for reads that wait, so that prefetching never delays them.
+/// Extra blocks that waiting reads may have in flight beyond the window, so that prefetching never delays them.
 const DEMAND_EXTRA: usize = 4;
 /// Maximum tickets at a time; further ones fail at once.
 const TICKETS_MAX: usize = 1024;
@@ -115,9 +119,9 @@ const TICKETS_MAX: usize = 1024;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a busy holder is asked again, or before it is asked again for a file that it does not have ready.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-/// How long a holder is not asked again for data that it sent wrong or refused.
+/// After a holder refused a request or sent wrong data, it is not asked for the same data for this long.
 const EXCLUSION_TIME: Duration = Duration::from_secs(3);
-/// How long a holder that sent wrong data of several files is only asked if there is no other.
+/// How long a holder is a last resort after it sent wrong data for several files.
 const REST_TIME: Duration = Duration::from_secs(15);
 /// After a read missed its deadline, further reads of the file fail at once for this long, or until a block arrives.
 /// The kernel repeats failed reads, and each repetition would wait for its deadline again.
@@ -227,8 +231,8 @@ impl Supply {
         }
     }
 
-    /// When a request counts as lost: after its holder was silent for the timeout, or that long after the holder
-    /// answered a later request. The delay allows for reordered answers on a slow link.
+    /// Returns the time at which a request counts as lost: when its holder has been silent for `ANSWER_TIMEOUT`, or
+    /// some time after the holder answered a later request. That delay allows for reordered answers on a slow link.
     fn timeout_of(&self, request: &SentRequest) -> Instant {
         let holder = self.holders.get(request.to);
         let silent = request.at.max(holder.silent_since) + ANSWER_TIMEOUT;

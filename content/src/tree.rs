@@ -1,4 +1,4 @@
-//! Writes a tree to disk as a plain directory, where it is not mounted.
+//! Writes a tree to disk as a plain directory, for cases in which it is not mounted.
 //!
 //! Directories and links are created first, then the files, pack by pack so that each pack is read once. The
 //! directories' times are set last, because creating files changes them.
@@ -22,8 +22,8 @@ pub trait WriteTree {
     /// Returns the verified content of a pack.
     fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, Self::Error>;
 
-    /// Writes an entry whose content is all of `file`, or a part of a file that is larger than a pack, to `path`, with its
-    /// mode and times.
+    /// Writes an entry to `path`, with its mode and times. Used if the entry's content is all of `file`, or if `file`
+    /// is too large to be read as a pack.
     fn write_large(&mut self, file: &TreeFile, entry: &Entry, path: &Path) -> Result<(), Self::Error>;
 
     /// Writes an entry with the content `bytes` to `path`, with its mode and times.
@@ -111,7 +111,8 @@ fn parents<B: AsRef<[u8]>>(tree: &Tree<B>) -> Vec<u32> {
     parents
 }
 
-/// The path of an entry below `root`, from the index of each entry's directory and the names.
+/// Builds the path of an entry below `root`. `parents` holds the position of each entry's parent directory, and `name`
+/// returns an entry's name.
 pub fn entry_path<'a>(root: &Path, parents: &[u32], name: impl Fn(usize) -> &'a [u8], mut entry: usize) -> PathBuf {
     let mut names = Vec::new();
     while entry != 0 {

@@ -3,7 +3,7 @@
 //!
 //! ZeroMQ proves only which key a peer has. A key that is bound to a node may send only as that node. A key without a
 //! node is bound to the first node uuid that it uses on a connection, unless that uuid belongs to another key. Such a
-//! key may send only client messages and the messages of the seed (the original protocol).
+//! key may send only client messages and those of the original protocol (kinds 1 to 4).
 
 use wire::{ErrorCode, FixedPart, GenericMessage, HEADER_SIZE, JobId, KINDS, Kind, NodeId, Role};
 

@@ -19,7 +19,8 @@ use crate::clock::Clock;
 
 /// Minimum time between two reads of the directory that are caused by unknown keys.
 const REREAD_INTERVAL: Duration = Duration::from_secs(1);
-/// Resolution of modification times. A directory changed more recently than this may change again without a new time.
+/// Resolution of modification times. If the directory changed less than this long ago, a further change may leave its
+/// modification time the same.
 const STAMP_STEP_NS: i64 = 50_000_000;
 
 #[derive(Debug)]
@@ -69,7 +70,7 @@ impl AllowList {
     pub(crate) fn find(&self, key: ClientKey) -> Option<KeyHolder> {
         let mut state = self.lock();
         if !state.entries.contains_key(&key) {
-            // A certificate that was overwritten does not change the modification time of the directory.
+            // Overwriting a certificate does not change the modification time of the directory.
             let is_old = state.read_at.is_none_or(|read_at| Clock.now().since(read_at) >= REREAD_INTERVAL);
             if is_old {
                 state.stamp = None;

@@ -1,8 +1,8 @@
 //! Wakes a poll loop from any thread.
 //!
 //! A thread first pushes an item to a channel and then rings the bell. The loop first clears the bell and then drains
-//! its channels, so it misses no item. An atomic state says whether the loop is awake, was rung since it last checked,
-//! or sleeps. Only a ring during sleep needs a system call.
+//! its channels, so it misses no item. An atomic records whether the loop is awake or asleep, and whether the bell has
+//! rung since the loop last checked. Only a ring during sleep needs a system call.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -41,11 +41,11 @@ impl Bell {
     }
 
     /// To be called after the loop slept, before it drains its channels. `is_readable` is the result of polling `fd`;
-    /// the state alone does not show it, because a ring changes the state before it writes.
+    /// it cannot be derived from the state, because a ring changes the state before it writes to the eventfd.
     pub(crate) fn end_sleep(&self, is_readable: bool) {
         self.0.state.store(AWAKE, Ordering::SeqCst);
         if is_readable {
-            // Without a count, this returns at once (EAGAIN).
+            // Resets the eventfd. If its counter is zero, the read returns at once (EAGAIN).
             let _ = rustix::io::read(&self.0.eventfd, &mut [0; 8]);
         }
     }
@@ -60,7 +60,7 @@ impl BellState {
     /// Uses only atomics and write(2), so signal handlers may call it.
     pub(crate) fn ring(&self) {
         if self.state.swap(RUNG, Ordering::SeqCst) == ASLEEP {
-            // This fails only if the count is full, and then the bell is ringing already.
+            // This fails only if the eventfd's counter is at its maximum, and then it is readable anyway.
             let _ = rustix::io::write(&self.eventfd, &1u64.to_ne_bytes());
         }
     }

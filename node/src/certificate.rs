@@ -76,7 +76,7 @@ impl Certificate {
         Certificate { public: self.public, secret: None, metadata: self.metadata.clone() }
     }
 
-    /// Role of the holder. `None` = it may send only the messages of the seed (the original protocol).
+    /// Role of the holder. `None` = the holder may send only the messages of the original protocol (kinds 1 to 4).
     pub fn role(&self) -> Option<Role> {
         self.metadata.get("role").and_then(|word| Role::from_word(word))
     }

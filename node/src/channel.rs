@@ -1,6 +1,6 @@
-//! Channels between the thread that owns a core and its helper threads.
+//! Channels between the owner, which is the thread that runs a core, and its helper threads.
 //!
-//! The owner never blocks on a channel; helpers may. An item from a helper rings the owner's bell after it was pushed.
+//! The owner never blocks on a channel; helpers may. A helper pushes its item, then wakes the owner through its `Bell`.
 //! A channel to helpers can be `unbounded` if the core limits the number of items.
 
 pub use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, TrySendError, unbounded};

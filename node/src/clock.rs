@@ -22,7 +22,7 @@ impl Clock {
     }
 }
 
-// Through libc instead of rustix, so that libfaketime can shift the clocks of a process.
+// Uses libc instead of rustix, so that libfaketime can shift the clocks of a process.
 fn microseconds(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid timespec for the call to fill.

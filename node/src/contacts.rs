@@ -1,5 +1,6 @@
 //! The file `CONTACTS` in a data directory: the masters of the cluster and the keys that may connect, as of the last
-//! registration. With it, a process can restart while no master answers, and finds masters that its settings do not name.
+//! registration. With it, a process can restart while no master answers, and can find masters that are not in its
+//! settings.
 //!
 //! Each line is `master ENDPOINT KEY` or `key KEY ROLE NODE ACCOUNT`, with `-` for a revoked key's role.
 

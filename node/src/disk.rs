@@ -1,24 +1,23 @@
 //! Free disk space, how much of it each role leaves free, and how files are replaced.
 //!
 //! Roles on the same disk stop in a fixed order as it fills up: first `zg dev` does not start, then storage refuses
-//! input files, then workers end the chunks that fill the disk, and last masters refuse new jobs. So there is still
-//! space for operations that free some, such as results and cancellations.
+//! input files, then workers end the chunks that fill the disk, and last masters refuse new jobs. This leaves room for
+//! the operations that end jobs and so free space, such as recording results and cancellations.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-/// Minimum free bytes for a master to accept new jobs and files. Default of a setting.
+/// Default for the free bytes that a master needs to accept new jobs and files.
 pub const MASTER_FREE_BYTES_MIN: u64 = 64 << 20;
-/// Minimum free bytes for a worker to start chunks; below it, the worker ends chunks that fill the disk. Default of a
-/// setting.
+/// Default for the free bytes that a worker needs to start chunks. With less, it ends chunks that fill the disk.
 pub const WORKER_FREE_BYTES_MIN: u64 = 2 * MASTER_FREE_BYTES_MIN;
 /// Free bytes that storage keeps when it accepts an input file.
 pub const STORAGE_FREE_BYTES_MIN: u64 = WORKER_FREE_BYTES_MIN + (8 << 20);
 
-/// Bytes that users other than root can still write in the file system of `path`. Unlimited if it cannot be read; a
-/// write then fails instead.
+/// Bytes that users other than root can still write in the file system of `path`. Returns `u64::MAX` if the free space
+/// is unknown; a full disk then shows up as a failed write.
 pub fn free_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |statvfs| statvfs.f_bavail.saturating_mul(statvfs.f_frsize))
 }

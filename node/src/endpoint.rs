@@ -38,7 +38,7 @@ use crate::socket::{self, ConnectionChange, KeyPair, Monitor, PolledSocket};
 use crate::traffic::Traffic;
 use crate::unread::{self, Unread};
 
-/// Maximum number of known peers that have connected to this endpoint.
+/// Maximum number of inbound peers that this endpoint keeps track of.
 const INBOUND_PEERS_MAX: usize = 65_536;
 /// Messages received from one socket before the next one is read.
 const BATCH_MAX: usize = 64;
@@ -216,7 +216,7 @@ impl Endpoint {
         self.routers.iter().map(|router| router.bound.clone()).collect()
     }
 
-    /// Wakes `wait`.
+    /// Returns a bell with which other threads can wake `wait`.
     pub fn bell(&self) -> Bell {
         self.bell.clone()
     }
@@ -274,8 +274,8 @@ impl Endpoint {
         }
     }
 
-    /// Connects to a server with the key `server_key`. Its messages are admitted as those of `role`. Messages sent
-    /// before the connection is established are queued for up to 10 seconds.
+    /// Connects to a server with the key `server_key`. The server may send the messages that `role` allows. Messages
+    /// sent before the connection is established are queued for up to 10 seconds.
     pub fn connect(
         &mut self,
         address: &str,

@@ -18,7 +18,7 @@ pub enum EndpointError {
     SecretMissing { address: String },
     #[error("cannot connect to '{address}' without the public key of the server")]
     ServerKeyMissing { address: String },
-    #[error("cannot bind '{address}' without a check for tokens")]
+    #[error("cannot bind '{address}' because this process cannot verify tokens")]
     TokensMissing { address: String },
     #[error("cannot read certificates in {}: {source}", dir.display())]
     Certificates { dir: PathBuf, source: io::Error },

@@ -155,8 +155,9 @@ impl ZmqMessage {
         let bytes = &(*shared.owner).as_ref()[shared.range.clone()];
         let (data, length) = (bytes.as_ptr().cast_mut().cast::<c_void>(), bytes.len());
         let hint = Box::into_raw(shared).cast::<c_void>();
-        // SAFETY: the bytes are borrowed from the owner, which the boxed `Arc` keeps alive, unmoved and only ever shared
-        // until libzmq calls `free_shared` with the box, once; libzmq does not write to data of an outgoing message.
+        // SAFETY: the bytes are borrowed from the owner, which the boxed `Arc` keeps alive, unmoved and only ever
+        // shared until libzmq calls `free_shared` with the box, once; libzmq does not write to data of an outgoing
+        // message.
         let status = unsafe { zmq_sys::zmq_msg_init_data(&mut message.0, data, length, Some(free_shared), hint) };
         assert_eq!(status, 0, "out of memory for a frame");
         message

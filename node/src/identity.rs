@@ -2,8 +2,8 @@
 //!
 //! The uuid never changes. The counter distinguishes the boots of the node and orders them. The files `NODE` and `BOOT`
 //! have one line of text each. BOOT is written first, so a crash during the first start cannot leave a NODE without a
-//! BOOT. Such a directory is damaged and refused: if the counter started at 1 again, this boot would look older than
-//! earlier ones.
+//! BOOT. A directory with NODE but no BOOT is therefore damaged, and is refused: if the counter started at 1 again,
+//! this boot would look older than earlier ones.
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -33,7 +33,7 @@ pub enum IdentityError {
     Damaged { path: PathBuf, value: String, expected: &'static str },
     #[error("{} is missing: restore it, or start as a new node with an empty data directory", path.display())]
     BootMissing { path: PathBuf },
-    #[error("data directory {} belongs to node {found}, but the settings say {wanted}", dir.display())]
+    #[error("data directory {} belongs to node {found}, but the settings specify {wanted}", dir.display())]
     OtherNode { dir: PathBuf, found: NodeId, wanted: NodeId },
 }
 
@@ -83,7 +83,7 @@ impl NodeIdentity {
                 node
             }
         };
-        let boot = BootNonce::new(start_counter, random_bits().map_err(failed("cannot draw random bits"))?);
+        let boot = BootNonce::new(start_counter, random_bits().map_err(failed("cannot generate a random number"))?);
         Ok(NodeIdentity { node, boot, _lock: lock })
     }
 }

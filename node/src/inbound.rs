@@ -22,7 +22,8 @@ pub(crate) struct InboundPeer {
     /// Version of the allow-list that `grant` was read from.
     pub(crate) version: u64,
     pub(crate) identity: Identity,
-    /// It sends an empty frame before each message, like a REQ socket, and expects one before each answer.
+    /// True if the peer sends an empty frame before each message, like a REQ socket, and expects one before each
+    /// answer.
     pub(crate) has_delimiter: bool,
     pub(crate) queue: SendQueue,
     /// A refused message of this peer has already been logged.

@@ -1,7 +1,8 @@
 //! Joins a cluster with an invitation: the process registers a key of its own, and writes its settings.
 //!
-//! An invitation is a key pair. Masters admit its public key, but accept only a request that registers another key. So
-//! unknown keys are never admitted, and the secret of the new key never leaves its machine.
+//! An invitation is a key pair. Masters admit connections with its public key, but allow only one request on them:
+//! registering another key. This way masters never have to admit unknown keys, and the new secret key never leaves its
+//! machine.
 
 use std::fmt::Write;
 use std::io::{self, Read};
@@ -30,7 +31,7 @@ pub const JOIN_VARIABLE: &str = "ZG_JOIN";
 const SETTINGS: &str = "settings.toml";
 const CERTIFICATE: &str = "own.key_secret";
 const RECEIPT_KEY: &str = "receipt.key";
-/// See `zg-master`.
+/// The file that allows a master to start in an empty data directory; see master/src/shell/data_dir.rs.
 const FOUNDERS: &str = "FOUNDERS";
 
 /// Time after which joining fails.
@@ -72,7 +73,7 @@ pub enum JoinError {
 pub struct Invitation {
     #[serde(deserialize_with = "role")]
     pub role: Role,
-    /// Name of the account that the invited person gets, or that an invited worker serves. Empty = none.
+    /// The invited person's account, or the account whose jobs an invited worker runs. Empty = none.
     #[serde(default)]
     pub account: String,
     #[serde(deserialize_with = "settings::public_key")]
@@ -93,7 +94,7 @@ impl Invitation {
         Self { role, account, public: certificate.public, secret: z85(&secret), masters }
     }
 
-    /// The text of the file.
+    /// Returns the text of the invitation file. `use_it` is the command that accepts the invitation.
     pub fn to_text(&self, use_it: &str) -> String {
         let mut text = format!("# An invitation to a cluster. Keep it secret. To accept it: {use_it}\n");
         let _ = writeln!(text, "role = \"{}\"", self.role);
@@ -104,7 +105,7 @@ impl Invitation {
         text + &masters_line(&self.masters)
     }
 
-    /// `name` describes the source in errors.
+    /// Parses the text of an invitation. `name` identifies its source in error messages.
     pub fn parse(text: &str, name: &str) -> Result<Self, JoinError> {
         let invalid = |why: String| JoinError::Invitation { name: name.to_owned(), why };
         let found: Self = toml::from_str(text).map_err(|error| invalid(error.message().to_owned()))?;
@@ -134,7 +135,7 @@ impl Invitation {
     pub fn register(&self, own: &Certificate) -> Result<(), JoinError> {
         let mut invited = Certificate::new();
         (invited.public, invited.secret) = (self.public, parse_z85(&self.secret));
-        // The new uuid belongs to the new key from the first request on.
+        // Send under a throwaway uuid, so that the new node's uuid is only ever used with its own key.
         let sender = NodeId::random();
         let subject = own.node().expect("the new certificate names a node");
         let join = ChangeAccess { change: ACCESS_JOIN, public_key: own.public, subject, ..ChangeAccess::DEFAULT };
@@ -258,7 +259,7 @@ fn own_address(masters: &[Server]) -> Option<IpAddr> {
         let address = master.endpoint.strip_prefix("tcp://")?;
         let any = if address.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
         let socket = UdpSocket::bind(any).ok()?;
-        // Sends nothing.
+        // Connecting a UDP socket only selects the local address; nothing is sent.
         socket.connect(address).ok()?;
         Some(socket.local_addr().ok()?.ip())
     })
@@ -292,7 +293,7 @@ impl Conversation {
         Ok(Self { endpoint, node, masters: connections, last_request: 0 })
     }
 
-    /// Sends a request to all masters until the leader answers it. `build` makes the frame from its number.
+    /// Sends a request to all masters until the leader answers it. `build` creates the frame from the request number.
     fn ask(&mut self, build: impl FnOnce(u64) -> Vec<u8>) -> Result<Frame, JoinError> {
         self.last_request += 1;
         let request = self.last_request;
@@ -366,7 +367,7 @@ impl Conversation {
         Ok(group)
     }
 
-    /// Makes this process a learner of the group. It votes when it has caught up.
+    /// Adds this process to the group of masters as a learner. It gets a vote once it has caught up with the log.
     fn add_master(&mut self, own: &Certificate, settings: &ProcessSettings) -> Result<(), JoinError> {
         let node = self.node;
         let change = ChangeMaster { subject: node, public_key: own.public, change: ADD, ..ChangeMaster::DEFAULT };

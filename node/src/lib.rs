@@ -2,9 +2,9 @@
 //! decisions.
 //!
 //! The shell of a role opens a `NodeIdentity`, an `Endpoint` and a `Clock`. Its loop then waits, reads the clock once,
-//! drains the endpoint, steps the core and performs its actions. Other threads reach the loop through an `Inbox`, whose
-//! sender rings the endpoint's `Bell`. An endpoint delivers only messages that `admission` has accepted, so a core
-//! knows the role and node of every sender.
+//! drains the endpoint, steps the core and performs its actions. Other threads reach the loop through an `Inbox`, and
+//! wake it with the endpoint's `Bell`. An endpoint delivers only messages that `admission` has accepted, so a core can
+//! trust the role and node of every sender.
 
 mod address;
 pub mod admission;

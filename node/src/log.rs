@@ -27,7 +27,7 @@ pub fn init() {
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(false)
-        // A line that cannot be written is lost: reporting it to the same closed pipe would panic.
+        // Drop lines that cannot be written: reporting the error to the same closed pipe would panic.
         .log_internal_errors(false)
         .try_init()
         .is_ok();

@@ -82,7 +82,7 @@ impl Metrics {
         self.counter("chunk_output_bytes", "Size of the stored outputs.", totals.output_bytes);
     }
 
-    /// Writes a metric under its full name. Writing to a string cannot fail.
+    /// Writes a metric under its full name. Errors are ignored, because writing to a string cannot fail.
     fn family<V: Display>(
         &mut self,
         name: &str,

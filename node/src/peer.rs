@@ -20,7 +20,7 @@ pub struct Identity {
     /// All zero for a peer on a local socket.
     pub key: ClientKey,
     pub class: PeerClass,
-    /// Its key belongs to an account, whose rights the masters check.
+    /// True if the peer's key belongs to an account, whose rights the masters check.
     pub is_account: bool,
 }
 

@@ -1,7 +1,7 @@
 //! A queue of messages that libzmq did not accept at once, for one peer.
 //!
-//! Messages are dropped after `AGE_MAX`. Their senders repeat all important ones, so a peer that returns needs no old
-//! heartbeats.
+//! Messages are dropped after `AGE_MAX`. This is safe because senders repeat all important messages, and it spares a
+//! peer that reconnects a backlog of stale heartbeats.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -70,7 +70,7 @@ pub fn optional_node<'de, D: Deserializer<'de>>(from: D) -> Result<Option<wire::
 pub fn public_key<'de, D: Deserializer<'de>>(from: D) -> Result<wire::ClientKey, D::Error> {
     let text = String::deserialize(from)?;
     let key = wire::parse_z85(&text).map(wire::ClientKey);
-    key.ok_or_else(|| D::Error::custom(format!("'{text}' is not a public key: 40 characters of Z85")))
+    key.ok_or_else(|| D::Error::custom(format!("'{text}' is not a public key: expected 40 characters of Z85")))
 }
 
 /// A server to connect to: the endpoint of its control socket, and the public key in its certificate (40 characters of
@@ -91,7 +91,7 @@ pub fn masters(of_settings: Vec<Server>) -> Result<Vec<Server>, SettingsError> {
     }
 }
 
-/// Keys never contain a comma.
+/// Parses the value of `ZG_MASTERS`. Splitting at commas is safe, because Z85 keys never contain one.
 fn parse_masters(text: &str) -> Result<Vec<Server>, SettingsError> {
     let entries = text.split(',').map(str::trim).filter(|entry| !entry.is_empty());
     let server = |entry: &str| {

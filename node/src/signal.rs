@@ -1,4 +1,4 @@
-//! Sets a flag on SIGTERM and SIGINT, which the loop of a role checks.
+//! Handles SIGTERM and SIGINT by setting a flag that the role's loop checks.
 
 use std::ptr;
 use std::sync::Arc;

@@ -9,8 +9,7 @@ use wire::{BootNonce, ClientKey, Duration, Instant, NodeId};
 use crate::address::PlainToken;
 use crate::frame::{Frame, Frames, ZmqMessage};
 
-/// With this option, which the `zmq` crate does not have, libzmq refuses connections that the ZAP handler does not
-/// answer.
+/// Makes libzmq refuse a connection unless the ZAP handler answers for it. The `zmq` crate lacks this option.
 const ZMQ_ZAP_ENFORCE_DOMAIN: c_int = 93;
 /// Also missing in the `zmq` crate: sets `TCP_USER_TIMEOUT`.
 const ZMQ_TCP_MAXRT: c_int = 80;
@@ -19,18 +18,20 @@ const HANDSHAKE_INTERVAL_MS: i32 = 2_000;
 const HEARTBEAT_INTERVAL_MS: i32 = 1_000;
 /// A connection is closed if the other machine acknowledges no data for this time.
 const ACKNOWLEDGEMENT_TIMEOUT_MS: c_int = 5_000;
-/// A connection is also closed if no whole frame arrives for this time, because the other process hangs. A frame of
-/// 1 MiB takes 8 s at 1 Mbit/s, and further ones may share the link.
+/// A connection is also closed if no complete frame arrives for this long, which means that the other process hangs.
+/// The limit is generous because a frame of 1 MiB takes 8 s at 1 Mbit/s, and other transfers may share the link.
 const HEARTBEAT_TIMEOUT_MS: i32 = 60_000;
 const RECONNECT_INTERVAL_MS: i32 = 50;
 const RECONNECT_INTERVAL_MAX_MS: i32 = 1_000;
 const CONNECT_TIMEOUT_MS: i32 = 3_000;
 const BACKLOG: i32 = 1_024;
-/// More bytes than heartbeats alone transfer in `MOVING_INTERVAL`.
+/// A connection counts as moving data if it transfers this many bytes in `MOVING_INTERVAL`. Heartbeats alone transfer
+/// fewer.
 const BYTES_MOVED_MIN: u64 = 2_048;
 /// Interval in which a connection must move `BYTES_MOVED_MIN`.
 const MOVING_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum number of messages in the pipe of one connection. The credit between peers stays well below it.
+/// Maximum number of messages in the pipe of one connection. Flow control between peers keeps the number well below
+/// this.
 const MESSAGES_IN_PIPE_MAX: i32 = 8_192;
 
 /// Bytes that CURVE adds to a frame: name, nonce, authenticator and flags. libzmq counts them in the frame size.
@@ -139,9 +140,8 @@ fn monitor(context: &zmq::Context, socket: &zmq::Socket, events: u32) -> Result<
 /// Reports the connections of a socket.
 pub(crate) struct Monitor {
     socket: zmq::Socket,
-    /// Readable from the time when `socket` has events until all of them are read. This holds only because nothing is
-    /// ever sent on `socket`: sending would also clear the signal. So a monitor, unlike a DEALER, can be polled without
-    /// asking libzmq.
+    /// Stays readable as long as `socket` has unread events. This holds only because nothing is ever sent on `socket`:
+    /// sending would also clear the signal. So a monitor, unlike a DEALER, can be polled without asking libzmq.
     pub(crate) fd: RawFd,
     /// True if the last poll found `fd` readable, and before the first read.
     pub(crate) is_readable: bool,
@@ -192,7 +192,7 @@ impl Monitor {
         None
     }
 
-    /// True if the TCP connection has transferred more than heartbeats since this last returned true.
+    /// True if the TCP connection has transferred more than heartbeats since this method last returned true.
     pub(crate) fn is_moving(&mut self, now: Instant) -> bool {
         let Some(moved) = self.connection.and_then(bytes_moved) else { return false };
         let (since, before) = self.moved;
@@ -283,8 +283,9 @@ fn receive(socket: &mut zmq::Socket, frames_max: usize) -> Option<ReceivedMessag
 /// several system calls for each.
 ///
 /// The descriptor is edge-triggered: it is readable only until any operation on the socket, even a send, processes the
-/// pending events. Messages can then be waiting although the descriptor is not readable. It can be trusted only if no
-/// operation followed a check that found nothing; otherwise `has_work` must ask libzmq before the loop sleeps.
+/// pending events. Messages can then be waiting although the descriptor is not readable. The descriptor is reliable
+/// only if the last operation on the socket was a check that found no messages. In any other case `has_work` must query
+/// libzmq before the loop sleeps.
 pub(crate) struct PolledSocket {
     socket: zmq::Socket,
     pub(crate) fd: RawFd,
@@ -294,7 +295,7 @@ pub(crate) struct PolledSocket {
 /// State of the messages waiting in a socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Readiness {
-    /// There were none, and the descriptor signals new ones.
+    /// The last check found no messages, and the descriptor will signal new ones.
     Empty,
     /// There may be messages that the descriptor does not signal.
     Unknown,
@@ -334,7 +335,7 @@ impl PolledSocket {
         is_readable || wants_room && events.contains(zmq::POLLOUT)
     }
 
-    /// The last poll found the descriptor readable.
+    /// Records that the last poll found the descriptor readable.
     pub(crate) fn set_readable(&mut self) {
         self.readiness = Readiness::Readable;
     }
@@ -344,7 +345,7 @@ impl PolledSocket {
         self.readiness == Readiness::Readable
     }
 
-    /// Like the function `receive`.
+    /// Receives one whole message, and keeps its first `frames_max` frames.
     pub(crate) fn receive(&mut self, frames_max: usize) -> Option<ReceivedMessage> {
         let received = receive(&mut self.socket, frames_max);
         if received.is_none() {
@@ -401,7 +402,7 @@ impl Drop for PolledSocket {
     /// Stops monitoring. The `Monitor` must be dropped after this: otherwise libzmq's thread, and with it all
     /// connections, would block forever on reporting to the missing monitor.
     fn drop(&mut self) {
-        // SAFETY: a live socket of this thread; without an address libzmq stops monitoring, if it does.
+        // SAFETY: a live socket of this thread; a null address makes libzmq stop any monitoring.
         unsafe { zmq_sys::zmq_socket_monitor(self.socket.as_mut_ptr(), std::ptr::null(), 0) };
     }
 }

@@ -1,4 +1,5 @@
-//! The ZAP handler: libzmq asks it for every CURVE connection whether the key is admitted.
+//! The handler for ZAP, ZeroMQ's authentication protocol. For every CURVE connection, libzmq asks it whether the peer's
+//! key is admitted.
 //!
 //! Each endpoint has its own ZAP domain and allow-list. A domain without a list admits no key. Unknown keys get status
 //! 300 (try later), not 400: after a 400 libzmq's client never tries again, so a node that started before its

@@ -202,7 +202,7 @@ pub enum ArraySpecError {
     Repetition { value: String, why: Repetition },
 }
 
-/// Limit for comparing ranges that overlap, so that a malicious list cannot take much time.
+/// Maximum number of comparisons between overlapping ranges, so that checking a malicious list cannot take long.
 const COMPARISONS_MAX: usize = 100_000;
 
 /// Why an array is refused: a number is, or may be, listed twice.
@@ -337,12 +337,13 @@ impl ArraySpec {
         format!("{:0width$}", self.number(index))
     }
 
-    /// The name of the directory with the results of a chunk. `None` if the job is not an array: it has no such directories.
+    /// The name of the directory with the results of a chunk. `None` if the job is not an array, because only arrays
+    /// have a directory per chunk.
     pub fn directory(&self, index: u32) -> Option<String> {
         (self.count() > 1 || self.number(0) != 0).then(|| self.padded(index))
     }
 
-    /// The positions of the chunks that have one of these numbers.
+    /// Returns the indexes of the chunks whose numbers are in `numbers`.
     pub fn positions(&self, numbers: &ArraySpec) -> ChunkSet {
         let mut found = ChunkSet::new();
         let mut start = 0;
@@ -355,7 +356,7 @@ impl ArraySpec {
                 if (*step, *stride) == (1, 1) {
                     found.insert(ChunkRange::new((start + low - first) as u32, (high - low + 1) as u32));
                 } else {
-                    // Both lists are at most as long as a job.
+                    // This visits each chunk of the part at most once, so the size of the job bounds the work.
                     let ours =
                         |number: &u64| (number - first).is_multiple_of(*step) && numbers.index(*number).is_some();
                     let skipped = (low - first).div_ceil(*step) * step;
@@ -386,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_array_gives_its_own_numbers() {
+    fn an_array_maps_indexes_to_numbers_and_back() {
         let spec = ArraySpec::parse("5-10:2,1%3").unwrap();
         assert_eq!(spec.count(), 4);
         assert_eq!((0..4).map(|i| spec.number(i)).collect::<Vec<_>>(), [5, 7, 9, 1]);

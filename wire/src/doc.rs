@@ -86,7 +86,7 @@ fn kinds(text: &mut String) {
     text.push('\n');
 }
 
-/// The value of a default that the table names by a constant.
+/// Replaces the name of a constant in a field's default with its value.
 fn default_text(source: &str) -> &str {
     match source {
         "u64::MAX" => "2^64 - 1",

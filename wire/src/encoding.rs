@@ -23,7 +23,7 @@ pub(crate) trait Encoding<'a>: Sized {
     }
 }
 
-/// Implements `Encoding` by two expressions for each type: one appends a value, one reads it.
+/// Implements `Encoding` from two expressions for each type: one appends a value, one reads it.
 macro_rules! encodings {
     ($($type:ty: |$value:ident, $to:ident| $put:expr, |$from:ident| $take:expr;)*) => { $(
         impl<'a> Encoding<'a> for $type {
@@ -116,8 +116,8 @@ impl<const N: usize> Encoding<'_> for [bool; N] {
     }
 }
 
-/// Implements `Encoding` for structs: lists the fields of each in the order in which they are sent. Fields separated by
-/// `|` are bits of one byte. Fields that are not sent come from the struct after `..`.
+/// Implements `Encoding` for structs, given the fields of each struct in the order in which they are sent. Fields
+/// separated by `|` are bits of one byte. Fields that are not sent come from the struct after `..`.
 macro_rules! encode_fields {
     (@put $record:ident $to:ident $field:ident) => { $record.$field.put($to) };
     (@put $record:ident $to:ident $($bit:ident)+) => { [$($record.$bit),+].put($to) };

@@ -13,8 +13,8 @@ encode_fields! {
     JobOwner: account, user_id, user_name;
 }
 
-/// The first Unix user id for accounts, which is the operators' id. Linux distributions do not assign these ids to
-/// users, nor, up to 99,999, to containers.
+/// The first Unix user id that the cluster allocates to accounts; it belongs to the operators. Linux distributions
+/// assign the ids from here to 99,999 neither to users nor to containers.
 pub const USER_ID_FIRST: u32 = 70_000;
 
 /// The account and Unix user that a job runs as.
@@ -22,14 +22,15 @@ pub const USER_ID_FIRST: u32 = 70_000;
 pub struct JobOwner {
     /// The account that submitted it; 0 = an operator.
     pub account: u64,
-    /// Unix user id of its programs on workers that run as root; 0 = that of the worker.
+    /// Unix user id under which the job's programs run, on workers that run as root; 0 = the worker's own user.
     pub user_id: u32,
-    /// Name of this Unix user. Empty = the id belongs to the account, and needs no user on the machine.
+    /// Name of this Unix user. Empty = the cluster allocated the id to the account, and no such user has to exist on
+    /// the machine.
     pub user_name: String,
 }
 
 impl JobOwner {
-    /// The owner of a job. Programs of operators that use files of the machine run as the worker's user.
+    /// Adjusts the owner for one job: if an operator's job uses the machine's files, it runs as the worker's own user.
     pub fn of_job(self, uses_machine: bool) -> Self {
         if self.account == 0 && uses_machine { Self { user_id: 0, ..self } } else { self }
     }
@@ -44,8 +45,8 @@ pub enum LogEvent<'a> {
     GraphAccepted { number: u64, submitted_at: WallTime, owner: JobOwner, frame: &'a [u8] },
     /// Chunks reached a terminal state, so no worker holds them any more.
     ChunksEnded { job: JobId, state: ChunkState, ranges: Vec<ChunkRange> },
-    /// A worker reported a failure or was lost. This boot of it holds none of these chunks in any attempt up to
-    /// `attempt_max`.
+    /// A worker reported a failure or was lost. This boot of the worker no longer holds any attempt of these chunks up
+    /// to `attempt_max`.
     HolderFreed { job: JobId, worker: NodeId, boot: BootNonce, attempt_max: u32, ranges: Vec<ChunkRange> },
     /// These chunks are waiting again, for attempt `attempt`.
     ChunksWaiting { job: JobId, attempt: u32, wait_ms: u64, ranges: Vec<ChunkRange> },
@@ -55,7 +56,8 @@ pub enum LogEvent<'a> {
     EpochGranted { load_balancer: NodeId, boot: BootNonce, epoch: u64 },
     /// A new boot of a node was registered, or the record of the node changed.
     NodeRegistered { node: NodeRecord },
-    /// These chunks no longer wait for other jobs. Until then, a job with dependencies starts nothing.
+    /// These chunks no longer wait for other jobs. In a job with dependencies, no chunk starts before it is released by
+    /// this event.
     ChunksReleased { job: JobId, ranges: Vec<ChunkRange> },
     /// The job's scheduling settings have changed.
     JobChanged { job: JobId, control: JobControl },
@@ -75,7 +77,7 @@ pub enum LogEvent<'a> {
     },
 }
 
-/// Implements `encode` and `decode` by the number of each event and the order of its fields.
+/// Implements `encode` and `decode` from a list of the events, each with its number and its fields in order.
 macro_rules! encode_events {
     ($($number:literal $event:ident { $($field:ident),* })*) => {
         impl<'a> LogEvent<'a> {

@@ -10,7 +10,7 @@ pub const PART_DAMAGED: u32 = 2;
 pub const RESPONSE_OUTLINE: u32 = 1;
 /// `inventory.flags`: the worker cannot run containers.
 pub const INVENTORY_NO_CONTAINERS: u32 = 1;
-/// `inventory.flags`: the worker has stopped, and none of its programs runs. The list is empty.
+/// `inventory.flags`: the worker has stopped, and no programs are running. The list is empty.
 pub const INVENTORY_STOPPED: u32 = 2;
 /// `worker_request.flags`: the body is omitted.
 pub const REQUEST_KNOWN: u32 = 1;
@@ -40,7 +40,7 @@ pub const COMMIT_COPY: u32 = 1;
 pub const HAVE_READ: u32 = 1;
 /// `drop_files.flags`: the files are already missing or damaged.
 pub const DROP_LOST: u32 = 1;
-/// Flag in `reconcile_files`: users have deleted these files and need the space.
+/// `reconcile_files.flags`: users have deleted these files, so their space is freed sooner than usual.
 pub const RECONCILE_REMOVED: u32 = 1;
 /// `pin_file.flags`: delete the file if it is unreferenced.
 pub const PIN_DELETE: u32 = 1;
@@ -49,7 +49,7 @@ pub const NODE_DRAIN: u8 = 1;
 pub const NODE_UNDRAIN: u8 = 2;
 pub const NODE_FORGET: u8 = 3;
 pub const NODE_LEAVE: u8 = 4;
-/// `change_node.flags`: remove the node even if files are lost with it.
+/// `change_node.flags`: remove the node even if it holds the last copy of some files.
 pub const FORGET_FILES: u32 = 1;
 /// `change_access.change`.
 pub const ACCESS_INVITE: u8 = 1;
@@ -89,35 +89,36 @@ numbered!(
         Status = 7 "status",
         Inputs = 8 "inputs",
         Segments = 9 "segments",
-        /// One record: the JSON that the ledger shows at the path in the body, and the key to continue after, as text.
+        /// The ledger's view at the path in the query's body. The answer is one record of three strings: an error code
+        /// (empty on success), the view as JSON or the error message, and the key at which the next page starts.
         Ledger = 10 "ledger",
-        /// The sets of chunks of a job in each state except waiting.
+        /// For each state except waiting, the set of a job's chunks in that state.
         States = 11 "states",
-        /// Running chunks by the last heartbeats of the workers; each is preceded by the uuid of its job.
+        /// Running chunks, as of the workers' last heartbeats; each is preceded by the uuid of its job.
         Running = 12 "running",
         /// The inputs of a job as in its spec, each preceded by the uuid of its file.
         JobInputs = 13 "job inputs",
-        /// Runs of a job's chunks that have outputs and are not the chunk's result: earlier attempts and canceled runs.
+        /// Runs that left outputs but did not become their chunk's result: earlier attempts and canceled runs.
         Remains = 14 "remains",
         /// The jobs that use a file, directly or in a tree.
         FileUsers = 15 "file_users",
         /// For operators: all accounts, starting with the unnamed operators' account.
         Accounts = 16 "accounts",
-        /// The account of the sender. No record = it is an operator.
+        /// The account of the sender. The answer has no record if the sender is an operator.
         OwnAccount = 17 "own account",
-        /// The files that an account may read. The query's body has its key and the files; the answer has one bit per
-        /// file.
+        /// Checks which files an account may read. The query's body has a key of the account, then the uuids of the
+        /// files; the answer has one bit per file.
         Readable = 18 "readable",
         /// Administrative changes and refused requests, newest first.
         Events = 19 "events",
-        /// The key of receipts, for storage nodes and masters. The body of the answer has its 32 bytes.
+        /// For storage nodes and masters: the 32-byte key with which receipts are created and verified.
         ReceiptKey = 20 "receipt key",
-        /// The account of an access token, with only this key. The body of the query has the public key. No record = there
-        /// is no such token.
+        /// The account that owns the access token whose public key is in the query's body. The record lists only that
+        /// key. The answer has no record if there is no such token.
         TokenOwner = 21 "token owner",
-        /// The `submit_job` message of a job, as its owner sent it. Masters keep those of the newest jobs.
+        /// The `submit_job` message of a job, as its owner sent it. Masters keep this message only for the newest jobs.
         Definition = 22 "definition",
-        /// The ledger's journal from byte `after` on, as one string. It is empty at the end.
+        /// The ledger's journal from byte `after` on, as one string. An empty string marks the end of the journal.
         Journal = 23 "journal",
     }
 );

@@ -7,7 +7,7 @@ use crate::{DecodeError, Reader, Writer};
 
 encode_fields! { GraphBody: name, jobs; }
 
-/// The body of a `submit_graph`. It is compressed, so an environment that all jobs share takes its space once.
+/// The body of a `submit_graph`. It is compressed, so an environment that all jobs share takes up space only once.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GraphBody {
     /// Display name; may be empty.

@@ -72,8 +72,8 @@ uuid_id!(
     NodeId, "node id"
 );
 uuid_id!(
-    /// Id of a job: a uuid v7, or a v8 for an idempotency key, created by the client. A retried submit has the same id, so
-    /// it is the same job.
+    /// Id of a job, created by the client: a uuid v7, or a uuid v8 if it is derived from an idempotency key. A retried
+    /// submit has the same id, so it is the same job.
     JobId, "job id"
 );
 uuid_id!(
@@ -97,8 +97,8 @@ impl JobId {
         Self(Uuid::now_v7().into_bytes())
     }
 
-    /// The id for the hash of an idempotency key. Such an id can be guessed, so it ends with the account (0 = the
-    /// operators), and masters accept it only from that account.
+    /// Derives an id from the hash of an idempotency key. Such an id can be guessed, so its last bytes identify
+    /// `account` (0 = the operators), and masters accept the id only from that account.
     pub fn keyed(hash: Hash, account: u64) -> Self {
         let mut end = Self::NIL;
         end.0[9..12].copy_from_slice(KEYED_MARK);
@@ -106,14 +106,14 @@ impl JobId {
         end.part(hash)
     }
 
-    /// The id of a job in the graph with this id. It names the same account.
+    /// Derives the id of one of a graph's jobs from the graph's id, `self`. Both ids are tied to the same account.
     pub fn part(self, hash: Hash) -> Self {
         let mut bytes = FileId::of(hash).0;
         bytes[9..].copy_from_slice(&self.0[9..]);
         Self(bytes)
     }
 
-    /// False if this is the id of another account's idempotency key.
+    /// True if `account` may use this id: it is not derived from another account's idempotency key.
     pub fn is_free_for(self, account: u64) -> bool {
         let is_keyed = self.0[6] >> 4 == 8 && self.0[9..12] == *KEYED_MARK;
         !is_keyed || self.0[9..] == Self::keyed(Hash::NIL, account).0[9..]
@@ -190,7 +190,7 @@ impl BootNonce {
     /// No boot; less than every real one.
     pub const NONE: Self = Self(0);
 
-    /// `start_counter` starts at 1. `random` keeps two nodes apart whose disks were cloned.
+    /// `start_counter` starts at 1. `random` distinguishes two nodes that started from clones of the same disk.
     pub fn new(start_counter: u32, random: u32) -> Self {
         Self(u64::from(start_counter) << 32 | u64::from(random))
     }

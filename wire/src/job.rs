@@ -38,9 +38,9 @@ pub struct JobControl {
     /// No further chunks are started.
     pub is_held: bool,
     pub priority: i32,
-    /// Limit of chunks that run at the same time; 0 = no limit.
+    /// Maximum number of chunks that run at the same time; 0 = no limit.
     pub running_max: u32,
-    /// No chunk starts before this time. The masters then reset it to zero.
+    /// No chunk starts before this time. Once the time has passed, the masters reset the field to zero.
     pub begin_at: WallTime,
     /// Time limit for each chunk, in milliseconds; 0 = no limit.
     pub time_limit_ms: u64,
@@ -60,7 +60,7 @@ pub struct EarlySignal {
     pub is_for_children: bool,
 }
 
-/// Results of another job that are an input. They need not exist before the first chunk that uses them starts.
+/// An input that consists of another job's results. The results only have to exist once a chunk that uses them starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResultInput {
     pub job: JobId,
@@ -72,7 +72,8 @@ pub struct ResultInput {
     pub to: Vec<u8>,
 }
 
-/// A reserved container. It is started again whenever it fails, and its node keeps its resources free meanwhile.
+/// A container that is reserved in the ledger. It is restarted whenever it fails, and its resources stay reserved on
+/// the node in between.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Service {
     /// The reservation in the ledger, and its workload.
@@ -85,7 +86,7 @@ pub struct Service {
     pub volumes: Vec<Volume>,
 }
 
-/// A directory of limited size that containers of a reservation share on a node. It outlives them.
+/// A directory of limited size that the containers of a reservation share on a node. It persists when they exit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Volume {
     /// The volume's workload number in the reservation.
@@ -101,7 +102,7 @@ pub struct Volume {
 pub struct JobBody<'a> {
     pub program: &'a [u8],
     pub inputs: &'a [FileId],
-    /// Empty if the client knows only the messages of the seed.
+    /// Empty if the client implements only the original protocol (message kinds 1 to 4).
     pub spec: &'a [u8],
 }
 
@@ -154,13 +155,13 @@ pub struct JobSpec {
     pub environment: Vec<Variable>,
     /// Further variables, whose values may contain placeholders such as `%{CHUNK}`.
     pub chunk_environment: Vec<Variable>,
-    /// Text that is replaced in the arguments: by the chunk's line of `entries` if there are any, otherwise by its number.
-    /// Empty = the arguments are literal.
+    /// Pattern to replace in the arguments. It is replaced by the chunk's line of `entries`, or by the chunk's number
+    /// if there are no entries. Empty = the arguments are literal.
     pub replace: Vec<u8>,
-    /// Working directory, a directory of the machine; empty = the private one of the run. May contain placeholders, like
-    /// `stdout` and `stderr`.
+    /// Working directory on the worker's machine; empty = a private directory for each run. May contain placeholders,
+    /// like `stdout` and `stderr`.
     pub cwd: Vec<u8>,
-    /// File of the machine that standard output is appended to; empty = it is kept as a result.
+    /// File on the worker's machine that standard output is appended to; empty = the output is stored as a result.
     pub stdout: Vec<u8>,
     /// The same for standard error.
     pub stderr: Vec<u8>,
@@ -207,7 +208,7 @@ pub struct JobSpec {
     pub is_noop: bool,
     /// The researcher's account, packed as in the ledger; 0 = the job is unpaid.
     pub researcher: u64,
-    /// Owner of the protocol that pays; 0 = the researcher's main one.
+    /// Owner of the ledger protocol that pays for the job; 0 = the researcher's main protocol pays.
     pub payer: u64,
     /// Position in `inputs` of the container image in which the command runs; `None` = no container.
     pub image_input: Option<u32>,
@@ -222,15 +223,17 @@ pub struct JobSpec {
     pub is_held: bool,
     /// Start nothing before this time; zero = start at once.
     pub begin_at: WallTime,
-    /// Wait before the first retry of a failed chunk, in milliseconds. It doubles with each further one.
+    /// Delay before the first retry of a failed chunk, in milliseconds. It doubles with each further retry.
     pub retry_wait_ms: u64,
     /// Inputs produced by other jobs. These jobs are also in `uses`.
     pub results: Vec<ResultInput>,
-    /// Number of copies of the job that are run by nodes of different owners and compared; 0 or 1 = the job itself is run.
+    /// Number of copies of the job to run on nodes of different owners, so that their outputs can be compared; 0 or 1 =
+    /// run the job itself, without copies.
     pub redundancy: u32,
     /// The original job, if this is a copy; otherwise nil. Only masters make copies.
     pub copy_of: JobId,
-    /// The account whose node runs the copy, packed as in the ledger, or the copy's number, starting at 1.
+    /// For a copy: either the account whose node runs it (packed as in the ledger), or the copy's number, starting at
+    /// 1.
     pub copy_for: u64,
     /// Set if the job is a reserved container. Only masters make such jobs.
     pub service: Option<Service>,
@@ -323,7 +326,7 @@ impl JobSpec {
         JobControl { is_held, priority, running_max: self.array.running_max, begin_at, time_limit_ms, memory }
     }
 
-    /// True if programs read or write files of their machine, besides those that their user may see there anyway.
+    /// True if the job asks for more access to the worker's file system than the default sandbox gives.
     pub fn uses_machine(&self) -> bool {
         self.no_sandbox || self.host_tmp || [&self.cwd, &self.stdout, &self.stderr].iter().any(|path| !path.is_empty())
     }
@@ -338,7 +341,7 @@ impl JobSpec {
             return Err(DecodeError::Body { what: "unknown version of the job spec" });
         }
         let mut spec = Self::take(from)?;
-        // Specs of older clients end here, after the flags, or after the image.
+        // The spec of an older client may end before any of the following groups of fields.
         if !from.is_empty() {
             [spec.prefetch, spec.is_noop, spec.no_sandbox, spec.host_tmp] = Encoding::take(from)?;
         }
@@ -485,7 +488,7 @@ mod tests {
     fn a_spec_of_an_older_client_gets_defaults() {
         let mut to = Writer::new();
         JobSpec::default().encode(&mut to);
-        // Without the fields of the last version, eight earlier ones, the three texts, researcher and image, and the flags.
+        // Each length cuts off one more group of fields, as in the spec of an older client.
         for length in [1, 2, 20, 21, 22, 26, 29, 32, 34, 35] {
             let older = &to.bytes[..to.bytes.len() - length];
             assert_eq!(JobSpec::decode(older).unwrap(), JobSpec::default());

@@ -3,8 +3,8 @@
 //! This crate contains everything that two roles must agree on byte for byte, and nothing else: no sockets, no clock,
 //! no files. Messages are parsed in place. Decoding never allocates and never panics.
 //!
-//! The protocol extends an older one, the seed. Its header and its four messages keep their layout, so its peers still
-//! work.
+//! The protocol extends an original one, called "the seed" in names such as `seed_frame`. The original header and the
+//! four original messages (kinds 1 to 4) keep their layout, so peers that implement only those still work.
 
 pub mod array_results;
 mod bits;

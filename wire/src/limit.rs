@@ -9,7 +9,8 @@ pub const FRAME_SIZE_MAX: usize = 2 * MIB;
 pub const BLOCK_SIZE: usize = MIB;
 /// Maximum bytes of a running chunk's output in one answer.
 pub const OUTPUT_READ_SIZE_MAX: usize = 64 * KIB;
-/// Frames of one multipart message: the header, and up to 64 MiB of content in answer to a 41-byte `file_request`.
+/// Maximum frames in one multipart message: the header, and up to 64 MiB of content in answer to a 41-byte
+/// `file_request`.
 pub const FRAMES_MAX: usize = 1 + 64;
 /// The largest file that is sent whole in answer to a 41-byte `file_request`.
 pub const WHOLE_FILE_SIZE_MAX: u64 = 64 * MIB as u64;
@@ -19,32 +20,32 @@ pub const COPIES_DEFAULT: u32 = 2;
 /// Maximum number of storage nodes that hold each file.
 pub const COPIES_MAX: u32 = 8;
 
-/// Chunks of a job. Both their indexes and their number fit u32.
+/// Maximum chunks in a job. Both the count and every index fit in a u32.
 pub const CHUNKS_MAX: u64 = u32::MAX as u64;
 /// The largest program that is sent in a request. A larger one is sent as a stored file.
 pub const PROGRAM_SIZE_MAX: usize = MIB;
-/// Inputs of a job. More files can be given as a directory.
+/// Maximum inputs of a job. More files can be given as a directory.
 pub const INPUTS_MAX: usize = 10_000;
-/// Arguments and environment of a job together, in bytes. Linux allows 2 MiB.
+/// Maximum total size of a job's arguments and environment, in bytes. Linux allows 2 MiB.
 pub const ARGUMENTS_SIZE_MAX: usize = MIB;
-/// A whole `submit_job`. It must fit into a frame together with the header of a `watch_batch`.
+/// Maximum size of a `submit_job`, in bytes. It must fit into a frame together with the header of a `watch_batch`.
 pub const SUBMIT_SIZE_MAX: usize = FRAME_SIZE_MAX - 64 * KIB;
-/// Jobs of a graph.
+/// Maximum jobs in a graph.
 pub const GRAPH_JOBS_MAX: usize = 10_000;
-/// All jobs of a graph together, before they are compressed.
+/// Maximum total size of a graph's jobs before compression, in bytes.
 pub const GRAPH_SIZE_MAX: u64 = 64 * MIB as u64;
-/// A name of a job, a node or an input.
+/// Maximum length of the name of a job, a node or an input, in bytes.
 pub const NAME_SIZE_MAX: usize = 255;
-/// Path of an input under the input directory.
+/// Maximum length of an input's path under the input directory, in bytes.
 pub const PATH_SIZE_MAX: usize = 4096;
-/// Bytes of events in one `watch_batch`; exceeded only by a single log entry with more.
+/// Maximum bytes of events in one `watch_batch`. A batch is larger only if a single log entry exceeds the limit.
 pub const WATCH_BATCH_SIZE_MAX: usize = 256 * KIB;
-/// Runs of chunks in one batch of results.
+/// Maximum runs of chunks in one batch of results.
 pub const RESULT_RUNS_MAX: usize = 1024;
-/// Different results in one batch; neighbouring chunks with the same result count once. This bounds the search for each
-/// missing range among them.
+/// Maximum results in one batch; neighbouring chunks with the same result count once. This bounds the cost of finding
+/// the results for a range of chunks, which is a linear search.
 pub const RESULTS_MAX: usize = 4096;
-/// Size of one batch of results, in bytes.
+/// Maximum size of one batch of results, in bytes.
 pub const RESULT_BATCH_SIZE_MAX: usize = 256 * KIB;
-/// Chunks of one segment.
+/// Maximum chunks in one segment.
 pub const SEGMENT_CHUNKS_MAX: u32 = 65_536;

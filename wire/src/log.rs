@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_gives_back_its_requests() {
+    fn an_entry_round_trips() {
         let data = encode_entry(WallTime(7), [&b"one"[..], b"", b"three"]);
         assert_eq!(decode_entry(&data).unwrap(), (WallTime(7), vec![&b"one"[..], b"", b"three"]));
         assert!(decode_entry(&data[..data.len() - 1]).is_err());

@@ -1,7 +1,7 @@
 //! The masters that a node or client is connected to, and the one that receives its requests.
 //!
-//! It starts with the masters in its settings and always keeps them. It learns of further masters from the leader's
-//! list of nodes and from `not_leader` errors, and drops them when they leave the list.
+//! A process starts with the masters in its settings and always keeps them. It adds further masters from the leader's
+//! list of nodes and from `not_leader` errors, and drops those when the leader no longer lists them.
 
 use std::fmt;
 
@@ -41,8 +41,8 @@ impl fmt::Display for MasterAddress {
     }
 }
 
-/// The masters of a cluster, and the keys that may connect to a node. The node keeps both on disk, so that it can restart
-/// while no master answers, and finds the masters that have replaced those in its settings.
+/// The masters of a cluster, and the keys that may connect to a node. The node keeps both on disk, so that it can
+/// restart while no master answers, and can find masters that have replaced those in its settings.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Contacts {
     pub masters: Vec<MasterAddress>,
@@ -56,7 +56,7 @@ pub enum MasterAction {
         to: PeerId,
         frame: Vec<u8>,
     },
-    /// Connect to a master. `on_connecting` takes the connection's number.
+    /// Connect to a master. The shell then passes the new connection to `MasterLink::on_connecting`.
     Connect {
         address: MasterAddress,
     },
@@ -150,8 +150,8 @@ impl Masters {
             && self.connections.iter().filter(|connection| !connection.is_fixed).count() < MASTERS_LEARNT_MAX
     }
 
-    /// Compares the connections with the list of nodes received from `leader`, drops those that have left it, and
-    /// returns the connections to close and to open.
+    /// Updates the masters from the list of nodes that `leader` sent. Returns actions that disconnect from masters
+    /// which are no longer listed, and connect to new ones.
     pub fn follow(&mut self, listed: &[NodeRecord], leader: PeerId) -> Vec<MasterAction> {
         let listed: Vec<MasterAddress> = listed.iter().filter_map(MasterAddress::of).collect();
         // A new leader may be missing from its own list for a moment.
@@ -217,7 +217,7 @@ mod tests {
         nodes.push(record(&at(9), Role::Storage));
         assert_eq!(masters.follow(&nodes, LEADER), [connect(&at(3))]);
         assert!(masters.insert(PeerId(3), at(3)));
-        assert!(!masters.insert(PeerId(9), at(3)), "two had named it");
+        assert!(!masters.insert(PeerId(9), at(3)), "the address is already connected");
         assert_eq!(masters.follow(&nodes, LEADER), []);
         // The master has moved, so its new address gets a new connection.
         let moved = MasterAddress { endpoint: "tcp://elsewhere:1".into(), ..at(3) };

@@ -1,9 +1,10 @@
 //! A node's connection to the masters: it registers, follows the leader, and learns of new masters.
 //!
 //! Load balancers, storage nodes and workers have one `MasterLink` each. It sends `node_hello` to the leader, or to
-//! every master while no leader is known, until a leader welcomes this boot. Masters that are not the leader answer
-//! with the leader's address. The registration is in the masters' log and survives a change of leader. It is repeated
-//! only if a leader does not know this boot, or has a newer list of nodes, which it sends with its welcome.
+//! every master while no leader is known, until a leader answers with `node_welcome`. Masters that are not the leader
+//! answer with the leader's address. The registration is in the masters' log and survives a change of leader. The node
+//! registers again only if a leader has no record of this boot, or to fetch a newer list of nodes, which comes with the
+//! welcome.
 
 use crate::master::{Contacts, MasterAction, Masters};
 use crate::record::NodeRecord;
@@ -15,8 +16,8 @@ use crate::{
 /// Initial time until an unanswered hello is repeated. It doubles each time, up to `HELLO_INTERVAL_MAX`.
 const HELLO_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const HELLO_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// Time without a message after which a leader counts as unknown. Heartbeats are sent and answered at least every
-/// second.
+/// After this long without a message from the leader, the node looks for a leader again. Heartbeats are sent and
+/// answered at least every second.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The strings in the body of a `node_hello`.
@@ -34,7 +35,7 @@ pub struct NodeNames {
 #[derive(Debug)]
 pub struct MasterLink {
     masters: Masters,
-    /// The registration of this boot; its `request` numbers the current hello.
+    /// The message that registers this boot. Its `request` is the number of the current hello.
     hello: NodeHello,
     names: Vec<u8>,
     /// True if the target of `masters` is known to be the leader.
@@ -45,7 +46,7 @@ pub struct MasterLink {
     heartbeat_at: Instant,
     /// Version of the list of nodes in the last welcome.
     nodes_version: u64,
-    /// From the last welcome.
+    /// Masters and keys listed in the last welcome.
     contacts: Contacts,
     /// See `node_welcome.seal_key`.
     seal_key: Hash,
@@ -104,12 +105,12 @@ impl MasterLink {
         self.target().filter(|_| self.is_leading)
     }
 
-    /// The leader, or the master to try while none is known to lead. `None` = there are no masters.
+    /// The leader, or the master to try while no leader is known. `None` = there are no masters.
     pub fn target(&self) -> Option<PeerId> {
         self.masters.target()
     }
 
-    /// The leader, or every master while none is known to lead.
+    /// The leader, or every master while no leader is known.
     pub fn recipients(&self) -> Vec<PeerId> {
         self.leader().map_or_else(|| self.peers().collect(), |leader| vec![leader])
     }
@@ -140,17 +141,17 @@ impl MasterLink {
         }
     }
 
-    /// To be called with the new connection after a `Connect`.
+    /// Registers the connection that the shell opened for a `MasterAction::Connect`.
     pub fn on_connecting<A: From<MasterAction>>(&mut self, peer: PeerId, address: MasterAddress, actions: &mut Vec<A>) {
         if !self.masters.insert(peer, address) {
             actions.push(MasterAction::Disconnect { peer }.into());
         } else if !self.is_leading {
-            // A master named it as the leader a moment ago.
+            // Try it next: another master has just named it as the leader.
             self.masters.turn_to(peer);
         }
     }
 
-    /// Returns the masters' list of nodes, if this answers the current hello.
+    /// Handles a `node_welcome`. Returns its list of nodes, or `None` if it does not answer the current hello.
     pub fn on_welcome<A: From<MasterAction>>(
         &mut self,
         from: PeerId,
@@ -228,8 +229,8 @@ impl MasterLink {
         }
     }
 
-    /// Handles a master's claim to be the leader. Returns false if a newer leader is known; the sender will find that
-    /// out by itself.
+    /// Handles a master's claim to be the leader. Returns false if a leader with a higher term is known. The outdated
+    /// leader needs no reply: it learns of the new term through Raft.
     fn on_leader(&mut self, from: PeerId, term: u64, now: Instant) -> bool {
         if term < self.term {
             return false;

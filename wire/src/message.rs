@@ -1,17 +1,22 @@
-//! The table of all messages, and the lists of those that each role accepts.
+//! The table of all messages, and the list of messages that each role accepts.
 //!
 //! The table is the only definition of the messages: number, senders, fields with their defaults, and body. `messages!`
 //! generates their types, and `doc/wire.md` is generated from it. Numbers are never reused. Kinds 1 to 4 come from the
-//! original protocol, the seed: its fields come first, and ours are appended.
+//! original protocol (called "the seed" in names): their original fields come first, and newer fields are appended.
+//!
+//! A *boot* is one run of a node's process. An *epoch* is the period in which one load balancer is the primary. A
+//! *seal* is a MAC which proves that chunks were assigned to a worker, and a *receipt* is one which proves that a file
+//! is stored durably. A *tree* is a stored file that describes a directory; a *segment* is one that holds the records
+//! of ended chunks.
 
 use crate::table::{inbound, messages};
 use crate::{BootNonce, ClientKey, FileId, Hash, JobId, NodeId};
 
 messages! {
-    /// Assigns a range of chunks of one job to a worker. `count` 0 = the range of this sequence number is not wanted any more: the worker only acknowledges the number.
+    /// Assigns a range of chunks of one job to a worker. If `count` is 0, the assignment with this sequence number has been withdrawn, and the worker only acknowledges the number.
     1 WorkerRequest "worker_request" from [LoadBalancer] min 57 {
         job_uuid: JobId;
-        /// Length of the program in the body, in bytes; 0 = the spec names the program.
+        /// Length of the program in the body, in bytes; 0 = the body has no program, and the job's spec names the one to run.
         program_length: u64;
         num_input_files: u64;
         /// Index of the first chunk.
@@ -20,9 +25,9 @@ messages! {
         /// Number of chunks of the whole job.
         chunk_count: u32 = 1;
         attempt: u32 = 1;
-        /// Epoch of the load balancer that assigns the range; 0 = the sender knows only the original fields.
+        /// Epoch of the load balancer that assigns the range; 0 = the sender implements only the original protocol (message kinds 1 to 4).
         epoch: u64;
-        /// Counts the requests of an epoch to this boot of the worker: 1, 2, 3, without gaps; 0 = not numbered.
+        /// Sequence number of the request; 0 = not numbered. In each epoch, the requests to one boot of a worker are numbered 1, 2, 3, without gaps.
         sequence: u64;
         /// Boot of the worker that the request is for; 0 = any.
         worker_boot: BootNonce;
@@ -30,29 +35,29 @@ messages! {
         job_number: u64;
         /// Bit 0, `known`: the body is omitted because this boot of the worker already has it.
         flags: u32;
-        /// Unix user id of the programs, if the worker runs as root; 0 = that of the worker.
+        /// Unix user id under which the job's programs run if the worker runs as root; 0 = the worker's own user.
         user_id: u32;
-        /// Name of this Unix user, padded with zeros. Empty = the id belongs to the account, and needs no user on the machine.
+        /// Name of this Unix user, padded with zeros. Empty = the cluster allocated the id to the job's account, and no such user has to exist on the machine.
         user_name: [u8; 32];
-        /// Proves that the worker got these chunks. It sends the seal back with their results.
+        /// MAC which proves that these chunks were assigned to this worker. The worker sends it back with the results.
         seal: [u8; 16];
         /// Memory for each chunk of the job from now on, in bytes; 0 = as in the spec.
         memory: u64;
-        /// Time limit for each chunk of the job, also for running ones, in milliseconds; 0 = as in the spec, 2^64 - 1 = none.
+        /// Time limit for each chunk of the job, including running ones, in milliseconds; 0 = as in the spec, 2^64 - 1 = none.
         time_limit_ms: u64;
-    } body "The job body (see below) unless `known` or `count` is 0: program, input uuids, spec."
+    } body "The job body (see below): program, input uuids, spec. Omitted if the flag `known` is set, or if `count` is 0."
 
-    /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. The states canceled and writing_back (a running program's output so far) keep outputs and change no chunk.
+    /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. A batch in the state canceled or writing_back only records outputs, and does not change the state of any chunk; writing_back marks the output that a running program has written so far.
     2 WorkerStatus "worker_status" from [Worker LoadBalancer Storage] min 42 {
         job_uuid: JobId;
         /// 0 idle, 1 accepted, 2 fetching, 3 running, 4 writing_back, 5 succeeded, 6 failed, 7 canceled, 8 killed, 9 lost.
         state: u8;
         boot: BootNonce;
-        /// Epoch that assigned the chunks; in a heartbeat, the highest epoch seen.
+        /// Epoch in which the chunks were assigned; in a heartbeat, the highest epoch seen.
         epoch: u64;
         /// Highest sequence number processed in that epoch.
         seen_sequence: u64;
-        /// Highest log index up to which this worker has discarded confirmed results.
+        /// Highest log index that confirmed results or canceled chunks of this worker. The worker no longer holds those chunks.
         confirmed_index: u64;
         /// Identifies a batch of results until it is confirmed.
         batch: u64;
@@ -65,9 +70,9 @@ messages! {
         num_files: u32;
         /// Heartbeat: number of running ranges in the body.
         num_items: u32;
-        /// Input files opened since this boot whose reads bypass the worker. This counter and those below are sent with heartbeats and results.
+        /// Number of opens of input files whose reads bypass the worker. This counter and the next five start at 0 with each boot, and are sent with heartbeats and results.
         opens_passthrough: u64;
-        /// Input files opened whose reads go through the worker.
+        /// Number of opens of input files whose reads go through the worker.
         opens_cached: u64;
         /// Opens that had to wait for the file; each is also counted in one of the two fields above.
         opens_waited: u64;
@@ -80,7 +85,7 @@ messages! {
         /// 1 = the disk is almost full: a storage node takes no new input files, a worker starts no chunks.
         is_full: u8;
         num_seals: u32;
-    } body "Results: `num_seals` seals of the assignments that contain the chunks (u32 first, u32 count, 16 bytes), `num_files` stored files with receipts, then `num_runs` runs (see Results below). Heartbeat: `num_items` chunk items, then the run time of each of their chunks so far, in us, as a varint. The run times of the last chunks may be omitted."
+    } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: `num_items` chunk items, then one varint for each chunk in these items: its run time so far, in us. The run times of the last chunks may be omitted."
 
     /// Requests a file, or a range of it. The original 41-byte form is answered with the whole content in one multipart message.
     3 FileRequest "file_request" from [Master LoadBalancer Worker Storage Gateway Client] min 41 {
@@ -90,7 +95,7 @@ messages! {
         length: u64 = crate::limit::BLOCK_SIZE as u64;
         /// Chosen by the sender and repeated in the answer.
         request: u64;
-        /// 0 = content; 2 = content, even of a copy that was found damaged; 1 = outline: the 32-byte BLAKE3 chaining value of each block of 1 MiB, empty for a file of one block. Offset and length then refer to the outline.
+        /// The part to read: 0 = the content; 1 = the outline; 2 = the content, even from a copy that was found damaged. The outline is the list of the 32-byte BLAKE3 chaining values of the file's 1 MiB blocks, and is empty for a file of one block. `offset` and `length` refer to the chosen part.
         part: u32;
     } body "None."
 
@@ -116,9 +121,9 @@ messages! {
         /// Kind of the refused message.
         regarding: u8;
         job_uuid: JobId;
-    } body "Details as UTF-8 text, with the wrong value."
+    } body "Details as UTF-8 text, including the value that was refused."
 
-    /// Registers a boot of a node with the masters, which log it if it is new.
+    /// Registers a boot of a node with the masters. They add the boot to their log if it is new.
     6 NodeHello "node_hello" from [Master LoadBalancer Worker Storage Gateway] min 106 {
         request: u64;
         boot: BootNonce;
@@ -130,11 +135,11 @@ messages! {
         cpus_milli: u32;
         /// Bytes.
         memory: u64;
-        /// Same as `node_uuid`, so that a forwarded copy still identifies the node.
+        /// The node that registers. Repeats `node_uuid` from the header, so that a forwarded copy still identifies the node.
         subject: NodeId;
-        /// Storage nodes only: share of the files that this node gets, relative to the weights of the others; 0 = 1.
+        /// Storage nodes only: share of the files that this node gets, relative to the weights of the others; 0 counts as 1.
         weight: u32;
-        /// Workers only: how programs are separated from the machine: 0 none, 1 user, 2 full.
+        /// Workers only: how programs are isolated from the machine: 0 none, 1 user (unprivileged user namespaces), 2 full (namespaces created by root).
         sandbox: u8;
     } body "Four strings: name, control endpoint, bulk endpoint, failure domain. The last one may be omitted."
 
@@ -147,15 +152,15 @@ messages! {
         epoch: u64;
         /// Version of the list of nodes; rises with each change.
         nodes_version: u64;
-        /// Number of storage nodes that should hold each file, if there are that many.
+        /// Number of storage nodes that should hold each file, if the cluster has that many.
         copies: u32 = crate::limit::COPIES_DEFAULT;
         /// Load balancers and storage nodes only: number of keys in the body.
         num_keys: u32;
         /// Load balancers only: the key with which they seal assignments.
         seal_key: Hash;
-    } body "Node records of all masters, load balancers and storage nodes, then the keys that may connect: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
+    } body "Node records of all masters, load balancers and storage nodes, then the public keys that may connect. Each has: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
 
-    /// Lists all chunks that a worker holds. Sent to a load balancer on connecting, on a newer epoch, and on `inventory_request`.
+    /// Lists all chunks that a worker holds. The worker sends it to a load balancer when it connects, when it sees a newer epoch, and in answer to `inventory_request`.
     8 Inventory "inventory" from [Worker] min 77 {
         boot: BootNonce;
         epoch: u64;
@@ -166,7 +171,7 @@ messages! {
         /// Bytes.
         memory: u64;
         num_items: u32;
-        /// Bit 0: this worker cannot run jobs in container images. Bit 1: it has stopped, none of its programs runs, and the list is empty.
+        /// Bit 0: this worker cannot run jobs in container images. Bit 1: the worker has stopped; no programs are running, and the list is empty.
         flags: u32;
     } body "`num_items` chunk items: chunks that are queued, running, or ended but not yet confirmed."
 
@@ -177,7 +182,7 @@ messages! {
         boot: BootNonce;
     } body "None."
 
-    /// Takes back the chunks of a range that have not started.
+    /// Takes back those chunks of a range that the worker has not started yet.
     10 Retract "retract" from [LoadBalancer] min 73 {
         job_uuid: JobId;
         first: u32;
@@ -201,7 +206,7 @@ messages! {
         credit: u32;
     } body "Chunk items that the worker holds in the range, to the end of the body."
 
-    /// Kills and discards every attempt of a range. Repeated until answered.
+    /// Kills and discards all attempts of the chunks in a range. Repeated until answered.
     12 Kill "kill" from [LoadBalancer] min 77 {
         request: u64;
         job_uuid: JobId;
@@ -246,7 +251,7 @@ messages! {
     16 LoadBalancerHeartbeat "load_balancer_heartbeat" from [LoadBalancer] min 57 {
         boot: BootNonce;
         epoch: u64;
-        /// Log index up to which the load balancer has followed the log.
+        /// Index of the last log entry that the load balancer has processed.
         index: u64;
         workers_seen: u32;
         num_items: u32;
@@ -274,13 +279,13 @@ messages! {
         flags: u32;
     } body "The job body (see below): program, input uuids, spec."
 
-    /// Answers `submit_job` once a majority of the masters has the job in its log.
+    /// Answers `submit_job` once a majority of the masters has logged the job.
     21 JobAccepted "job_accepted" from [Master] min 73 {
         request: u64;
         job_uuid: JobId;
         /// Number of the job: masters number jobs 1, 2, 3 in log order.
         number: u64;
-        /// Term of the log entry that accepted the job; 0 = the job was submitted again, and that entry has left the log.
+        /// Term of the log entry that accepted the job; 0 = this answers a repeated submit, and the entry is no longer in the log.
         term: u64;
         index: u64;
     } body "None."
@@ -293,10 +298,10 @@ messages! {
         count: u32 = u32::MAX;
     } body "None."
 
-    /// Answers a request once a majority of the masters has it in its log and it has been applied.
+    /// Answers a request once it has been logged by a majority of the masters and applied.
     23 Committed "committed" from [Master] min 57 {
         request: u64;
-        /// Term of the request's log entry, or of the newest entry if the request needed none.
+        /// Term of the request's log entry. If the request needed no entry, the term of the newest one.
         term: u64;
         index: u64;
         /// Number of chunks, files or records that the request changed.
@@ -306,13 +311,13 @@ messages! {
     /// Registers a stored file with the masters. Its receipts prove that it is stored.
     24 RecordFile "record_file" from [Client Gateway Worker Storage] min 33 {
         request: u64;
-    } body "One stored file with receipts. For a tree, the uuids of the files that it lists follow, to the end of the body; they may be spread over several messages."
+    } body "One stored file with receipts. If the file is a tree, the rest of the body holds the uuids of the files that the tree lists. These uuids may be spread over several messages."
 
     /// Reads the masters' state. Subjects: 1 jobs, 2 job, 3 chunks, 4 files, 5 file, 6 nodes, 7 status, 8 inputs, 9 segments, 10 ledger, 11 states, 12 running, 13 job inputs, 14 remains, 15 file users, 16 accounts, 17 own account, 18 readable files, 19 events, 20 receipt key, 21 token owner, 22 definition, 23 the ledger's journal.
     25 Query "query" from [Master LoadBalancer Worker Storage Gateway Client] min 75 {
         request: u64;
         subject: u16;
-        /// Jobs: bit 0 = include jobs that have ended. Jobs and files: bit 1 = newest first. Segments: bit 2 = store the records of ended chunks now.
+        /// Bit 0 (subject jobs): include jobs that have ended. Bit 1 (jobs and files): newest first. Bit 2 (segments): move the records of ended chunks to storage now. Bit 3 (jobs): include the jobs of other accounts.
         flags: u32;
         /// The job, file or node to read, if the request identifies it by uuid.
         uuid: [u8; 16];
@@ -321,7 +326,7 @@ messages! {
         limit: u32 = 1000;
         /// Lowest log index that the answer must reflect.
         index: u64;
-    } body "Job, chunks and segments: if `uuid` is zero, the job as text (number, uuid, unique prefix, or `last`). Ledger: a path such as `market/workers?idle=true`."
+    } body "For the subjects job, chunks and segments, if `uuid` is zero: the job as text (number, uuid, unique prefix, or `last`). For the subject ledger: a path such as `market/workers?idle=true`."
 
     /// Answers `query`.
     26 Answer "answer" from [Master] min 61 {
@@ -336,7 +341,7 @@ messages! {
         term: u32;
     } body "`num_records` records of the subject. `chunks` omits chunks whose records are in a segment; `segments` lists the segments."
 
-    /// Requests the events of all log entries after `after`. Answered as soon as there are events, or without events after the hold time.
+    /// Requests the events of all log entries after `after`. The master answers as soon as there are events. If there are none for a while, it answers with an empty batch.
     27 Watch "watch" from [LoadBalancer Gateway Client Worker] min 63 {
         request: u64;
         after: u64;
@@ -356,7 +361,7 @@ messages! {
         /// Bit 0: this is a snapshot, which replaces all earlier state.
         flags: u32;
         num_events: u32;
-        /// Number of this message. An answer larger than a frame is split into `parts` messages with the same `request`.
+        /// Position of this message in the answer. An answer larger than a frame is split into `parts` messages with the same `request`.
         part: u16;
         parts: u16 = 1;
     } body "`num_events` events (see below)."
@@ -388,7 +393,7 @@ messages! {
         flags: u32;
     } body "None."
 
-    /// Sends one block of an upload. An `error` about it has the upload number as its `request`.
+    /// Sends one block of an upload. If the block is refused, the `request` field of the `error` holds the upload number.
     32 PutBlock "put_block" from [Master Worker Storage Gateway Client] min 41 {
         upload: u64;
         offset: u64;
@@ -407,7 +412,7 @@ messages! {
         upload: u64;
         file_length: u64;
         hash: Hash;
-        /// Bit 0: the sender is another storage node that makes a copy; the receiver makes no further copies.
+        /// Bit 0: the upload is a copy from another storage node, so the receiver makes no further copies.
         flags: u32;
     } body "None."
 
@@ -436,7 +441,7 @@ messages! {
         lease_s: u64;
     } body "ceil(num_files / 8) bytes."
 
-    /// Carries a Raft message from one master to another, over their own sockets. The fields have the meaning that Raft gives them.
+    /// Carries a Raft message from one master to another, over the sockets reserved for masters. The fields have the meaning that Raft gives them.
     40 RaftMessage "raft_message" from [Master] min 169 {
         to_uuid: NodeId;
         term: u64;
@@ -453,7 +458,7 @@ messages! {
         context_length: u32;
         num_entries: u32;
         num_members: u32;
-        /// Raft's number of the message type.
+        /// Message type, as numbered by the Raft library.
         step: u8;
         /// 1 = the sender rejects the request.
         reject: u8;
@@ -462,7 +467,7 @@ messages! {
         snapshot_hash: Hash;
         /// Boot of the sender; messages from its older boots are ignored.
         boot: BootNonce;
-        /// Identifies the group of masters, derived from the uuids of its founders; zero = the sender waits to join a group.
+        /// Identifies the group of masters, derived from the uuids of its first members; zero = the sender is waiting to join a group.
         group: u64;
         /// The sender's clock, in microseconds since 1970.
         wall: u64;
@@ -489,24 +494,24 @@ messages! {
         reserved: u32;
     } body "To add a master: its name, control endpoint (may be empty) and Raft endpoint, as strings."
 
-    /// Lists files that no other storage node has a copy of. The receiver sends copies to other storage nodes and registers them with `record_file`.
+    /// Lists files that have too few copies. The receiver sends copies to other storage nodes and registers them with `record_file`.
     43 CopyFiles "copy_files" from [Master] min 29 {
         num_files: u32;
     } body "`num_files` uuids of 16 bytes."
 
-    /// Lists all files with uuids above `after` and up to `last` that the receiver should hold according to the log.
+    /// Lists the files that the receiver should hold according to the log, so that it can compare them with its disk. One message covers the uuids above `after`, up to and including `last`.
     44 ReconcileFiles "reconcile_files" from [Master] min 61 {
         /// Zero = start with the first file.
         after: FileId;
         last: FileId;
         num_files: u32;
-        /// Identifies the group of masters, derived from the uuids of its founders.
+        /// Identifies the group of masters, derived from the uuids of its first members.
         group: u64;
-        /// Bit 0: users have deleted these files and need the space.
+        /// Bit 0: users have deleted these files, so the receiver frees their space sooner than usual.
         flags: u32;
     } body "`num_files` uuids of 16 bytes, in order; then ceil(num_files / 8) bytes with one bit per file, lowest bit first: 1 = delete the file."
 
-    /// Asks for permission to delete files from the sending storage node. Answered with `committed`, or with an error if one of the files is needed again; then none may be deleted.
+    /// Asks for permission to delete files from the sending storage node. Answered with `committed`. If any of the files is needed again, the answer is an error, and none of them may be deleted.
     45 DropFiles "drop_files" from [Storage] min 49 {
         request: u64;
         boot: BootNonce;
@@ -519,11 +524,11 @@ messages! {
     46 PinFile "pin_file" from [Client Gateway] min 61 {
         request: u64;
         file_uuid: FileId;
-        /// Time from now for which the file stays pinned; 0 = unpin it.
+        /// How long the file stays pinned, in seconds from now; 0 = unpin it.
         seconds: u64;
         /// Bit 0: delete the file at once if it is unreferenced.
         flags: u32;
-    } body "The name that `zg file ls` shows, in up to 255 bytes. Empty = it does not change."
+    } body "The name that `zg file ls` shows, at most 255 bytes. Empty = keep the current name."
 
     /// Deletes the records of a job that has ended. Its output files are deleted unless something else needs them.
     47 ForgetJob "forget_job" from [Client Gateway] min 49 {
@@ -531,13 +536,13 @@ messages! {
         job_uuid: JobId;
     } body "None."
 
-    /// Drains a node that is not a master, ends the drain, or removes the node. Answered with `committed`.
+    /// Drains a node, ends its drain, or removes it. The node must not be a master. Answered with `committed`.
     48 ChangeNode "change_node" from [Worker Client Gateway] min 54 {
         request: u64;
         subject: NodeId;
         /// 1 = drain: the node gets no new work or files; 2 = end the drain; 3 = remove the node for good, and revoke its key; 4 = the sender, a worker, is exiting and holds no chunks.
         change: u8;
-        /// Bit 0: remove the node even if files are lost with it.
+        /// Bit 0: remove the node even if it holds the last copy of some files.
         flags: u32;
     } body "None."
 
@@ -549,79 +554,79 @@ messages! {
     /// Answers `ledger_command`, once the command is in the log or has been refused.
     50 LedgerReply "ledger_reply" from [Master] min 49 {
         request: u64;
-        /// Term of the command's log entry, or of the newest entry if the command needed none.
+        /// Term of the command's log entry. If the command needed no entry, the term of the newest one.
         term: u64;
         index: u64;
     } body "The ledger's reply."
 
-    /// Reads the output that a running chunk has written so far, or runs a command beside it. The leader forwards the request to the chunk's worker.
+    /// Reads the output that a running chunk has written so far, or runs a command in the chunk's sandbox. The leader forwards the request to the chunk's worker.
     51 ReadOutput "read_output" from [Master Gateway Client] min 70 {
         request: u64;
         job_uuid: JobId;
         /// Index of the chunk.
         chunk: u32;
-        /// Current attempt of the chunk; set by the leader. To requeue a chunk, the client names the attempt, so that a repeated request does not stop the next one.
+        /// Current attempt of the chunk; set by the leader. When a client requeues the chunk, it sets this field itself, so that a repeated request cannot stop the next attempt as well.
         attempt: u32;
         /// 1 = standard output, 2 = standard error.
         stream: u8;
         offset: u64;
         /// Number of bytes to return, at most 64 KiB.
         length: u32 = crate::limit::OUTPUT_READ_SIZE_MAX as u32;
-        /// 0 = none. A *session* is a command that runs beside the program, in its sandbox; the client chooses its number. The answer then has output of the command, and the worker discards the output before `offset`.
+        /// Number of a session, chosen by the client; 0 = none. A *session* is a command that runs in the sandbox of the chunk's program. For a session, the answer carries the command's output, and the worker discards any output before `offset`.
         session: u64;
-        /// Session: position of the first input byte in the body.
+        /// Sessions only: offset in the command's input stream at which the input in the body starts.
         input_offset: u64;
-        /// Session: size of the client's terminal; 0 = it has none.
+        /// Sessions only: size of the client's terminal; 0 = the client has no terminal.
         rows: u16;
         columns: u16;
-        /// Session: bit 0: the input ends with this message; bit 1: end the command; bit 2: start it, unless it has started. Bit 3, without a session: requeue the chunk. The worker stops the program, and reports a failure with the cause `requeued`.
+        /// Bits 0 to 2 are for sessions. Bit 0: the input ends with this message. Bit 1: end the command. Bit 2: start the command, unless it has already started. Bit 3, used without a session: requeue the chunk; the worker stops the program and reports a failure with the cause `requeued`.
         flags: u32;
-    } body "Session: type of the terminal, number of words of the command as a varint, the words, then input. Terminal and words matter only at the start."
+    } body "Sessions only: the terminal type as a string, the command as a list of strings, then the input. The first two are used only to start the command."
 
     /// Answers `read_output`.
     52 OutputRead "output_read" from [Master Worker] min 69 {
         request: u64;
-        /// The running attempt; 0 = the chunk is not running. Its output, if it wrote any, is then on storage.
+        /// The running attempt; 0 = the chunk is not running, and any output that it wrote is on storage.
         attempt: u32;
         worker_uuid: NodeId;
         /// Identifies this run of the chunk.
         run: u64;
         /// Bytes that the chunk has written to the stream so far.
         length: u64;
-        /// Session: number of input bytes that the worker has taken.
+        /// Sessions only: number of input bytes that the worker has accepted.
         taken: u64;
-        /// Session: 0 = the command runs, otherwise its exit code + 1, and there is no more output.
+        /// Sessions only: 0 while the command runs; its exit code + 1 once it has ended and all output is sent.
         ended: u32;
-    } body "The output from `offset` on; empty = there is no more yet."
+    } body "The output from `offset` on; empty = there is no new output yet."
 
     /// Changes access to the cluster. Answered with `committed`.
     53 ChangeAccess "change_access" from [Client Gateway] min 82 {
         request: u64;
-        /// 1 = invite a person or nodes, and create the account if it is new; 2 = register a key of the invited person or node, which sends this with the key of the invitation; 3 = remove an account; 4 = revoke a key; 5 = set the Unix user of an account; 6 = create an access token.
+        /// 1 = invite a person or nodes, and create the account if it is new; 2 = register the key of an invited person or node (the sender connects with the invitation's key); 3 = remove an account; 4 = revoke a key; 5 = set the Unix user of an account; 6 = create an access token.
         change: u8;
-        /// The key of the invitation or token, the new key, or the one to revoke.
+        /// Depending on `change`: the key of the invitation or token, the key to register, or the key to revoke.
         public_key: ClientKey;
-        /// Name of the account; 0 = the operators.
+        /// Name of the account, packed into a number; 0 = the operators.
         account: u64;
-        /// Time until the invitation or token expires; a token with 0 never does.
+        /// Seconds until the invitation or token expires. For a token, 0 = it never expires.
         seconds: u64;
         /// Role of the invited process.
         role: u8 = 6;
-        /// Number of keys that the invitation admits.
+        /// Number of keys that can be registered with the invitation.
         uses: u32 = 1;
         /// The node that the new key belongs to.
         subject: NodeId;
-        /// Id of the Unix user; 0 = none, the account gets an id of its own.
+        /// Id of the Unix user; 0 = none: the cluster allocates an id to the account.
         user_id: u32;
         /// Scope of the token: 0 = read only, 1 = also change the account's own resources, 2 = all rights of the account.
         scope: u8;
-    } body "The name of the Unix user, the note of the token, or the name of the account that gets the files of a removed one."
+    } body "Depending on `change`: the name of the Unix user, a note that describes the token, or the name of the account that inherits the removed account's files."
 
     /// Grants or revokes other accounts' read access to the command, logs and files of a job. Answered with `committed`.
     54 ShareJob "share_job" from [Client Gateway] min 58 {
         request: u64;
         job_uuid: JobId;
-        /// Name of the account; 0 = all.
+        /// Name of the account, packed into a number; 0 = all accounts.
         account: u64;
         /// 1 = share the job; 0 = stop sharing it.
         is_shared: u8;
@@ -633,11 +638,11 @@ messages! {
         job_uuid: JobId;
         /// 1 = hold: start nothing more; 2 = release; 3 = set the priority; 4 = set how many chunks may run at the same time; 5 = set when the first chunk may start; 6 = set the time limit of chunks; 7 = set their memory.
         change: u8;
-        /// The priority as a signed number; the number of chunks, 0 = no limit; a time in µs since 1970, 0 = now; a time limit in ms, 0 = none; or bytes of memory.
+        /// The new value, depending on `change`. 3: the priority, as a signed number. 4: a number of chunks (0 = no limit). 5: a time in µs since 1970 (0 = now). 6: a time limit in ms (0 = none). 7: bytes of memory.
         value: u64;
     } body "None."
 
-    /// Submits jobs that depend on each other. They are accepted together or not at all, and answered with one `job_accepted`. They get the numbers after that of the graph. A repeated submit is the same graph.
+    /// Submits a graph: jobs that depend on each other. They are accepted together or not at all, and answered with one `job_accepted`. The graph gets a job number itself, and its jobs get the numbers that follow. A repeated submit is the same graph.
     56 SubmitGraph "submit_graph" from [Client Gateway] min 49 {
         request: u64;
         /// Chosen by the client, like the uuid of a job.
@@ -655,7 +660,7 @@ inbound! {
 }
 
 inbound! {
-    /// The messages that a master accepts from other masters, over their own sockets.
+    /// The messages that a master accepts from other masters, on the socket reserved for them.
     ToMember Member {
         FileRequest FileResponse Error NodeHello RaftMessage StateHash
     }

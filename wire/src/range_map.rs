@@ -7,7 +7,7 @@ use crate::ChunkRange;
 /// Values by chunk. Invariant: runs do not overlap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RangeMap<V> {
-    /// By first chunk: one past the last chunk, and the value.
+    /// Maps the first chunk of each run to the run's end (exclusive) and its value.
     runs: BTreeMap<u32, (u64, V)>,
 }
 

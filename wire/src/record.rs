@@ -1,4 +1,5 @@
-//! The records in message bodies: chunk items, input counters and stored files here, answers to queries in `answer`.
+//! The records in message bodies. This file has chunk items, input counters and stored files; the module `answer` has
+//! the answers to queries.
 
 mod answer;
 mod totals;
@@ -90,9 +91,9 @@ pub fn records_bytes<T: Pod>(records: &[T]) -> &[u8] {
 /// Counters of how the programs on a worker read their inputs, since the worker started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct InputCounts {
-    /// Files opened whose reads bypass the worker and go to its cache directly.
+    /// Opens of files whose reads bypass the worker and go to its cache directly.
     pub opens_passthrough: u64,
-    /// Files opened whose reads go through the worker.
+    /// Opens of files whose reads go through the worker.
     pub opens_cached: u64,
     /// Opens that had to wait for the file. Each is also counted in one of the fields above.
     pub opens_waited: u64,
@@ -154,7 +155,8 @@ pub struct AdmittedKey {
     pub role: u8,
 }
 
-/// Proof that a worker got a range of chunks: a MAC with the key that masters and load balancers share. 24 bytes.
+/// Proof that a range of chunks was assigned to a worker: a MAC with the key that masters and load balancers share. 24
+/// bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct Seal {

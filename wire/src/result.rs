@@ -20,7 +20,7 @@ pub struct Bundle {
     /// Position of the file in the list of files of the batch.
     pub file_index: u32,
     pub offset: u64,
-    /// Length of the index in bytes; 0 = the chunk failed or wrote only to standard error.
+    /// Length of the index in bytes; 0 = the chunk wrote only to standard error, or its output files were not kept.
     pub index_length: u64,
     pub stdout_length: u64,
     pub stderr_length: u64,
@@ -56,7 +56,8 @@ impl Bundle {
         }
     }
 
-    /// The outputs in the index of this bundle, each with the place of its stored bytes. `None` = it has none.
+    /// Pairs each output in this bundle's index with the address of its stored bytes, or with `None` if the output has
+    /// no stored bytes.
     pub fn places<'a>(
         &self,
         outputs: &'a [OutputEntry],
@@ -83,7 +84,7 @@ pub struct OutputEntry {
     pub kind: EntryKind,
     /// Length of a file in bytes, with its holes.
     pub length: u64,
-    /// Hash of a file's content; nil for others.
+    /// Hash of a file's content; nil for directories and symlinks.
     pub hash: Hash,
     /// Permission bits.
     pub mode: u32,
@@ -135,7 +136,7 @@ impl OutputIndex {
         to.bytes
     }
 
-    /// The index in a form that is equal for runs with the same outputs: without times, permissions and holes.
+    /// Encodes the index without times, permissions and holes, so that runs with the same outputs give the same bytes.
     pub fn comparable(&self) -> Vec<u8> {
         let comparable = |output: &OutputEntry| OutputEntry {
             name: output.name.clone(),

@@ -43,7 +43,7 @@ impl Run {
         ChunkRange::new(self.first, self.results.iter().map(|alike| alike.count).sum())
     }
 
-    /// The parts of `range` with equal results, in order, each with its result.
+    /// Splits `range` into parts whose chunks have equal results, and returns each part with its result, in order.
     pub fn within(&self, range: ChunkRange) -> impl Iterator<Item = (ChunkRange, ChunkResult)> + '_ {
         let mut first = self.first;
         self.results.iter().filter_map(move |alike| {
@@ -54,8 +54,8 @@ impl Run {
     }
 }
 
-/// Builds the body without seals: the stored files of the bundles, a base time, the runs. For copies of a job, the digest of
-/// each bundle follows.
+/// Builds the part of the body after the seals: the stored files that hold the bundles, a base time, and the runs. If
+/// the job is a copy (see `JobSpec::redundancy`), the digest of each bundle follows.
 pub fn encode_results(files: &[StoredFile], runs: &[Run]) -> Vec<u8> {
     let results = runs.iter().flat_map(|run| &run.results).map(|alike| &alike.result);
     let base = earliest_start(results).unwrap_or_default();
@@ -122,7 +122,7 @@ fn decode_run(base: WallTime, ids: &[FileId], results_max: usize, from: &mut Rea
     Ok(Run { first: range.first, results: decode_alike(range.count, base, ids, results_max, from)? })
 }
 
-/// Reads the results of `missing` neighbouring chunks. The files of their bundles must be listed.
+/// Reads the results of `missing` neighbouring chunks. Fails if a bundle's file is not in `files`.
 pub(crate) fn decode_alike(
     mut missing: u32,
     base: WallTime,

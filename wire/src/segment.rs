@@ -119,7 +119,8 @@ fn encode_run(
         to.varint(started_at.0).varint(finished_at.0);
         return;
     }
-    // Each run has its own base, because a job may last for hours but the chunks of a run do not.
+    // Each run has its own base time, which keeps the offsets small: a job may last for hours, but the chunks of one
+    // run start close together.
     let results = run.iter().filter_map(|record| record.result.as_ref());
     let run_base = earliest_start(results);
     to.varint(run_base.map_or(0, |earliest| earliest.0 - base.0 + 1));
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_segment_is_refused_and_a_damaged_one_never_panics() {
+    fn a_truncated_segment_is_refused_and_a_damaged_one_never_panics() {
         let bytes = a_segment().encode();
         for length in 0..bytes.len() {
             assert!(Segment::decode(&bytes[..length]).is_err());

@@ -12,7 +12,7 @@ pub struct SessionCommand {
 }
 
 impl SessionCommand {
-    /// The body with this input.
+    /// Builds the body from the command and `input`.
     pub fn encode(&self, input: &[u8]) -> Vec<u8> {
         let mut to = Writer::new();
         to.string(&self.terminal).varint(self.words.len() as u64);

@@ -1,4 +1,4 @@
-//! Enumerations of the protocol: roles, states, causes and error codes, each value with its number and its word.
+//! Enumerations of the protocol: roles, states, causes and error codes. Each value has a number and a name.
 
 use crate::encoding::Encoding;
 use crate::{DecodeError, Reader, Writer};
@@ -97,8 +97,9 @@ impl JobState {
 }
 
 numbered!(
-    /// How a job must have ended before another one starts: every chunk finished, in any way, or failed or aborted. `Each`
-    /// = each chunk waits until the chunk with the same number has finished.
+    /// How a job must have ended before a dependent job starts. `Ok` = all its chunks finished. `Any` = it ended in any
+    /// way. `Fail` = it failed or was aborted. `Each` = each dependent chunk waits only until the chunk with the same
+    /// number has finished.
     DependencyKind: u8 { Ok = 0 "ok", Any = 1 "any", Fail = 2 "fail", Each = 3 "each" }
 );
 
@@ -109,9 +110,10 @@ numbered!(
 
 numbered!(
     /// Why a chunk failed; `None` = it did not. `InputMissing` = an input could not be read, or may have been read
-    /// wrongly, whatever the exit code of the program. `Canceled` = the program was killed because of a cancel: its
-    /// outputs are kept, but the result changes nothing. `WorkerLost` in a result = the program had written this when its
-    /// worker last saved it. `Requeued` = its owner stopped the program so that it starts again; this uses no retry.
+    /// wrongly, whatever the exit code of the program. `Canceled` = the program was killed because the chunk was
+    /// canceled; its outputs are kept, but the chunk's state does not change. `WorkerLost` = the worker was lost; a
+    /// result with this cause holds the outputs that the worker saved last. `Requeued` = the job's owner stopped the
+    /// program to run it again; this does not count as a retry.
     Cause: u8 { None = 0 "none", Exit = 1 "exit", Signal = 2 "signal", Oom = 3 "oom", Timeout = 4 "timeout",
         WorkerLost = 5 "worker_lost", InputMissing = 6 "input_missing", Policy = 7 "policy",
         Canceled = 8 "canceled", Requeued = 9 "requeued" }
@@ -184,9 +186,9 @@ error_codes! {
     Malformed = 1 "malformed": "the message is malformed",
     UnknownType = 2 "unknown_type": "the receiver does not know this message type",
     NotAllowed = 3 "not_allowed": "the sender's certificate does not allow this message or this node_uuid",
-    NotLeader = 4 "not_leader": "the detail names the leader: endpoint and key in Z85, separated by a space; empty = unknown",
+    NotLeader = 4 "not_leader": "the detail is the leader's endpoint and Z85 key, separated by a space; empty if unknown",
     Busy = 5 "busy": "a limit is reached; retry later",
-    UnknownJob = 6 "unknown_job": "no such job; from a worker: send the request again with the job body",
+    UnknownJob = 6 "unknown_job": "no such job; if a worker reports this, repeat the request with the job body",
     FileUnknown = 7 "file_unknown": "no such file",
     ExistsDifferent = 8 "exists_different": "the id is already used for different content",
     InvalidRequest = 9 "invalid_request": "the request is inconsistent or breaks a rule",

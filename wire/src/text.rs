@@ -16,7 +16,7 @@ pub fn parse_hex(text: &str) -> Option<Vec<u8>> {
     Some(digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect())
 }
 
-/// Readable text for bytes that may not be UTF-8, cut after 120 characters.
+/// Converts bytes that may not be UTF-8 to readable text, cut off after 120 characters.
 pub fn bytes_text(bytes: &[u8]) -> String {
     const SHOWN_MAX: usize = 120;
     let text = String::from_utf8_lossy(bytes);

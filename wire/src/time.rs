@@ -30,8 +30,7 @@ impl Sub<Duration> for Instant {
     }
 }
 
-/// Microseconds since 1970 UTC, by the clock of a shell or the time stamp of a leader. For information only: no
-/// decision depends on it.
+/// Microseconds since 1970 UTC, read from the machine's clock or from the leader's time stamp in a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct WallTime(pub u64);
 
@@ -40,7 +39,8 @@ impl WallTime {
     pub fn rfc3339(self) -> String {
         let (seconds, micros) = (self.0 / 1_000_000, self.0 % 1_000_000);
         let (days, second) = (seconds / 86_400, seconds % 86_400);
-        // Civil date from days since 1970-01-01 (Howard Hinnant's days_from_civil, inverted): era of 400 years, March first.
+        // Civil date from days since 1970-01-01 (Howard Hinnant's days_from_civil, inverted): era of 400 years, March
+        // first.
         let z = days + 719_468;
         let era = z / 146_097;
         let day_of_era = z % 146_097;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::Instant;
 
-/// `K` is the role's `enum Timer`.
+/// The deadline of each running timer. `K` is the role's `enum Timer`.
 #[derive(Clone, Debug)]
 pub struct TimerTable<K: Ord + Copy> {
     deadlines: BTreeMap<K, Instant>,

@@ -10,8 +10,8 @@
 //! that a name is found by binary search.
 //!
 //! Trees come from clients, so `decode` checks everything once: ranges, names and order. After that no method fails or
-//! panics, even if the bytes change later; the results are then wrong but harmless. Symlinks may lead anywhere, as in any
-//! directory: only programs follow them, with their own rights.
+//! panics, even if the bytes change later; the results are then wrong but harmless. Symlinks may lead anywhere, as in
+//! any directory: only programs follow them, with their own rights.
 
 use zerocopy::little_endian::I64;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -23,11 +23,12 @@ use crate::{FileId, Hash, U16, U32, U64, Writer, bytes_text};
 pub const MAGIC: &[u8; 8] = b"zgtree2\n";
 /// Maximum number of entries, including the root.
 pub const ENTRIES_MAX: usize = 10_000_000;
-/// Maximum depth of directories. With names of one or two letters this is the longest possible path.
+/// Maximum nesting depth of directories. Unless their names are very short, paths reach `PATH_SIZE_MAX` first.
 pub const DEPTH_MAX: usize = 1024;
 /// Files up to this size are stored in packs.
 pub const PACKED_SIZE_MAX: u64 = 64 * 1024;
-/// Maximum size of a pack. Packs are fetched whole; of larger files, only the parts that are entries.
+/// Maximum size of a pack. Packs are fetched whole. From a larger stored file, only the ranges that entries refer to
+/// are fetched.
 pub const PACK_SIZE_MAX: u64 = 8 * MIB as u64;
 /// Maximum size of a tree in bytes: enough for ten million entries with names of moderate length.
 pub const SIZE_MAX: u64 = 2 << 30;
@@ -36,7 +37,7 @@ pub const NO_FILE: u32 = u32::MAX;
 /// Class of the stored files that are trees.
 pub const CLASS_TREE: u8 = 3;
 
-/// A stored file with the bytes of entries. 40 bytes.
+/// A stored file that holds the content of one or more entries. 40 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct TreeFile {
@@ -54,17 +55,17 @@ impl TreeFile {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]
 #[repr(C)]
 pub struct Entry {
-    /// Offset of the name in the names.
+    /// Offset of the name in the name table.
     name_offset: U64,
     name_length: U16,
     /// 0 file, 1 directory, 2 symlink.
     kind: u8,
     /// Zero.
     reserved: u8,
-    /// Position in `Tree::files` of the file with the bytes, or `NO_FILE`.
+    /// Position in `Tree::files` of the stored file that holds the content, or `NO_FILE`.
     file: U32,
     /// File: offset of the bytes in the stored file. Directory: position of the first child. Symlink: offset of the
-    /// target in the names.
+    /// target in the name table.
     first: U64,
     /// File: bytes. Directory: number of children. Symlink: bytes of the target.
     length: U64,
@@ -116,7 +117,8 @@ impl Entry {
         self.hash
     }
 
-    /// Position in `Tree::files` and offset of the bytes of a file; `None` if it has none.
+    /// Returns where a file's content is stored: the position in `Tree::files`, and the offset in that stored file.
+    /// `None` if the entry has no content.
     pub fn place(&self) -> Option<(u32, u64)> {
         let has_bytes = self.kind == 0 && self.file.get() != NO_FILE;
         has_bytes.then_some((self.file.get(), self.first.get()))
@@ -201,7 +203,7 @@ impl<B: AsRef<[u8]>> Tree<B> {
         &self.bytes
     }
 
-    /// The stored files with the bytes of the entries.
+    /// The stored files that hold the content of the entries.
     pub fn files(&self) -> &[TreeFile] {
         let end = HEADER_SIZE + self.files * 40;
         let bytes = self.bytes.as_ref().get(HEADER_SIZE..end).unwrap_or_default();
@@ -429,20 +431,21 @@ impl TreeWriter {
         at
     }
 
-    /// Adds a file of `length` bytes with these permission bits, and returns its position. Call `set_content` for it later.
+    /// Adds a file of `length` bytes with these permission bits, and returns its position. Call `set_content` for it
+    /// later.
     pub fn add_file(&mut self, name: &[u8], modified: impl Into<EntryTime>, mode: u32, length: u64) -> usize {
         let at = self.push(name, 0, modified, mode);
         self.entries[at].length = U64::new(length);
         at
     }
 
-    /// Adds a stored file with the bytes of entries and returns its position.
+    /// Adds a stored file that holds the content of entries, and returns its position.
     pub fn add_stored(&mut self, hash: Hash, length: u64) -> u32 {
         self.files.push(TreeFile { hash, length: U64::new(length) });
         (self.files.len() - 1) as u32
     }
 
-    /// Sets hash and length of a stored file that were not known when it was added.
+    /// Sets the hash and length of a stored file, in case they were not known when it was added.
     pub fn set_stored(&mut self, stored: u32, hash: Hash, length: u64) {
         self.files[stored as usize] = TreeFile { hash, length: U64::new(length) };
     }

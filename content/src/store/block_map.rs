@@ -14,7 +14,7 @@ pub enum BlockState {
 
 const STATES: [BlockState; 3] = [BlockState::Absent, BlockState::Claimed, BlockState::Held];
 
-/// Only the holder of the file's lock may write.
+/// The states of a file's blocks. They may be changed only while the file's lock is held.
 #[derive(Debug)]
 pub(super) struct BlockMap {
     /// Indexes in `STATES`.

@@ -1,8 +1,8 @@
-//! One file of a cache, complete or in part.
+//! One file in a cache, complete or partial.
 //!
-//! A block that an earlier process left on disk is only claimed: it is verified against the outline before it is
-//! read. So crashes, torn writes and bit rot are handled alike, and nothing in a cache has to be durable. When the
-//! file's metadata shows that another process changed it, all blocks are claimed again.
+//! A block that an earlier process left on disk is only *claimed*: it must be verified against the outline before it is
+//! read. A verified block is *held*. So crashes, torn writes and bit rot are handled alike, and nothing in a cache has
+//! to be durable. When the file's metadata shows that another process changed it, all blocks are claimed again.
 //!
 //! Large files of a storage node on the same machine are borrowed: read in place after the same verification, and never
 //! written. If a block there is wrong, the cache starts a file of its own.
@@ -28,7 +28,7 @@ use super::upload::Committed;
 use crate::{Expected, Outline, OutlineError, blocks, hash_bytes, outline_file};
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
-/// Smaller files are copied instead: a complete copy stays when the lender deletes its file.
+/// Files below this size are copied instead of borrowed, because a copy survives when the lender deletes its file.
 const BORROWED_SIZE_MIN: u64 = 8 * BLOCK;
 /// Maximum files that a cache keeps open for later reads. A job may have 10,000 inputs, more than a process may open.
 const OPEN_FILES_MAX: usize = 256;
@@ -42,7 +42,8 @@ pub struct Cached {
     expected: Expected,
     /// Path of the sealed file.
     named: PathBuf,
-    /// Path in the store that lends the file. Kept after the file is returned, so that it is not borrowed again.
+    /// Path in the store that lends the file. It stays set after the cache stops using that file, so that the file is
+    /// not borrowed again.
     borrowed: OnceLock<PathBuf>,
     /// The verified hash.
     hash: OnceLock<Hash>,
@@ -73,7 +74,7 @@ struct CachedState {
     location: Location,
     /// The file's metadata after our last change of it; `None` if it does not exist.
     fingerprint: Option<Fingerprint>,
-    /// Number of times that the fingerprint differed, including the first look.
+    /// Number of times that the file's metadata differed from `fingerprint`, including the first check.
     resets: u64,
 }
 
@@ -149,7 +150,8 @@ impl Cached {
 
     /// Like `is_sealed`, but the result can later be passed to `was_changed_since`.
     pub fn observe(&self) -> Observation {
-        // While blocks are being written the lock may be taken for long, and the file is not sealed anyway.
+        // Do not wait for the lock of an incomplete file: a write may hold it for a long time, and such a file is not
+        // sealed anyway.
         let state = if self.holds(0, u64::MAX) { Ok(lock(&self.state)) } else { self.state.try_lock() };
         if let Ok(mut state) = state
             && self.detect_changes(&mut state).is_ok()
@@ -196,9 +198,9 @@ impl Cached {
         lock(&self.state).location == Location::Borrowed
     }
 
-    /// Whether another process has changed or replaced the file's content since `observation`, so that data read without
-    /// checks may be wrong. Changed links and permissions do not count. Waits for a write only if the file was not
-    /// sealed.
+    /// Whether another process has changed or replaced the file's content since `observation`, so that data read
+    /// without checks may be wrong. Changed links and permissions do not count. Waits for a write only if the file was
+    /// not sealed.
     pub fn was_changed_since(&self, observation: &Observation) -> bool {
         let is_unchanged = match &observation.sealed {
             Some(sealed) => self.fingerprint_now(observation).is_some_and(|now| now.has_content_of(sealed)),
@@ -208,8 +210,8 @@ impl Cached {
         !is_unchanged || self.modifications.load(Ordering::Acquire) != observation.modifications
     }
 
-    /// Like `was_changed_since`, but changed links and permissions count too. Where no links to the file are handed
-    /// out this also detects a writer that reset the modification time.
+    /// Like `was_changed_since`, but changed links and permissions count too. This also detects a writer that reset the
+    /// modification time, but is only useful if no links to the file are handed out.
     pub fn was_touched_since(&self, observation: &Observation) -> bool {
         observation.sealed.is_some() && self.fingerprint_now(observation) != observation.sealed
             || self.was_changed_since(observation)
@@ -248,7 +250,7 @@ impl Cached {
         Ok(())
     }
 
-    /// Reads the range at `offset`, which the caller has found to be held.
+    /// Reads the range at `offset`. The caller must have checked that its blocks are held.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         self.file()?.read_exact_at(bytes, offset)
     }
@@ -399,7 +401,7 @@ impl Cached {
         Ok(committed)
     }
 
-    /// Whether this can be the file with that hash and length, as far as is known.
+    /// Whether `hash` and `length` are consistent with everything known about this file.
     pub(super) fn may_be(&self, hash: Option<Hash>, length: u64) -> bool {
         self.length == length
             && hash.is_none_or(|asked| self.hash().map_or(self.expected == Expected::Hash(asked), |is| is == asked))
@@ -438,8 +440,8 @@ impl Cached {
         Ok(false)
     }
 
-    /// Compares the file's metadata with that after our last change. If it differs, all blocks are claimed, or
-    /// absent if the file is gone.
+    /// Compares the file's metadata with the fingerprint taken after our last change. If it differs, all blocks are
+    /// claimed, or absent if the file is gone.
     fn detect_changes(&self, state: &mut CachedState) -> io::Result<()> {
         let found = match fs::symlink_metadata(self.path(state.location)) {
             Ok(metadata) => Some(Fingerprint::of(&metadata)),

@@ -26,8 +26,8 @@ struct VerifiedFile {
 }
 
 impl Store {
-    /// Verifies an upload, makes it durable and gives it its name. Succeeds even without the upload if the store
-    /// has the expected file already. An upload with other content than expected is aborted.
+    /// Verifies an upload, makes it durable and gives it its name. Succeeds even without the upload if the store has
+    /// the expected file already. An upload whose content differs from `expected` is aborted.
     pub fn commit(&self, upload: u64, expected: Expected, length: u64) -> Result<Committed, StoreError> {
         self.commit_each(&[Commit { upload, expected, length }]).pop().expect("one result for each")
     }
@@ -171,7 +171,7 @@ impl Store {
         Ok(committed)
     }
 
-    /// Syncs one file, or the whole filesystem for several, which takes about as long.
+    /// Syncs the files. For more than one it syncs the whole filesystem, which takes about as long as syncing one file.
     fn sync_contents(&self, contents: &[&File]) -> io::Result<()> {
         match contents {
             [] => Ok(()),

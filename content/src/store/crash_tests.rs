@@ -167,7 +167,7 @@ fn some_contents() -> [Vec<u8>; 4] {
 }
 
 #[test]
-fn a_crash_before_any_step_of_a_common_commit_loses_no_acknowledged_file() {
+fn a_crash_before_any_step_of_a_batch_commit_loses_no_acknowledged_file() {
     let steps = (0..).take_while(|step| survive_together(&some_contents(), Fault::Crash { step: *step })).count();
     // Create and reserve 4, 3 writes, hash and seal 4, sync, 6 directories and 3 renames, sync, the duplicate
     // upload is deleted.
@@ -175,7 +175,7 @@ fn a_crash_before_any_step_of_a_common_commit_loses_no_acknowledged_file() {
 }
 
 #[test]
-fn a_disk_error_at_any_step_of_a_common_commit_fails_the_affected_files() {
+fn a_disk_error_at_any_step_of_a_batch_commit_fails_the_affected_files() {
     for errno in [libc::ENOSPC, libc::EIO] {
         let refuse = |step: &usize| survive_together(&some_contents(), Fault::Refuse { step: *step, errno });
         assert_eq!((0..).take_while(refuse).count(), 31);
@@ -183,7 +183,7 @@ fn a_disk_error_at_any_step_of_a_common_commit_fails_the_affected_files() {
 }
 
 #[test]
-fn each_upload_of_a_common_commit_gets_its_own_result() {
+fn each_upload_of_a_batch_commit_gets_its_own_result() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
     let here = put(&store, 1, b"here", 64).expect("stored");

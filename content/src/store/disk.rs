@@ -87,14 +87,14 @@ impl Disk {
         if length == 0 {
             return Ok(());
         }
-        // A filesystem may allocate all free space before it fails, and block other writers meanwhile. Large files
-        // also leave some space for small result files, and for a master on the same disk.
+        // A filesystem may allocate all free space before it fails, and block other writers meanwhile. So check first.
+        // A large file must also leave some space free for small result files, and for a master on the same disk.
         let reserve = length.min(node::disk::MASTER_FREE_BYTES_MIN);
         if free_bytes(file)? < length.saturating_add(reserve) {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        // Not posix_fallocate, which writes zeroes if the filesystem cannot reserve space. There a full disk is
-        // detected by the write.
+        // Not posix_fallocate, which writes zeroes if the filesystem cannot reserve space. On such a filesystem, a full
+        // disk is detected by the later writes.
         match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length) {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
             result => Ok(result?),
@@ -181,7 +181,7 @@ impl Disk {
     }
 }
 
-/// Whether the file has the modification time of sealed files, which any write to it changes.
+/// Whether the file's modification time is still `SEALED_AT`. Any write would have changed it.
 pub(super) fn is_sealed(metadata: &Metadata) -> bool {
     metadata.is_file() && metadata.mtime() == SEALED_AT.as_secs() as i64 && metadata.mtime_nsec() == 0
 }
@@ -192,7 +192,8 @@ fn free_bytes(file: &File) -> io::Result<u64> {
     Ok(filesystem.f_bavail.saturating_mul(filesystem.f_frsize))
 }
 
-/// The written parts of a sparse file; the whole file if the filesystem does not know them.
+/// Calls `take` for each written range of a sparse file, or once for the whole file if the filesystem does not track
+/// holes.
 pub(super) fn extents(file: &File, mut take: impl FnMut(Range<u64>)) -> io::Result<()> {
     let mut at = 0;
     loop {

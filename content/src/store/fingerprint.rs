@@ -24,13 +24,15 @@ impl Fingerprint {
         }
     }
 
-    /// Whether at most links and permissions have changed, unless a program reset the modification time.
+    /// Whether the content is unchanged; links and permissions may differ. A write goes unnoticed if the writer resets
+    /// the modification time.
     pub(super) fn has_content_of(&self, other: &Self) -> bool {
         Self { changed: other.changed, ..*self } == *other
     }
 }
 
-/// The state of a cached file when a program opened it to read it without further checks.
+/// The state of a cached file at the moment when a program opened it. The program's reads are not checked, so this is
+/// used afterwards to detect changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Observation {
     pub(super) modifications: u64,

@@ -118,8 +118,8 @@ impl StoreLayout {
         Ok(())
     }
 
-    /// Makes all files durable. An earlier process may have ended between a rename and its fsync, and this one will
-    /// report the files that it finds as stored.
+    /// Makes all files durable. An earlier process may have ended between a rename and its fsync, and this process will
+    /// report every file that it finds as stored.
     pub(super) fn sync_all(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(File::open(&self.dir)?)?)
     }

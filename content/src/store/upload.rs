@@ -1,4 +1,4 @@
-//! Uploads: files in `staging/` that are written in order and hashed on the way.
+//! Uploads: files in `staging/` that are written in order and hashed as they are written.
 
 use std::fs::File;
 use std::path::PathBuf;

@@ -9,7 +9,7 @@ use crate::{BlockState, FetchError};
 pub struct SupplySettings {
     /// Maximum blocks that are requested, or received and not yet verified. Fewer while holders answer slowly.
     pub blocks_in_flight_max: usize,
-    /// Maximum files at a time.
+    /// Maximum number of files that are being fetched at a time.
     pub files_max: usize,
 }
 
@@ -48,7 +48,7 @@ pub enum NeededData {
     Whole,
 }
 
-/// How much of a file to fetch without a ticket for it.
+/// How much of a file to prefetch while no ticket waits for it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fetching {
     /// Only the blocks that a sequential reader will read next.
@@ -60,13 +60,13 @@ pub enum Fetching {
 /// A task of the driver for one file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SupplyTask {
-    /// Open the file in the cache, or create it, until `SupplyAction::Close`. Its length is known.
+    /// Open or create the file in the cache, and keep it open until `SupplyAction::Close`. Its length is known.
     Open(Wanted),
     /// Verify the payload of the last received message, which came from this holder, and write it as this block.
     Fill { block: u64, from: PeerId },
     /// Verify a block that was found in the cache.
     Check { block: u64 },
-    /// The outline is complete: verify and store it. This holder sent it.
+    /// Verify and store the outline, which has now been received completely from this holder.
     Outline { from: PeerId },
     /// All blocks are verified: seal the file.
     Seal,
@@ -91,8 +91,8 @@ pub enum Outcome {
 pub enum SupplyEvent<'a> {
     /// All holders, in order of preference, with their names for error messages.
     Holders(&'a [(PeerId, String)]),
-    /// A request for data. It fails if it is not answered within `timeout`. A timeout of more than two seconds starts
-    /// again while data is arriving slowly.
+    /// A request for data. It fails if it is not answered within `timeout`. If `timeout` is more than two seconds, it
+    /// restarts as long as data keeps arriving.
     Asked { ticket: SupplyTicket, wanted: Wanted, need: NeededData, timeout: Duration },
     /// A program read these bytes from the cache, without a ticket.
     Touched { file: FileId, offset: u64, length: u64 },
@@ -124,9 +124,9 @@ pub enum SupplyAction {
     Answer { ticket: SupplyTicket, length: u64 },
     /// The ticket failed.
     Fail { ticket: SupplyTicket, why: FetchError },
-    /// For the log: this holder sent wrong data of the file.
+    /// For the log: this holder sent wrong data for the file.
     Distrust { holder: PeerId, file: FileId, what: &'static str },
-    /// For the log: this holder sent wrong data of several files and is only asked if there is no other.
+    /// For the log: this holder sent wrong data for several files, and is now used only as a last resort.
     Rest { holder: PeerId },
     /// Close the file in the cache.
     Close { file: FileId },

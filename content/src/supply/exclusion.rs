@@ -24,7 +24,7 @@ pub(super) enum Reason {
 pub(super) struct Exclusions {
     /// Each reason with its expiry time.
     reasons: BTreeMap<(PeerId, Part), (Instant, Reason)>,
-    /// Until when a holder counts as one that sent wrong data of the file.
+    /// Holders that sent wrong data for this file, each with the time at which that mark expires.
     wrong: BTreeMap<PeerId, Instant>,
 }
 
@@ -45,7 +45,7 @@ impl Exclusions {
         self.reasons(holder, part, now).next().is_some()
     }
 
-    /// Whether the holder recently sent wrong data of the file.
+    /// Whether the holder recently sent wrong data for the file.
     pub(super) fn has_wrong(&self, holder: PeerId, now: Instant) -> bool {
         self.wrong.get(&holder).is_some_and(|until| now < *until)
     }

@@ -4,7 +4,8 @@ use super::holders::FILES_MAX;
 use super::*;
 
 impl Supply {
-    /// Excludes a holder that sent wrong data, and the one that reported the file's length if the length may be wrong.
+    /// Excludes a holder that sent wrong data. If a wrong file length could be the cause, also excludes the holder that
+    /// reported the length.
     pub(super) fn on_wrong_data(&mut self, file: FileId, holder: PeerId, part: Part, what: &'static str) {
         self.exclude(file, holder, part, what);
         let Some(entry) = self.files.get(&file) else { return };
@@ -60,7 +61,7 @@ impl Supply {
                 return None;
             }
         }
-        // A holder may have sent both the file and this block wrong.
+        // A holder is listed twice if it is excluded for both the whole file and this block.
         holders.dedup();
         what.map(|what| FetchError::Wrong { address, what, holders }).or(refusal.cloned())
     }

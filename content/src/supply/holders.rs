@@ -7,7 +7,7 @@ use wire::{Duration, FileId, Instant, PeerId};
 use super::Part;
 use super::exclusion::Exclusions;
 
-/// A problem with this many files at a time counts as a problem of the holder.
+/// If a holder has problems with this many files at once, the holder itself is considered faulty.
 pub(super) const FILES_MAX: usize = 4;
 
 #[derive(Default, Debug)]
@@ -65,7 +65,8 @@ impl HolderViews {
         self.by_peer.contains_key(&peer)
     }
 
-    /// A known holder. Every holder with a request is known: requests to removed ones are dropped.
+    /// Returns a holder, which must be known. The holder of a pending request always is, because requests to removed
+    /// holders are dropped.
     pub(super) fn get(&self, peer: PeerId) -> &HolderView {
         &self.by_peer[&peer]
     }
@@ -87,7 +88,7 @@ impl HolderViews {
             |peer: &PeerId| self.get(*peer).pauses_until.is_none() && !exclusions.excludes(*peer, part, now);
         self.order.iter().copied().filter(may_be_asked).min_by_key(|peer| {
             let HolderView { slow_until, rests_until, .. } = self.get(*peer);
-            // Among slow holders the one whose last timeout is the oldest.
+            // Among slow holders, prefer the one whose last timeout is the oldest.
             (*slow_until, rests_until.is_some(), exclusions.has_wrong(*peer, now), preferred != Some(*peer))
         })
     }

@@ -37,7 +37,7 @@ pub(super) enum BlockProgress {
     Queued { priority: Priority, is_claimed: bool },
     /// Requested from a holder.
     Requested,
-    /// The driver verifies it.
+    /// The driver is verifying it.
     Verifying,
     /// In the cache and verified.
     Held,
@@ -47,13 +47,13 @@ pub(super) enum BlockProgress {
 pub(super) enum FileStage {
     /// A holder has to report the length. The file is not open yet.
     Length { is_requested: bool },
-    /// The driver opens the file or verifies its outline.
+    /// The driver is opening the file or verifying its outline.
     Working,
     /// A holder has to send the outline; `from` sent the bytes before `offset`.
     Outline { from: Option<PeerId>, offset: u64, is_requested: bool },
     /// Blocks can be fetched and verified.
     Ready,
-    /// All blocks are held; the driver seals the file.
+    /// All blocks are held; the driver is sealing the file.
     Sealing,
 }
 
@@ -68,7 +68,7 @@ struct Stream {
 #[derive(Debug)]
 pub(super) struct IncomingFile {
     pub(super) wanted: Wanted,
-    /// The length according to this holder, if `wanted` has none. It may be wrong.
+    /// If `wanted` has no length: the length that a holder reported, and that holder. The length may be wrong.
     pub(super) reported: Option<(u64, PeerId)>,
     pub(super) stage: FileStage,
     pub(super) is_unsealable: bool,
@@ -82,7 +82,7 @@ pub(super) struct IncomingFile {
     pub(super) exclusions: Exclusions,
     /// The holder that sent the last block.
     pub(super) preferred: Option<PeerId>,
-    /// Until when reads fail at once, and with which error.
+    /// Set while the file is muted: until this time, reads fail at once with this error.
     pub(super) muted: Option<(Instant, FetchError)>,
     /// The most recently active one is last.
     streams: Vec<Stream>,

@@ -3,13 +3,13 @@
 use super::*;
 
 impl Supply {
-    /// Queues a part again that was requested and did not arrive, if it is still needed. Read-ahead is not repeated:
-    /// the next read queues it.
+    /// Requeues a part whose request failed, if the part is still needed. Read-ahead is not repeated: the next read
+    /// queues it.
     pub(super) fn requeue(&mut self, file: FileId, part: Part) {
         let Some(entry) = self.files.get_mut(&file) else { return };
         match part {
             Part::File => entry.stage = FileStage::Length { is_requested: false },
-            // From the start, because another holder may have another outline.
+            // Start over, because the next holder may send a different outline.
             Part::Outline => entry.stage = FileStage::Outline { from: None, offset: 0, is_requested: false },
             Part::Block(block) => {
                 entry.set(block, BlockProgress::Absent);
@@ -50,7 +50,7 @@ impl Supply {
         }
     }
 
-    /// Requests without an answer, and blocks that are being verified.
+    /// Counts the unanswered requests and the blocks that are being verified.
     pub(super) fn in_flight(&self) -> usize {
         let is_block =
             |pending: &&PendingWork| matches!(pending.task, SupplyTask::Fill { .. } | SupplyTask::Check { .. });

@@ -1,4 +1,4 @@
-//! Handles responses of holders.
+//! Handles responses from holders.
 
 use super::*;
 
@@ -67,8 +67,8 @@ impl Supply {
             && entry.length() == Some(response.file_length)
             && match entry.blocks.get(block as usize) {
                 Some(BlockProgress::Queued { .. } | BlockProgress::Requested) => true,
-                // A file that is fetched whole needs each block. After a missed deadline, reads need not fail at once any
-                // longer if this block is there.
+                // A file that is fetched whole needs every block. A muted file can use any block too: once one arrives,
+                // its reads no longer fail at once.
                 Some(BlockProgress::Absent) => entry.how == Fetching::Whole || entry.muted.is_some(),
                 Some(BlockProgress::Claimed | BlockProgress::Verifying | BlockProgress::Held) | None => false,
             };

@@ -1,4 +1,4 @@
-//! Tickets: adds them with their files, and answers or fails them.
+//! Registers tickets and the files that they need, and answers or fails the tickets.
 
 use super::*;
 
@@ -17,8 +17,8 @@ impl Supply {
         self.tickets.insert(ticket, PendingTicket { file, need, timeout, deadline: self.now + timeout });
         let entry = self.files.get_mut(&file).expect("added above");
         entry.tickets.insert(ticket, need);
-        // The kernel repeats failed reads at once, so reads respect the exclusions. Other requests start something new,
-        // possibly after a repair.
+        // The kernel repeats failed reads at once, so a read keeps the exclusions. Any other request is a fresh
+        // attempt, and a holder's copy may have been repaired since, so it clears them.
         if !matches!(need, NeededData::Range { .. }) {
             entry.exclusions = Exclusions::default();
         }
@@ -29,7 +29,8 @@ impl Supply {
         }
         self.queue_metadata(file);
         self.answer_or_queue(file, ticket);
-        // `NeededData::Whole` comes with a long timeout of its own: a storage node may be restarting.
+        // After a recent failure, fail the ticket at once, except for `NeededData::Whole`: its timeout is long enough
+        // to wait for a storage node that is restarting.
         let entry = self.files.get(&file);
         let muted = entry.and_then(|entry| entry.muted.as_ref()).filter(|(until, _)| self.now < *until);
         if let Some((_, why)) = muted
@@ -41,7 +42,7 @@ impl Supply {
         }
     }
 
-    /// Adds the file, or a newly known hash or length of it.
+    /// Adds the file. If it was added before, fills in a hash or length that was unknown until now.
     pub(super) fn add_file(&mut self, wanted: Wanted, has_ticket: bool) -> Result<(), FetchError> {
         let file = wanted.file;
         let mismatch = FetchError::Mismatch { address: FileAddress { file, piece: None } };
@@ -64,7 +65,8 @@ impl Supply {
             return Err(mismatch);
         }
         if known != before {
-            // The file was opened without them. The queues have it under its old length.
+            // The file was opened without this hash or length, so restart it. Dequeue it first, because it is queued
+            // under its old length.
             self.remove_from_queues(file);
             self.files.get_mut(&file).expect("found above").wanted = known;
             self.restart(file);
@@ -101,7 +103,7 @@ impl Supply {
         }
     }
 
-    /// Closes the file at the driver and drops all its requests and tasks.
+    /// Has the driver close the file, and drops all requests and tasks for it.
     fn cancel_work(&mut self, file: FileId) {
         let Some(entry) = self.files.get(&file) else { return };
         if !matches!(entry.stage, FileStage::Length { .. }) {
@@ -123,7 +125,7 @@ impl Supply {
     }
 
     /// Closes files without tickets to make room for another file. Lazily fetched files go first, starting with those
-    /// whose reads do not fail immediately. Files that are fetched whole are closed only if the new file has a ticket.
+    /// that are not muted (see `MUTE_TIME`). Files that are fetched whole are closed only if the new file has a ticket.
     fn make_room(&mut self, has_ticket: bool) -> bool {
         let now = self.now;
         let is_muted = |entry: &IncomingFile| entry.muted.as_ref().is_some_and(|(until, _)| now < *until);

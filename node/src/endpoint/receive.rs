@@ -13,7 +13,8 @@ use crate::queue::SendQueue;
 use crate::socket::{self, ReceivedMessage};
 
 impl Endpoint {
-    /// Receives one message of a peer that connected to us. `None` = there is none, `Some(false)` = it was refused.
+    /// Receives one message from a peer that connected to us. `None` = no message is waiting, `Some(false)` = it was
+    /// refused.
     pub(super) fn receive_from_router(
         &mut self,
         router: usize,
@@ -38,7 +39,7 @@ impl Endpoint {
             frames.remove(0);
             count -= 1;
         }
-        // The user id is not available on every routing id, so it is read from the first frame.
+        // libzmq does not always attach the user id to the routing id frame, so read it from the message's first frame.
         let user = match frames.first() {
             Some(Frame::Message(message)) => message.user(),
             Some(Frame::Bytes(_) | Frame::Shared(_)) | None => "",
@@ -86,7 +87,7 @@ impl Endpoint {
         }
     }
 
-    /// Receives one message of a server that we connected to. Returns the same as `receive_from_router`.
+    /// Receives one message from a server that we connected to. Returns the same as `receive_from_router`.
     pub(super) fn receive_from_dealer(
         &mut self,
         peer: PeerId,
@@ -113,13 +114,13 @@ impl Endpoint {
 
     fn answer_refusal(&mut self, peer: PeerId, refusal: &Refusal, frame: &[u8]) {
         if let Some(answer) = admission::answer(refusal, frame, self.node) {
-            // If the peer does not receive, the answer is dropped.
+            // If the peer is not reading its messages, the answer is dropped.
             let _ = self.send(peer, answer);
         }
     }
 
-    /// Returns the number of the peer with this routing id and user id, which is the text of its key. A new peer is
-    /// inserted.
+    /// Returns the number of the peer with this routing id and user id, and adds the peer if it is new. The user id is
+    /// the peer's key as text.
     fn inbound_peer(&mut self, router: usize, routing_id: &[u8], user: &str) -> PeerId {
         let version = self.allow_list.version();
         let known = self.inbound.find(router, routing_id);
@@ -143,7 +144,7 @@ impl Endpoint {
             inbound.grant = grant;
             inbound.version = version;
             inbound.identity.role = role;
-            // A revoked key still belongs to an account.
+            // Never clear this flag: an account's key stays an account's key after it is revoked.
             inbound.identity.is_account |= is_account;
             inbound.identity.node = node.or(inbound.identity.node);
             return peer;

@@ -19,7 +19,7 @@ impl Endpoint {
 
     fn send_frames(&mut self, to: PeerId, mut frames: Frames) -> Result<(), SendError> {
         assert!(!frames.0.is_empty(), "a message has at least one frame");
-        // The peer would close the connection without an error message.
+        // On an oversized frame, the peer would close the connection without an error message.
         let largest = frames.0.iter().map(|frame| frame.len()).max().unwrap_or(0);
         assert!(largest <= wire::limit::FRAME_SIZE_MAX, "a frame of {largest} bytes exceeds FRAME_SIZE_MAX");
         assert!(frames.0.len() <= wire::limit::FRAMES_MAX, "{} frames exceed FRAMES_MAX", frames.0.len());

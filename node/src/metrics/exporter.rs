@@ -1,8 +1,8 @@
 //! Serves the metrics of a role by HTTP, on its own thread.
 //!
-//! The thread that owns the core writes the metrics when they are requested, and never waits for a client. The HTTP
-//! thread serves one connection at a time, each with a time limit, so that clients cannot exhaust memory or threads.
-//! Metrics younger than a second are served again without asking the owner.
+//! The owner, which is the thread that runs the role's core, writes the metrics when they are requested, and never
+//! waits for a client. The HTTP thread serves one connection at a time, each with a time limit, so that clients cannot
+//! exhaust memory or threads. Metrics younger than a second are served again without asking the owner.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -155,7 +155,7 @@ fn text(about: &About, latest: Option<&OwnerMetrics>) -> String {
     let process = ProcessUsage::read();
     metrics.family("process_cpu_seconds", "counter", "_total", "CPU time used.", one(process.cpu_seconds));
     metrics.family("process_resident_memory_bytes", "gauge", "", "Resident memory.", one(process.resident_bytes));
-    let help = "Start time of the process, since 1970.";
+    let help = "Start time of the process, in seconds since 1970.";
     metrics.family("process_start_time_seconds", "gauge", "", help, one(process.started_at));
     metrics.gauge("disk_free_bytes", "Free space on the disk with the data directory.", disk::free_bytes(&about.dir));
     metrics.gauge("disk_size_bytes", "Size of the disk with the data directory.", disk::total_bytes(&about.dir));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Buckets;
 
-/// Upper bounds of the buckets in microseconds, from the fsync of a fast disk to that of a hanging one.
+/// Upper bounds of the buckets in microseconds, chosen to cover fsync times from a fast disk to a hanging one.
 const BOUNDS_US: [u64; 10] = [100, 300, 1_000, 3_000, 10_000, 30_000, 100_000, 300_000, 1_000_000, 3_000_000];
 
 #[derive(Debug, Default)]

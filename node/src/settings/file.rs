@@ -65,7 +65,7 @@ impl ProcessSettings {
     }
 }
 
-/// The line of a TOML file that lists these masters for a client.
+/// Formats the `masters` setting for a client's TOML file.
 pub fn masters_line(masters: &[Server]) -> String {
     let entry = |Server { endpoint, key }: &Server| {
         format!("    {{ endpoint = \"{endpoint}\", key = \"{}\" }},\n", z85(&key.0))

@@ -1,9 +1,9 @@
-//! Replacements for each chunk: placeholders such as `%{CHUNK}` in paths and some variables, and a text of the user's choice
-//! in arguments.
+//! Substitutions that are made for each chunk. Paths and some environment variables may contain placeholders such as
+//! `%{CHUNK}`. In arguments, only a pattern that the user chooses is replaced.
 
 use std::borrow::Cow;
 
-/// A `%` in a path that starts no known placeholder.
+/// A path contains a `%` that does not start a known placeholder.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{RESTARTS}}, %{{NODE}}, numbers \

@@ -14,7 +14,7 @@ pub enum SpecError {
     CountDiffers { listed: u64, chunk_count: u32 },
     #[error("the array {0}")]
     Repetition(#[from] Repetition),
-    #[error("there are {entries} lines, but {chunk_count} chunks")]
+    #[error("the job has {chunk_count} chunks but {entries} lines: each chunk needs exactly one line")]
     EntriesDiffer { entries: usize, chunk_count: u32 },
     #[error("no command given")]
     NoCommand,
@@ -40,7 +40,7 @@ pub enum SpecError {
     EnvironmentName { value: String },
     #[error("{0}")]
     Placeholder(#[from] PlaceholderError),
-    #[error("the results of job {job} are an input, but it is not in the list of used jobs")]
+    #[error("the results of job {job} are an input, but that job is missing from the spec's list of used jobs")]
     NotUsed { job: JobId },
     #[error("a chunk needs more than 0 cpus")]
     NoCpu,

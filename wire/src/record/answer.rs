@@ -46,21 +46,21 @@ pub struct NodeRecord {
     pub is_primary: bool,
     /// True for a master that does not vote yet.
     pub is_learner: bool,
-    /// Workers: how programs are separated from the machine.
+    /// Workers: how programs are isolated from the machine.
     pub sandbox: SandboxLevel,
     pub name: String,
     /// Endpoint of the control socket.
     pub endpoint: String,
-    /// Endpoint of the socket for file transfers; for a master, of the socket for other masters. Empty = none.
+    /// Endpoint for file transfers. For a master, the endpoint that other masters connect to. Empty = none.
     pub bulk_endpoint: String,
     pub placement: Placement,
-    /// Workers: the only account whose jobs it runs; 0 = all.
+    /// Workers: the only account whose jobs the worker runs; 0 = it runs the jobs of all accounts.
     pub account: u64,
     pub health: NodeHealth,
 }
 
 impl NodeRecord {
-    /// A node that is up. All other values are zero or empty.
+    /// Creates the record of a node that is up. All other values are zero or empty.
     pub fn new(node: NodeId, role: Role) -> Self {
         Self {
             node,
@@ -88,13 +88,13 @@ impl NodeRecord {
 /// The settings of a storage node that decide which files it gets. Other nodes have the default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placement {
-    /// Share of the files that the node gets, relative to the weights of the others; 0 = 1.
+    /// Share of the files that the node gets, relative to the weights of the others; 0 counts as 1.
     pub weight: u32,
     /// Name of a rack or room that can fail as a whole. Copies of a file go to different domains. Empty = none.
     pub failure_domain: String,
 }
 
-/// Current condition of a node, as the leader sees it. All zero in the log.
+/// Current condition of a node, as the leader sees it. It is not replicated, so all fields are zero in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NodeHealth {
     /// Lower bound on the time since the last heartbeat, in milliseconds.
@@ -191,9 +191,10 @@ pub struct JobRecord {
     pub control: JobControl,
     /// Number of chunks that wait for other jobs.
     pub blocked: u64,
-    /// The numbers of these jobs.
+    /// Numbers of the jobs that those chunks wait for.
     pub waits_for: Vec<u64>,
-    /// Number of the job whose outcome did not meet `--after`, and so aborted chunks of this job; 0 = none.
+    /// If chunks were aborted because an `--after` condition was not met: the number of the job that did not meet it.
+    /// Otherwise 0.
     pub unmet: u64,
     /// Thousandths of a CPU that each chunk needs.
     pub cpus_milli: u32,
@@ -203,18 +204,19 @@ pub struct JobRecord {
     pub after: Vec<(DependencyKind, u64)>,
     /// Number of the graph that it belongs to; 0 = none.
     pub graph: u64,
-    /// Number of jobs, if this is a graph; its other values then summarize them. 0 = this is a job.
+    /// If this record describes a graph: the number of its jobs, which the other fields then summarize. 0 for a single
+    /// job.
     pub num_jobs: u64,
-    /// Owner of the protocol that pays for the job; 0 = the job is not paid for.
+    /// Owner of the ledger protocol that pays for the job; 0 = the job is not paid for.
     pub payer: u64,
     /// Number of chunks that may run because the protocol's fund covers them. `None` = there is no such limit.
     pub covered: Option<u32>,
-    /// Numbers of the jobs that run instead of this one, so that their outputs can be compared.
+    /// Numbers of this job's copies. The copies run instead of the job, and their outputs are compared.
     pub copies: Vec<u64>,
 }
 
 impl JobRecord {
-    /// A job with these chunks. All other values are those of a job without options.
+    /// Creates the record of a job with these chunk counts and default options.
     pub fn new(job: JobId, number: u64, counts: ChunkCounts) -> Self {
         Self {
             job,
@@ -251,9 +253,10 @@ pub struct AccountRecord {
     /// The account name, packed as a number.
     pub account: u64,
     pub created_at: WallTime,
-    /// Unix user id of its programs on workers that run as root.
+    /// Unix user id under which the account's programs run, on workers that run as root.
     pub user_id: u32,
-    /// Name of this Unix user. Empty = the id belongs to the account, and needs no user on the machine.
+    /// Name of this Unix user. Empty = the cluster allocated the id to the account, and no such user has to exist on
+    /// the machine.
     pub user_name: String,
     /// Its keys and open invitations.
     pub keys: Vec<KeyRecord>,
@@ -270,7 +273,7 @@ pub struct KeyRecord {
     pub added_at: WallTime,
     /// When an invitation or a token expires; zero = never.
     pub ends_at: WallTime,
-    /// Keys that an invitation can still admit.
+    /// Number of keys that can still be registered with an invitation.
     pub uses_left: u32,
     /// The owner's description of a token.
     pub note: String,
@@ -292,7 +295,7 @@ pub struct ChunkRecord {
     pub chunk: u32,
     pub state: ChunkState,
     pub attempt: u32,
-    /// Waiting chunks: number of attempts that failed by themselves.
+    /// Waiting chunks: number of failed attempts that count towards the retry limit.
     pub failures: u32,
     /// The worker that runs the chunk, sent its result, or ran it when it was canceled; nil = none.
     pub node: NodeId,
@@ -325,7 +328,7 @@ impl ChunkRecord {
             return Ok(Self { chunk, state, attempt, failures, node, started_at, finished_at, result: None });
         }
         let (1, mut result) = ChunkResult::decode_alike(WallTime(0), &[], from)? else {
-            return Err(DecodeError::Body { what: "a single result expected, several found" });
+            return Err(DecodeError::Body { what: "expected one result, found several" });
         };
         if let Some(bundle) = &mut result.bundle {
             bundle.file = *from.plain()?;
@@ -363,7 +366,7 @@ pub struct StatusRecord {
     pub epoch: u64,
     /// The primary load balancer; nil = none.
     pub primary: NodeId,
-    /// Log index up to which the primary has followed the log.
+    /// Index of the last log entry that the primary has processed.
     pub primary_index: u64,
     pub jobs_live: u64,
     pub jobs_total: u64,
