@@ -5,7 +5,7 @@
 //! name = "l1"                              # shown to people
 //! # node = "6e4cd0a6-…"                    # uuid for a new directory; omit for a random one
 //! certificate = "keys/l1.key_secret"       # this node's certificate with its secret key (ZeroMQ certificate file)
-//! # certificates_dir = "keys"              # public certificates (*.key) of peers that may connect without the masters
+//! # certificates_dir = "keys"              # public certificates (*.key) of peers to admit besides the masters' list
 //! bind = "tcp://0.0.0.0:7101"              # control socket, for workers
 //! # endpoint = "tcp://10.0.0.4:7101"       # address that workers connect to, if it differs from `bind`
 //! # metrics = "127.0.0.1:9100"             # serves OpenMetrics at http://…/metrics; omit for none

@@ -2,7 +2,7 @@
 //!
 //! It reads jobs and results from the masters' log, and gets inventories and free capacity from the workers. While the
 //! log names it as primary, it assigns ranges of chunks to workers. It keeps no state that cannot be requested again,
-//! never handles the bytes of users' files, and counts a chunk as ended only when the log says so.
+//! never handles the bytes of users' files, and counts a chunk as ended only when the log records its end.
 
 pub mod config;
 pub mod core;

@@ -15,24 +15,24 @@
 //! # copies = 2                             # storage nodes that keep each file; the same for all masters
 //! # free_bytes_min = 67108864              # below this, new jobs are refused; below a quarter of it, all writes
 //!
-//! # [[masters]]                            # the other founders; masters added later are found automatically
+//! # [[masters]]                            # the other initial masters; later ones are found automatically
 //! # node = "00112233-4455-6677-8899-aabbccddeeff"
 //! # endpoint = "tcp://10.0.0.2:7002"       # the other master's `raft_endpoint`
 //! # key = "rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7"  # its public key
 //!
 //! # [timings]                              # in milliseconds, except `snapshot_entries`
-//! # tick_ms = 30                           # tick of Raft
+//! # tick_ms = 30                           # length of one Raft tick
 //! # grace_ms = 5000                        # silence after which a worker may be declared lost
 //! # load_balancer_silence_ms = 600         # silence after which another load balancer becomes primary
 //! # epoch_hold_down_ms = 3000              # minimum time between two changes of the primary
 //! # watch_hold_ms = 1000                   # how long a watch without events stays open
-//! # results_interval_ms = 5                # results within this time share a log entry
+//! # results_interval_ms = 5                # results that arrive within this time share a log entry
 //! # snapshot_entries = 10000               # log entries between two snapshots
 //! # ledger_tick_ms = 1000                  # time between two blocks of the ledger
 //!
 //! # [records]                              # records of ended chunks
 //! # segment_chunks = 65536                 # chunks per archive file
-//! # bytes_max = 268435456                  # memory for records that are not archived; results wait if it is full
+//! # bytes_max = 268435456                  # memory for unarchived records; when it is full, results must wait
 //!
 //! # [ledger]                               # accounts and contracts; used once, when the ledger is created
 //! # operators = { operator = "fd1724385aa0c75b64fb78cd602fa1d991fdebf76b13c58ed702eac835e9f618" }  # names and public keys
@@ -44,7 +44,7 @@
 //! # heartbeat_window = 60                  # blocks without a heartbeat after which a worker counts as down
 //! # cancel_unprovisioned = false           # cancel reservations that are not provided in time by all nodes
 //! # farmer_payment_proof = false           # node owners may confirm only payments that the ledger contains
-//! # meter_flush_ticks = 60                 # blocks between records of the CPU time of a researcher's jobs
+//! # meter_flush_ticks = 60                 # blocks between two recordings of a researcher's CPU time
 //!
 //! # [retention]                            # in seconds
 //! # jobs_s = 2592000                       # delete ended jobs and their outputs after this time
@@ -81,7 +81,7 @@ pub struct Config {
     pub raft_endpoint: Option<String>,
     pub metrics: Option<SocketAddr>,
     pub receipt_key: PathBuf,
-    /// The other founders of the group.
+    /// The other masters that start the group together with this one (its founders).
     #[serde(default)]
     pub masters: Vec<Master>,
     #[serde(default = "default_copies", deserialize_with = "copies")]
@@ -270,18 +270,18 @@ pub struct CoreConfig {
     pub members: Vec<NodeId>,
     /// Seed for election timeouts, so that simulations are reproducible.
     pub seed: u64,
-    /// Name in the list of nodes.
+    /// This master's name in the list of nodes.
     pub name: String,
     pub endpoint: String,
-    /// Address for other masters. If empty, no master can be added to its group.
+    /// Address at which other masters reach this one. If it is empty, no master can be added to the group.
     pub raft_endpoint: String,
     pub public_key: ClientKey,
     pub pid: u32,
     /// The keys of the first nodes and operators, from this master's certificate directory.
     pub seeds: Vec<AdmittedKey>,
-    /// Verifies the receipts of storage nodes.
+    /// The key that verifies the receipts with which storage nodes confirm uploads.
     pub receipt_key: [u8; 32],
-    /// Copies of each file on different storage nodes.
+    /// Number of storage nodes that keep a copy of each file.
     pub copies: u32,
     /// Initial state of the ledger, without the cluster's uuid. `None` if the cluster has no ledger.
     pub genesis: Option<Genesis>,
@@ -319,7 +319,7 @@ impl CoreConfig {
 pub struct Limits {
     /// Requests that are accepted but not applied.
     pub backlog_max: usize,
-    /// Bytes of these requests.
+    /// Total size of the requests in the backlog, in bytes.
     pub backlog_bytes_max: usize,
     /// Bytes per log entry, unless a single request is larger.
     pub entry_bytes_max: usize,
@@ -335,9 +335,9 @@ pub struct Limits {
     pub snapshot_log_bytes_max: usize,
     /// Entries from before a snapshot that are kept for followers that lag slightly.
     pub log_entries_kept: u64,
-    /// Bytes of these entries.
+    /// Total size of the entries kept from before a snapshot, in bytes.
     pub log_entry_bytes_kept: usize,
-    /// Chunks per archive file. Smaller jobs are archived only if `record_bytes_max` requires it.
+    /// Chunks per archive file. Smaller jobs are archived only on request, or if `record_bytes_max` requires it.
     pub segment_chunks: u32,
     /// Bytes of records that are not archived. Above half of this, jobs and segments are archived early.
     pub record_bytes_max: u64,
@@ -345,7 +345,7 @@ pub struct Limits {
     pub definition_bytes_max: usize,
     /// Rows of recorded work per ledger shard. A shard with more rows is archived.
     pub shard_rows_max: usize,
-    /// Bytes of the log that are kept for followers that lag. Beyond this, they receive a snapshot.
+    /// Log size in bytes up to which entries are kept for lagging followers. Beyond it, they receive a snapshot.
     pub log_bytes_kept_max: usize,
 }
 

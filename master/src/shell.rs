@@ -30,7 +30,7 @@ const EVENTS_PER_TURN_MAX: usize = 512;
 /// How long the last answers may take to be sent when the process ends.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// How long another master may take to become leader when this one ends.
+/// How long a leader that is shutting down waits for another master to take over.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a master until SIGTERM or SIGINT. Once it leads or follows, it prints `ready: ADDRESS` to standard output.
@@ -108,7 +108,6 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         RecoverError::Snapshot(_) | RecoverError::Log(_) => damaged(&format!("{}: {source}", config.dir.display())),
         RecoverError::NoMember { .. } => format!("{}: {source}", config.dir.display()),
     })?;
-    // After a signal, the loop ends and no more messages are taken.
     let mut shell = Shell {
         endpoint,
         disk,
@@ -229,7 +228,7 @@ impl Shell {
         let Some(frame) = frames.first() else { return };
         match identity.class {
             PeerClass::Raft => {
-                // Admission has compared the node in the header with the key.
+                // The endpoint has already checked the node in the header against the connection's key.
                 let Some(from) = identity.node.filter(|_| identity.role == Role::Master) else { return };
                 let payload = frames.get(1).map_or(&[][..], |payload| payload);
                 self.incoming.insert(from, peer);
@@ -245,7 +244,8 @@ impl Shell {
 
     fn send_to_master(&mut self, to: NodeId, frame: Vec<u8>, payload: Vec<u8>) {
         let made = self.masters.get(&to).map(|reached| reached.peer);
-        // A master that has moved to another address connects from there before the group knows the address.
+        // Fall back to the incoming connection: a master that has moved connects to this one before its new address is
+        // in the log.
         let open = made.filter(|peer| self.endpoint.is_connected(*peer));
         let Some(peer) = open.or_else(|| self.incoming.get(&to).copied()).or(made) else { return };
         let mut frames = vec![Frame::from(frame)];

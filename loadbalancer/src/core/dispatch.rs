@@ -1,10 +1,13 @@
 //! Decides which job is served next, which worker gets its chunks, and how many.
 //!
+//! A chunk is *held* while it is assigned to a worker, whether queued or running. A *held job* is something else: a job
+//! that is on hold or has not reached its start time.
+//!
 //! - **Job**: the highest priority first, where priority rises with the waiting time. Among equals, the job with the
 //!   fewest held chunks, then the oldest.
 //! - **Worker**: the least loaded one that has room and can run the chunk.
 //! - **Number of chunks**: the worker's share of the remaining ones, so that all workers finish the job at about the
-//!   same time. If a worker idles nevertheless while another has a queue, the tail of the queue is retracted.
+//!   same time. If a worker still becomes idle while another has a queue, the tail of that queue is retracted.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,21 +18,22 @@ use super::log_view::JobView;
 use super::worker_view::{HeldState, UNANSWERED_MAX, WorkerView};
 use super::{LoadBalancer, QUIET_AFTER, Timer};
 
-/// Jobs that are compared in one round.
+/// Maximum number of jobs that are considered in one round.
 const CANDIDATES_MAX: usize = 256;
 
 /// The priority of a waiting job rises by one after each such period, in seconds.
 const AGEING_STEP_S: u64 = 30;
-/// A job without held chunks is starved after this time. Queues should have had room for it twice by then.
+/// A job with no chunk on any worker counts as starved after this time. A queue normally holds a tenth of a second of
+/// work, so it should have drained twice by then.
 const STARVED_AFTER: Duration = Duration::from_millis(250);
-/// A worker with more chunks per slot has a long queue. Workers request up to three per slot if they do not know how
-/// long chunks take.
+/// A queue counts as long if it has more than this many chunks per slot. A worker that has no estimate of the chunks'
+/// run time requests up to three per slot.
 const LONG_QUEUE_PER_SLOT: u64 = 4;
 
-/// A worker that can run containers counts as removed from the cluster after this silence.
+/// After this much silence, a worker is ignored when deciding whether the cluster can run containers.
 const CONTAINERS_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// Thousandths of a CPU.
+/// One CPU, in thousandths of a CPU.
 const ONE_CPU: u32 = 1000;
 
 /// The workers that may get new chunks.
@@ -39,13 +43,13 @@ struct Usable {
     has_containers: bool,
 }
 
-/// Smallest first: priority, held chunks, job number.
+/// Sort key of a job: priority (reversed), held chunks, job number, uuid. The smallest key is served first.
 type Rank = (Reverse<i64>, u64, u64, JobId);
 
 impl LoadBalancer {
     /// Assigns as many chunks as there is room for.
     pub(super) fn dispatch(&mut self) {
-        // Assignments need the sealing key, which arrives in `node_welcome`.
+        // Each assignment carries a seal (a MAC), and the key for it arrives in `node_welcome`.
         if self.primary.is_none() || !self.masters.is_registered() {
             return;
         }
@@ -110,7 +114,7 @@ impl LoadBalancer {
         ranks.into_iter().collect()
     }
 
-    /// True if the worker may get new chunks, if it has room.
+    /// True if the worker may get new chunks, provided that it has room.
     fn is_usable(&self, worker: &WorkerView) -> bool {
         !worker.is_leaving() && self.is_responsive(worker)
     }
@@ -122,7 +126,7 @@ impl LoadBalancer {
             && worker.unanswered.len() < UNANSWERED_MAX
     }
 
-    /// Retracts the chunks that workers have not started and will not start soon.
+    /// Retracts unstarted chunks from workers that are being drained or have a full disk.
     fn retract_from_leaving(&mut self) {
         let leaving = self
             .workers
@@ -187,7 +191,7 @@ impl LoadBalancer {
             let is_starved = |view: &JobView| {
                 view.held() == 0
                     && view.allowance() > 0
-                    // A job of higher priority would get the room back at once.
+                    // If the queued job had a higher priority, it would get the freed room back at once.
                     && view.control.priority >= queued.control.priority
                     && self.now.since(view.last_assigned_at) >= STARVED_AFTER
                     && worker.fits(view)
@@ -198,7 +202,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Retracts chunks for workers that have a free slot when no unheld chunks are left.
+    /// Retracts queued chunks from busy workers, so that they can go to workers that still have a free slot.
     fn retract_for_idle(&mut self, usable: &[NodeId]) {
         let is_idle = |worker: &WorkerView| worker.room() > 0 && worker.held.count() < worker.slots(ONE_CPU);
         let idle: Vec<NodeId> = usable.iter().filter(|node| is_idle(&self.workers[node])).copied().collect();

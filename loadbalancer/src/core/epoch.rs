@@ -1,8 +1,8 @@
 //! Becoming primary, and the grace period for silent workers.
 //!
-//! A new primary does not know which chunks earlier epochs assigned. It asks all workers for their inventories, and
-//! does not assign chunks that a silent worker may hold until the grace period has passed and the log has been read up
-//! to then.
+//! A new primary does not know which chunks earlier epochs assigned. It asks each worker for its inventory: the list of
+//! chunks that the worker holds. Chunks that a silent worker may hold are assigned only after the grace period has
+//! passed, and after all log entries written by then have been read.
 
 use wire::{Answer, NodeId, PeerId, Query, Subject};
 
@@ -49,7 +49,8 @@ impl LoadBalancer {
         }
     }
 
-    /// After the grace period, asks the leader for its log index: our view must include everything up to then.
+    /// After the grace period, asks the leader for its log index. Our view must reach that index before chunks of
+    /// silent workers are reassigned.
     pub(super) fn check_grace_period(&mut self) {
         let Some(own) = &mut self.primary else { return };
         let is_due = match own.grace_period {
@@ -83,7 +84,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Once the view has caught up, chunks that silent workers may hold from earlier epochs can be assigned.
+    /// Ends the grace period if the view has caught up. Chunks that silent workers may hold from earlier epochs can
+    /// then be assigned.
     pub(super) fn end_grace_period(&mut self) {
         let reached = self.log.index;
         let Some(own) = &mut self.primary else { return };
@@ -93,7 +95,7 @@ impl LoadBalancer {
         own.grace_period = GracePeriod::Over;
         let mut silent_workers = 0;
         for worker in self.workers.values_mut().filter(|worker| worker.may_hold) {
-            // A worker with a deferred inventory is not silent: our view of the log is late.
+            // A worker with a deferred inventory is not silent: it has answered, but our view of the log lags.
             if worker.deferred_inventory.is_none() {
                 worker.may_hold = false;
                 silent_workers += 1;

@@ -100,7 +100,7 @@ impl LoadBalancer {
         }
     }
 
-    /// The chunks are no longer held. If they were canceled or aborted, workers that hold them are told to kill them.
+    /// Removes ended chunks from all workers. If the chunks were canceled or aborted, sends kills to their workers.
     fn on_chunks_ended(&mut self, job: JobId, state: ChunkState, ranges: &[ChunkRange]) {
         let Some(view) = self.log.jobs.get_mut(&job) else { return };
         ranges.iter().for_each(|range| view.end_chunks(*range));
@@ -130,7 +130,7 @@ impl LoadBalancer {
         }
     }
 
-    /// The chunks failed on this boot of the worker, or were lost with it.
+    /// Releases chunks that failed on this boot of the worker, or were lost with it.
     fn on_holder_freed(&mut self, job: JobId, node: NodeId, boot: BootNonce, attempt_max: u32, ranges: &[ChunkRange]) {
         let Some(worker) = self.workers.get_mut(&node) else { return };
         let held = if worker.boot == boot { Some(&mut worker.held) } else { worker.former.get_mut(&boot) };
@@ -160,7 +160,7 @@ impl LoadBalancer {
         }
     }
 
-    /// The job has ended, or it is missing in a snapshot. Workers that hold chunks of it are told to kill them.
+    /// Removes a job that has ended or is missing from a snapshot, and sends kills to workers that hold its chunks.
     fn on_job_ended(&mut self, job: JobId) {
         let Some(view) = self.log.jobs.remove(&job) else { return };
         if view.is_exclusive || view.is_service {
@@ -195,10 +195,10 @@ impl LoadBalancer {
         worker.is_draining = record.state == NodeState::Draining;
         // A snapshot repeats registrations that the view already had.
         let is_new = record.boot > std::mem::replace(&mut worker.registered, record.boot);
-        // A primary assigns chunks to a boot only after its view includes the boot's registration: the worker sends no
-        // inventory before its welcome, and an inventory is deferred until the view has reached the welcome's index.
-        // This registration follows our epoch in the log, so an earlier primary that has read it knows that it was
-        // replaced. Hence no earlier epoch has assigned chunks to this boot.
+        // No earlier epoch can have assigned chunks to this boot. A primary assigns chunks to a boot only after reading
+        // its registration: the worker sends no inventory before its `node_welcome`, and the inventory is deferred
+        // until the view has reached the index in that welcome. This registration follows the start of our epoch in the
+        // log, so an earlier primary that has read it has already stepped down.
         if is_primary && is_after_grant && is_new {
             worker.may_hold = false;
         }
@@ -288,7 +288,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Removes ended chunks from those that workers hold, and held chunks from `unheld`.
+    /// Updates a job after a snapshot: ended chunks no longer count as held and are killed, and chunks that workers
+    /// still hold are removed from `unheld`.
     fn reconcile_with_snapshot(&mut self, job: JobId) {
         let view = self.log.jobs.get_mut(&job).expect("the job is in the snapshot");
         let whole = ChunkRange::new(0, view.chunk_count);

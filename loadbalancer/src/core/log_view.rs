@@ -1,6 +1,6 @@
 //! The masters' log, as far as this load balancer has read it.
 //!
-//! The log is authoritative: it says which chunks have not ended, at which attempt they are, and which load balancer is
+//! The log is authoritative: it records which chunks have not ended, their current attempts, and which load balancer is
 //! primary. Reports of workers are checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ pub struct KnownEpoch {
     pub epoch: u64,
 }
 
-/// A job that has not ended, as dispatch needs it.
+/// The data that dispatch needs about a job that has not ended.
 #[derive(Debug)]
 pub struct JobView {
     pub number: u64,
@@ -61,11 +61,11 @@ pub struct JobView {
     pub unheld: ChunkSet,
     /// Chunks that wait after a failure, by the time at which they may start. They are not pending.
     delayed: BTreeMap<Instant, ChunkSet>,
-    /// Current attempts that are not 1.
+    /// The current attempt of each chunk that is past its first attempt.
     pub attempts: RangeMap<u32>,
-    /// Our epoch in which it was accepted; 0 = it was accepted before we became primary.
+    /// The epoch of this load balancer in which the job was accepted; 0 = it was accepted before we became primary.
     pub accepted_in_epoch: u64,
-    /// When a chunk of it was last assigned, or when the job became known. Its priority rises from then on.
+    /// When a chunk was last assigned, or else when the job entered the view. The job's priority rises from then on.
     pub last_assigned_at: Instant,
 }
 
@@ -123,7 +123,7 @@ impl JobView {
         })
     }
 
-    /// True if no chunk of the job may start now.
+    /// True if the job is on hold or has not reached its start time. Unrelated to chunks that workers hold.
     pub fn is_held(&self) -> bool {
         self.control.is_held || self.control.begin_at != WallTime(0)
     }
@@ -151,7 +151,7 @@ impl JobView {
         self.unheld.insert(range);
     }
 
-    /// Number of held chunks.
+    /// Number of chunks that workers hold.
     pub fn held(&self) -> u64 {
         self.pending.len() - self.unheld.len()
     }
@@ -180,8 +180,8 @@ impl JobView {
 
     /// Sets the current attempt of the chunks in `range` that have not ended.
     pub fn set_attempt(&mut self, range: ChunkRange, attempt: u32) {
-        // A standby does not end delays, so the primary may already have
-        // started chunks that are still delayed here.
+        // Only the primary ends retry delays. If this is a standby, the primary may already have started chunks that
+        // are still delayed here.
         let started: Vec<ChunkRange> = self.delayed.values().flat_map(|delayed| delayed.ranges_in(range)).collect();
         for run in started {
             self.delayed.values_mut().for_each(|delayed| delayed.remove(run));
@@ -192,7 +192,7 @@ impl JobView {
         }
     }
 
-    /// The chunks of `range` have ended.
+    /// Removes the chunks of `range`, which have ended.
     pub fn end_chunks(&mut self, range: ChunkRange) {
         self.delayed.values_mut().for_each(|delayed| delayed.remove(range));
         self.pending.remove(range);

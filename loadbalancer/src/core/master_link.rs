@@ -8,7 +8,7 @@ use wire::{
 use super::worker_view::WorkerView;
 use super::{Action, Config, LoadBalancer, QUIET_AFTER, Timer};
 
-/// Running items in one heartbeat.
+/// Maximum number of running ranges in one heartbeat.
 const RUNNING_ITEMS_MAX: usize = 1024;
 
 pub(super) fn link(config: &Config, now: Instant) -> MasterLink {
@@ -58,8 +58,9 @@ impl LoadBalancer {
         self.timers.set(Timer::Heartbeat, self.now + self.config.timings.heartbeat_interval);
     }
 
-    /// The chunks that workers reported as running. If one has ended since, its worker runs the next by now, so masters
-    /// still count it. A worker's report is trusted only for jobs that it serves.
+    /// The chunks that workers reported as running. A chunk that has ended since is still included: its worker has
+    /// probably started the next one, so the masters' count stays right. A worker's report is trusted only for jobs
+    /// that it serves.
     fn running_items(&self) -> Vec<RunningItem> {
         let serves = |worker: &WorkerView, job| self.log.jobs.get(&job).is_some_and(|view| worker.serves(view));
         let alive = self.workers.iter().filter(|(_, worker)| self.now.since(worker.last_received) < QUIET_AFTER);

@@ -1,7 +1,8 @@
 //! Registers workers, requests their inventories, and detects lost ones.
 //!
-//! A worker that has been silent for the grace period is proposed as lost. The leader refuses if it has heard from the
-//! worker itself. The worker's chunks are released only when the log records the loss.
+//! If a worker has been silent for the grace period, the primary asks the leader to record it as lost. The leader
+//! refuses if it has recently received a message from that worker. The worker's chunks are released only when the log
+//! records the loss.
 
 use wire::record::{ChunkItem, records_bytes};
 use wire::{BootNonce, FixedPart, InventoryRequest, LOST_NEWER_BOOT, LOST_STOPPED, Lost, NodeId, PeerId};
@@ -9,7 +10,7 @@ use wire::{BootNonce, FixedPart, InventoryRequest, LOST_NEWER_BOOT, LOST_STOPPED
 use super::worker_view::{HeldChunks, WorkerView};
 use super::{Action, LoadBalancer, REPEAT_INTERVAL, SWEEP_INTERVAL, Timer};
 
-/// Items of one `lost` message; more are split.
+/// Maximum number of ranges in one `lost` message. Longer lists are split into several messages.
 const LOST_ITEMS_MAX: usize = 8192;
 
 impl LoadBalancer {
@@ -17,7 +18,7 @@ impl LoadBalancer {
     pub(super) fn register_boot(&mut self, node: NodeId, boot: BootNonce) -> bool {
         let resend_wait = self.config.timings.resend_wait;
         let worker = self.workers.entry(node).or_insert_with(|| WorkerView::new(node, self.now, resend_wait));
-        // A peer that implements only the original (seed) protocol sends no boot.
+        // A peer that implements only the original protocol (message kinds 1 to 4) sends no boot.
         if boot == worker.boot || boot == BootNonce::NONE {
             return true;
         }
@@ -58,7 +59,7 @@ impl LoadBalancer {
         }
     }
 
-    /// Requests an inventory if there is none of this epoch, or if a newer one is needed.
+    /// Requests an inventory if the worker has sent none in this epoch, or if a newer one is needed.
     pub(super) fn request_inventory_if_unknown(&mut self, node: NodeId) {
         let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else { return };
         if worker.inventory_epoch != epoch || worker.inventory_wanted.is_some() {
@@ -66,8 +67,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Requests inventories while the worker is recorded as holding chunks at a finished attempt: it may already have
-    /// discarded their confirmed results.
+    /// Requests an inventory if the view shows the worker holding chunks at an outdated attempt. The worker may have
+    /// discarded these chunks already, after their results were confirmed.
     fn request_inventory_if_stale(&mut self, node: NodeId) {
         let (Some(epoch), Some(worker)) = (self.epoch(), self.workers.get(&node)) else { return };
         // This includes our own assignments: a snapshot may have skipped the entry that released them.
@@ -83,7 +84,8 @@ impl LoadBalancer {
         }
     }
 
-    /// Requests an inventory, at most once per interval, and not while one waits for our view of the log.
+    /// Requests an inventory, at most once per interval, and not while an earlier one is deferred until our view of the
+    /// log catches up.
     pub(super) fn request_inventory(&mut self, node: NodeId, epoch: u64) {
         let Some(worker) = self.workers.get_mut(&node) else { return };
         let Some(to) = worker.peer else { return };
@@ -110,11 +112,12 @@ impl LoadBalancer {
         }
         self.check_grace_period();
         self.retract_for_starved();
-        // For postponed retracts, and for jobs whose priority has risen.
+        // Dispatch periodically, to retry postponed retracts and to serve jobs whose priority has risen.
         self.dispatch_soon();
     }
 
-    /// Proposes the loss of chunks that former boots held and, if the worker is silent, of those that it holds now.
+    /// Asks the leader to record the chunks of the worker's earlier boots as lost. If the worker is silent or has
+    /// stopped, does the same for the chunks of its current boot.
     pub(super) fn propose_loss(&mut self, node: NodeId) {
         let (Some(own), Some(worker)) = (&self.primary, self.workers.get(&node)) else { return };
         if self.now < worker.next_loss_at {

@@ -1,8 +1,8 @@
 //! The decisions of a load balancer: which worker runs which chunk.
 //!
-//! The log of the masters (`log_view`) says which chunks have not ended and which load balancer is primary. Workers
-//! (`worker_view`) report which chunks they hold and how many more they can take. A load balancer that starts with
-//! nothing requests both again. Until it has them, it assigns only chunks that no worker can hold.
+//! The log of the masters (`log_view`) records which chunks have not ended and which load balancer is primary. Workers
+//! (`worker_view`) report which chunks they hold and how many more they can take. A load balancer starts without state
+//! and requests both. Until it has them, it assigns only chunks that no worker can hold.
 
 #![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
@@ -133,7 +133,7 @@ struct OwnEpoch {
 enum GracePeriod {
     /// Workers may still send their inventories.
     Running,
-    /// The time is over, and the leader was asked for its log index.
+    /// The period has passed, and the leader was asked for its log index.
     QueryingIndex { request: u64, again_at: Instant },
     /// The view of the log has to reach `index`.
     CatchingUp { index: u64 },
@@ -190,7 +190,7 @@ impl LoadBalancer {
             }
         }
         if self.masters.target() != self.watch.to {
-            // The open watch may be with a master that cannot answer it.
+            // The open watch may have gone to a master that is not the leader, so send it to the new target.
             self.send_watch();
         }
         actions.append(&mut self.actions);
@@ -254,7 +254,7 @@ impl LoadBalancer {
             }
             ToLoadBalancer::WatchBatch(batch, _) => self.on_watch_batch(from, frame, &batch),
             ToLoadBalancer::Answer(answer, _) => self.on_answer(from, &answer),
-            // The effects of a committed loss arrive with the watch.
+            // This confirms a `lost` request. Its effects arrive as events through the watch.
             ToLoadBalancer::Committed(..) => {}
         }
     }

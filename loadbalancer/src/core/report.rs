@@ -1,8 +1,8 @@
 //! Handles messages from workers: heartbeats, inventories, and answers to retracts and kills.
 //!
-//! A report may be older than what is already known, so it is compared with the worker's boot, the epoch, the last
-//! command that the worker had processed, and the log index up to which it had discarded confirmed results. Outdated
-//! reports are ignored. A report that is ahead of our view of the log is deferred until the view has caught up.
+//! Reports can arrive late or out of order. Their age is determined from the worker's boot, the epoch, the last command
+//! that the worker had processed, and the log index up to which it had discarded confirmed results. Outdated reports
+//! are ignored. A report that is ahead of our view of the log is deferred until the view has caught up.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::range_map::{RangeMap, complement};
 use super::worker_view::{Claim, HeldChunks, HeldState, NumberedCommand};
 use super::{LoadBalancer, Timer};
 
-/// Running items kept for one worker.
+/// Maximum number of running ranges that are kept per worker.
 const RUNNING_ITEMS_MAX: usize = 1024;
 
 impl LoadBalancer {
@@ -34,8 +34,8 @@ impl LoadBalancer {
                 let items = &items[..items.len().min(RUNNING_ITEMS_MAX)];
                 let worker = self.worker(node);
                 worker.running = items.to_vec();
-                // The worker was considered lost, and its chunks have ended or run elsewhere. Its inventory shows which
-                // to kill.
+                // The worker may run chunks that it does not hold in our view, for example because it was considered
+                // lost and they have ended or run elsewhere. Its inventory then shows which ones to kill.
                 let is_held = |item: &ChunkItem| worker.held.pieces(item.job(), item.range()).next().is_some();
                 if let (false, Some(epoch)) = (items.iter().all(is_held), self.epoch()) {
                     self.request_inventory(node, epoch);
@@ -116,7 +116,8 @@ impl LoadBalancer {
             return self.propose_loss(node);
         }
         worker.deferred_inventory.take_if(|(older, _)| age_of(older) <= age_of(inventory));
-        // The worker has discarded results that we have not read in the log yet. We would run their chunks again.
+        // The worker has discarded results that we have not read in the log yet. Defer the inventory, or we would run
+        // their chunks again.
         if self.log.index < inventory.confirmed_index {
             self.worker(node).deferred_inventory.get_or_insert_with(|| (*inventory, items.to_vec()));
             return;
@@ -165,7 +166,7 @@ impl LoadBalancer {
         }
     }
 
-    /// An earlier primary may not have sent a changed time limit.
+    /// Sends the worker all time limits that changed after submission, in case an earlier primary did not.
     fn send_changed_time_limits(&mut self, node: NodeId) {
         let has_changed = |job: &JobId| {
             let view = self.log.jobs.get(job);
@@ -175,8 +176,8 @@ impl LoadBalancer {
         held.filter(has_changed).collect::<Vec<JobId>>().into_iter().for_each(|job| self.send_time_limit_to(node, job));
     }
 
-    /// Updates the chunks that the worker counts as holding from its list, which reflects the commands up to `seen`.
-    /// Returns the listed ranges that the worker still wants to run although they have ended.
+    /// Updates our view of the worker's held chunks from its inventory, which reflects the commands up to `seen`.
+    /// Returns the ranges that are queued or running on the worker although they have ended.
     fn reconcile(
         &mut self,
         node: NodeId,
@@ -273,7 +274,8 @@ impl LoadBalancer {
         }
         let worker = self.worker(node);
         let acked = worker.acked;
-        // A command that is still under way could assign the range again. The kill is then repeated after it.
+        // A command that is still in flight could assign the range again. In that case, keep the kill so that it is
+        // repeated.
         if worker.boot == killed.boot && worker.kills.get(&killed.request).is_some_and(|kill| acked >= kill.after) {
             worker.kills.remove(&killed.request);
         }
@@ -289,7 +291,7 @@ impl LoadBalancer {
         }
     }
 
-    /// The worker does not have the body of a job that we assumed it had.
+    /// Resends an assignment with the job's body, after the worker has reported that it lacks the body.
     fn resend_with_body(&mut self, node: NodeId, job: JobId, sequence: u64) {
         let Some(worker) = self.workers.get_mut(&node) else { return };
         let is_assignment = matches!(
@@ -349,7 +351,7 @@ fn unlisted(
 ) -> Vec<ChunkRange> {
     let known = held.filter(|(_, held)| match held.claim {
         Claim::Reported => true,
-        // A later command was still under way when the list was composed.
+        // A later command was still in flight when the list was composed.
         Claim::Assigned { sequence } => sequence <= seen,
     });
     known.flat_map(|(range, _)| listed.gaps(range)).collect()

@@ -2,8 +2,8 @@
 //!
 //! Assignments and retracts have sequence numbers without gaps, and a number always stands for the same command. If the
 //! range of an assignment has ended or was released before the worker answered, the number is sent again with an empty
-//! range. If only a part of the range is affected, the worker may or may not have processed the first copy, so it is
-//! also asked for an inventory.
+//! range. If only a part of the range is affected, the worker is also asked for an inventory, because it may or may not
+//! have processed the original assignment.
 
 use content::SealedRange;
 use wire::{ChunkRange, Duration, FixedPart, Hash, JobId, Kill, NodeId, REQUEST_KNOWN, Retract, WorkerRequest};
@@ -119,7 +119,7 @@ impl LoadBalancer {
     pub(super) fn send_time_limit_to(&mut self, node: NodeId, job: JobId) {
         let (epoch, us) = (self.epoch(), self.config.node);
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
-        // The worker receives the limit after its first inventory of this epoch.
+        // If the worker has sent no inventory in this epoch yet, the limit is sent when the first one arrives.
         let Some(epoch) = epoch.filter(|epoch| worker.inventory_epoch == *epoch) else { return };
         let sequence = worker.number(NumberedCommand::Limit { job });
         if let Some(to) = worker.peer {
@@ -170,8 +170,8 @@ struct Sealer {
     key: Hash,
 }
 
-/// A `worker_request`. It includes the job's body if this sequence number delivers the body. Without a view of the job,
-/// it has no chunks, and only fills the gap in the sequence numbers.
+/// Encodes a `worker_request`. It includes the job's body if `worker.bodies` names this sequence number for it. If
+/// `view` is `None`, the request has no chunks and only fills the gap in the sequence numbers.
 fn request_frame(
     sealer: Sealer,
     worker: &WorkerView,
@@ -209,7 +209,8 @@ fn request_frame(
     WorkerRequest { program_length, num_input_files, flags: 0, ..known }.frame(us, view.body())
 }
 
-/// A `worker_request` without chunks that sets the time limit of a job. Without a view of the job, it sets none.
+/// Encodes a `worker_request` that has no chunks and sets the time limit of a job. If `view` is `None`, the request
+/// changes nothing.
 fn limit_frame(
     us: NodeId,
     worker: &WorkerView,

@@ -22,7 +22,7 @@ pub(super) struct LogWatch {
     request: u64,
     /// The master to which the request was sent.
     pub to: Option<PeerId>,
-    /// In order.
+    /// The parts received so far, in order.
     parts: Vec<Vec<u8>>,
     /// True if the next answer has to begin with a snapshot.
     pub wants_snapshot: bool,
@@ -72,7 +72,7 @@ impl LoadBalancer {
         }
         let frames = std::mem::take(&mut self.watch.parts);
         let is_snapshot = batch.flags & BATCH_SNAPSHOT != 0;
-        // Other batches leave a gap after the view's index.
+        // Apply only a snapshot, or a batch that starts exactly at the view's index. Any other would leave a gap.
         if is_snapshot || (batch.after == self.log.index && !self.watch.wants_snapshot) {
             match decode_events(&frames) {
                 Ok(events) => self.apply_batch(events, batch.index, is_snapshot),

@@ -1,8 +1,8 @@
 //! This load balancer's view of one worker: the chunks it holds, unanswered commands, and its free capacity.
 //!
 //! A view may be stale. A range counts as held from the moment it is sent until the log shows that its chunks ended or
-//! that the worker lost them, or until a newer inventory does not list it. Free capacity on the worker releases
-//! nothing.
+//! that the worker lost them, or until a newer inventory does not list it. A report of free capacity does not release
+//! any range.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,8 @@ use super::range_map::RangeMap;
 
 /// A worker with this many unanswered commands gets no new ones.
 pub const UNANSWERED_MAX: usize = 64;
-/// Unanswered kills of one worker. Further ones are dropped; the next inventory shows what still has to be killed.
+/// Maximum number of unanswered kills per worker. Further ones are dropped; the next inventory shows which chunks still
+/// have to be killed.
 pub const KILLS_MAX: usize = 4096;
 
 /// Why a range counts as held.
@@ -202,7 +203,7 @@ pub struct WorkerView {
     pub is_full: bool,
     /// Time of the last message, or of registration if there was none.
     pub last_received: Instant,
-    /// The epoch of the last applied inventory; 0 = none from this boot in our epoch.
+    /// The epoch of the last applied inventory; 0 = this boot has sent none in our epoch.
     pub inventory_epoch: u64,
     /// True if the worker may hold chunks from earlier epochs that no inventory has listed yet.
     pub may_hold: bool,
@@ -220,13 +221,13 @@ pub struct WorkerView {
     /// Chunks of its earlier boots, until the log shows that they are lost.
     pub former: BTreeMap<BootNonce, HeldChunks>,
     pub retract: Option<UnansweredRetract>,
-    /// Set after a retract that returned nothing: no further one before this time.
+    /// Earliest time of the next retract. Set when a retract returns no chunks.
     pub retract_not_before: Instant,
-    /// By request number.
+    /// Unanswered kills, by request number.
     pub kills: BTreeMap<u64, UnansweredKill>,
-    /// Jobs whose body this boot has, or receives with this sequence number.
+    /// Jobs whose body was sent to this boot, each with the sequence number of the request that carries the body.
     pub bodies: BTreeMap<JobId, u64>,
-    /// An inventory is needed that reflects all commands up to this number.
+    /// If set, a new inventory is needed, which must reflect all commands up to this sequence number.
     pub inventory_wanted: Option<u64>,
     pub next_inventory_request_at: Instant,
     /// An inventory that is ahead of our view of the log.
@@ -235,11 +236,11 @@ pub struct WorkerView {
     pub deferred_retract_answer: Option<(RetractAnswer, Vec<ChunkItem>)>,
     /// When unanswered commands are sent again.
     pub resend_at: Option<Instant>,
-    /// Time between the last two resends.
+    /// Current wait before a resend. It doubles with each resend.
     pub resend_wait: Duration,
     /// Boots that were stopped, and whose chunks are not all recorded as lost yet.
     pub stopped: BTreeSet<BootNonce>,
-    /// When its loss may be proposed (again).
+    /// Earliest time at which the leader is next asked to record the worker as lost.
     pub next_loss_at: Instant,
     /// Running chunks, from its last heartbeat.
     pub running: Vec<ChunkItem>,
@@ -255,12 +256,13 @@ impl WorkerView {
         self.is_draining || self.is_full
     }
 
-    /// Chunks that may still be sent.
+    /// Number of further chunks that may be assigned to the worker.
     pub fn room(&self) -> u64 {
         u64::from(self.credit).saturating_sub(self.unanswered_chunks)
     }
 
-    /// Chunks of the job that may still be sent. Reserved containers do not wait for other jobs' chunks.
+    /// Number of further chunks of this job that may be assigned to the worker. Reserved containers do not wait for
+    /// other jobs' chunks.
     pub fn room_for(&self, job: &JobView) -> u64 {
         if job.is_service { self.room().max(1) } else { self.room() }
     }

@@ -1,8 +1,9 @@
 //! Checks requests before the leader adds them to the log.
 //!
-//! Entries cannot be removed from the log, so invalid requests are refused here: broken rules, unknown files, invalid
-//! receipts, resources that no worker has, and reports of lost workers that are alive. Conditions that depend on other
-//! requests are checked again when the entry is applied. Here, they only save entries.
+//! Entries cannot be removed from the log, so invalid requests are refused here. A request is invalid if it breaks a
+//! rule, names an unknown file, has an invalid receipt, needs resources that no worker has, or reports a live worker as
+//! lost. Conditions that depend on other requests are checked again when the entry is applied; checking them here only
+//! avoids useless entries.
 
 use content::SealedRange;
 use ledger::{Admission, Mailbox};
@@ -23,8 +24,8 @@ use super::raft::raft_id;
 use super::state::{Caller, Membership, RequestOutcome, access};
 use super::{Core, task};
 
-/// The result of checking a request. `Ok(None)` means that it needs a log entry. An outcome answers a request that
-/// needs none, because it was applied before or has no effect.
+/// The result of checking a request. `Ok(None)` means that the request needs a log entry. `Ok(Some(outcome))` answers
+/// it without an entry, for example because it was applied before or has no effect.
 type Check = Result<Option<RequestOutcome>, ErrorReply>;
 
 const PROPOSE: Check = Ok(None);
@@ -50,7 +51,7 @@ impl Core {
         };
         let check = match &parsed {
             _ if let Err(refused) = access::check(&self.state, sender, &parsed) => {
-                // An unconfirmed answer is checked again later, so record only confirmed refusals.
+                // The request is checked again once leadership is confirmed. Record the refusal only then.
                 if let (RequestOutcome::Refused(why), Caller::Account(account), true) = (&refused, by, is_current) {
                     self.refused.push(turn.wall, account, format!("refused: {why}"));
                 }
@@ -81,7 +82,7 @@ impl Core {
                     Some(Role::Worker) if results.changes_chunks() && !self.is_sealed(results) => {
                         refuse(ErrorCode::NotAllowed, "these chunks were not assigned to this worker")
                     }
-                    // A local socket has no keys.
+                    // `None` is a peer on a local socket, which has no key and is trusted.
                     Some(Role::Worker) | None => self.check_results(results),
                     Some(_) => refuse(ErrorCode::NotAllowed, "only workers may send results"),
                 }
@@ -148,7 +149,8 @@ impl Core {
             | LogRequest::RunTask(..) => refuse(ErrorCode::NotAllowed, "only the leader makes this request"),
         };
         match check {
-            // Another master may lead by now and have newer state. A proposal needs no confirmation: it would fail.
+            // Another master may lead by now and have newer state, so confirm leadership before answering. Proposals
+            // need no such confirmation, because a replaced leader cannot commit them.
             Ok(Some(_)) | Err(_) if !is_current => self.answer_when_confirmed(received, turn),
             Ok(Some(outcome)) => self.answer(&reply, &outcome, self.state.index, turn),
             Err(error) => {
@@ -177,7 +179,8 @@ impl Core {
         }
     }
 
-    /// Adds the running chunks, so that all masters can distinguish them from waiting ones.
+    /// Adds the list of running chunks to a cancel request. Only the leader knows which chunks run, and all masters
+    /// must distinguish them from waiting ones.
     fn stamp_cancel(&self, cancel: &Cancel, frame: &[u8]) -> Option<Vec<u8>> {
         let job = &self.state.jobs[&cancel.job];
         let mut running = self.presence.running_of(&self.state.epoch, job, cancel.range);
@@ -188,8 +191,8 @@ impl Core {
     /// Adds a request to the next entry, unless it is in progress already.
     fn queue(&mut self, reply: PendingReply, frame: Vec<u8>, turn: &mut Turn<'_>) {
         if self.backlog.contains(reply.key) {
-            // The request may still be committed, so it is not refused. But the client should not consider this master
-            // dead.
+            // The earlier copy of the request may still be committed, so the repetition must not fail for good. On a
+            // full disk, reply `Busy` so that the client does not consider this master dead.
             if self.is_disk_full && matches!(reply.key, RequestKey::Numbered { .. }) {
                 let detail = "the disk of the master is full: the request waits for free space";
                 self.refuse(&reply, ErrorReply::new(ErrorCode::Busy, detail), turn);
@@ -197,7 +200,7 @@ impl Core {
             return;
         }
         let is_new = matches!(reply.kind, Kind::SubmitJob | Kind::SubmitGraph | Kind::RecordFile);
-        // On a low disk, requests that end or delete something are accepted, because they may free space.
+        // When disk space is low, requests that end or delete something are accepted, because they may free space.
         if self.is_disk_full || (self.is_disk_low && is_new) {
             // `NotReady` makes the client ask again, until it finds the next leader.
             let error = match self.raft.is_handing_over() {
@@ -321,7 +324,8 @@ impl Core {
         Err(ErrorReply::new(ErrorCode::ReceiptInvalid, detail))
     }
 
-    /// True if the seals prove that a load balancer assigned all chunks of these results to the worker.
+    /// True if a load balancer assigned all chunks of these results to the worker. The proof is the seals: the MACs
+    /// that load balancers attach to assignments.
     fn is_sealed(&self, results: &ResultBatch) -> bool {
         let ResultBatch { job, attempt, epoch, worker, ref seals, ref runs, .. } = *results;
         let key = content::seal_key(&self.config.receipt_key);
@@ -433,7 +437,7 @@ impl Core {
         PROPOSE
     }
 
-    /// Checks that the remaining masters have a majority.
+    /// Checks that a majority of the remaining voters is up.
     fn check_removal(&mut self, node: NodeId) -> Check {
         if node == self.config.node {
             self.raft.transfer_leader();
@@ -467,7 +471,8 @@ impl Core {
         }
         let grace = self.config.timings.grace_ms;
         let leading_since = self.leading_since.expect("only a leader checks requests");
-        // Otherwise a load balancer that cannot reach the workers would make all running jobs fail.
+        // The worker must be silent towards this master too. Otherwise a load balancer that is cut off from the workers
+        // would make all running jobs fail.
         let contact = self.presence.last_contact(worker).filter(|_| newest == lost.worker_boot);
         let silence = now.since(contact.unwrap_or(leading_since).max(leading_since));
         if silence < grace {

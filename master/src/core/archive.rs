@@ -1,10 +1,11 @@
-//! Chooses the data to archive: segments of jobs, that is, records of ended chunks, definitions of ended jobs, and shards of
-//! the ledger's table of recorded work.
+//! Chooses the data to move from memory to files. There are three kinds: segments (the records of a range of a job's
+//! ended chunks), definitions of ended jobs, and shards of the ledger's table of recorded work.
 //!
 //! One item is stored at a time. A segment is archived as soon as all its chunks have ended. Jobs that are smaller than
 //! a segment keep their records in memory, because many small files would cost more than they save. But if the records
 //! take more than half of the allowed memory, small jobs are archived too, and then parts of segments. If storage is
-//! unavailable, the upload is repeated later. Only results wait for it, and only if there is no memory left for them.
+//! unavailable, the upload is repeated later. Meanwhile, the only requests that have to wait are results, and only if
+//! there is no memory left for them.
 //!
 //! None of this is replicated: a new leader examines all jobs again.
 
@@ -29,7 +30,7 @@ const SCAN_PAUSE: Duration = Duration::from_secs(1);
 /// How long a shard with too many rows stays in memory. Users who load archived rows need time to change them.
 const SHARD_DELAY: Duration = Duration::from_secs(60);
 
-/// The content of a file.
+/// The data that one archive file holds.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ArchiveItem {
     Segment { job: JobId, range: ChunkRange },
@@ -43,7 +44,7 @@ struct PendingUpload {
     ticket: Ticket,
     item: ArchiveItem,
     hash: Hash,
-    /// True if the file is stored, and the entry about it is proposed.
+    /// True once the file is stored and the log entry that records it has been proposed.
     is_stored: bool,
 }
 
@@ -56,14 +57,14 @@ pub(super) struct Archiver {
     wanted: BTreeSet<JobId>,
     /// Ended jobs that are smaller than a segment, largest first.
     small: BTreeSet<(Reverse<u64>, JobId)>,
-    /// Shards with too many rows, and since when.
+    /// Shards with too many rows, each with the time at which this was first noticed.
     long: BTreeMap<u16, Instant>,
     upload: Option<PendingUpload>,
     /// Number of consecutive failures.
     failures: u32,
     /// No upload starts before this time.
     pause_until: Instant,
-    /// True if the memory for records is full, according to the last log line.
+    /// Whether the memory for records was full when this was last logged.
     pub is_full: bool,
 }
 
@@ -77,7 +78,7 @@ impl Archiver {
         archiver
     }
 
-    /// Records the chunks that an entry ended.
+    /// Looks for data to archive among the chunks that a log entry has ended.
     pub(super) fn on_events(&mut self, events: &[LogEvent<'_>], state: &State, segment_chunks: u32) {
         for event in events {
             if let LogEvent::ChunksEnded { job, ranges, .. } = event {
@@ -94,7 +95,8 @@ impl Archiver {
         }
     }
 
-    /// Finds the segments that overlap `within` and have ended, or the whole job if it is small.
+    /// Queues the segments that overlap `within` and whose chunks have all ended. A job that is smaller than a segment
+    /// is added to `small` instead, once it has ended.
     fn examine(&mut self, job: &AcceptedJob, within: ChunkRange, segment_chunks: u32) {
         if job.settings.chunk_count < segment_chunks {
             if !job.is_live() && job.record_bytes() > 0 {
@@ -216,7 +218,7 @@ impl Archiver {
         self.failures += 1;
     }
 
-    /// Handles the application of this leader's entry about the last upload. Returns the archived item, or `None` if
+    /// Called when the log entry that records the last upload has been applied. Returns the archived item, or `None` if
     /// the entry had no effect.
     pub(super) fn on_applied(&mut self, state: &State, now: Instant) -> Option<ArchiveItem> {
         let PendingUpload { item, .. } = self.upload.take()?;
@@ -234,14 +236,15 @@ impl Archiver {
                     return None;
                 }
             }
-            // If the shard got another row meanwhile, it is still in memory, and waits again.
+            // If the shard got another row meanwhile, it stays in memory, and `SHARD_DELAY` starts again.
             ArchiveItem::Shard(shard) => drop(self.long.remove(&shard)),
         }
         Some(item)
     }
 }
 
-/// The segments that have records, from chunk `from` on. Others are skipped, so that canceled jobs cost nothing.
+/// The ranges of the segments that have records in memory, from chunk `from` on. Segments without records are skipped,
+/// so that scanning a huge canceled job is cheap.
 fn kept_blocks(job: &AcceptedJob, from: u32, segment_chunks: u32) -> impl Iterator<Item = ChunkRange> {
     let block_from = move |from| {
         let block = ChunkRange::new(job.next_kept(from)? / segment_chunks * segment_chunks, segment_chunks);

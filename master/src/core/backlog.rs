@@ -1,7 +1,8 @@
 //! Requests that the leader has accepted but not yet applied, and the replies that they need.
 //!
-//! All requests of a turn share one log entry and one write to the disk, so that many clients are hardly slower than
-//! one. If a request is repeated while it is in progress, the repetition is dropped, and both get the same reply.
+//! All requests of a turn share one log entry and one write to the disk, so serving many clients takes hardly longer
+//! than serving one. If a request is repeated while it is in progress, the repetition is dropped, and one reply answers
+//! both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +32,7 @@ pub(super) enum RequestKey {
     Expiry,
     /// The keys of the first nodes and operators.
     Seeds,
-    /// The start of a job whose time has come.
+    /// The release of a job whose start time has been reached.
     Begin,
     /// The creation of the ledger, or its next block.
     Ledger,
@@ -42,7 +43,7 @@ pub(super) enum RequestKey {
 pub(super) enum ReplyKind {
     /// The request is in the log.
     Committed,
-    /// The worker may delete the results.
+    /// The results are in the log, so the worker may delete them.
     ResultConfirmed,
     /// Answers the `node_hello` of this boot of a node.
     NodeWelcome { node: NodeId, boot: BootNonce },
@@ -65,7 +66,7 @@ pub(super) struct PendingReply {
 }
 
 impl PendingReply {
-    /// For a request of the leader itself, which needs no reply.
+    /// Creates a placeholder for a request that the leader makes itself, which needs no reply.
     pub(super) fn none(key: RequestKey, kind: Kind, size: usize) -> Self {
         Self {
             to: None,
@@ -97,7 +98,7 @@ pub(super) struct Backlog {
     /// Number and bytes of all requests.
     requests: Shares,
     bytes: Shares,
-    /// Stamp of the last proposed entry.
+    /// Timestamp of the last proposed entry.
     stamp: WallTime,
     /// Time at which the last entry with results was proposed.
     results_at: Option<Instant>,
@@ -130,16 +131,17 @@ impl Backlog {
         self.queued.push((reply, frame));
     }
 
-    /// Adds a change of the group. There must be no other one.
+    /// Queues a change of the group. No other change may be queued.
     pub(super) fn push_change(&mut self, reply: PendingReply, change: MasterChange, frame: Vec<u8>) {
         assert!(self.change.is_none(), "the group changes by one master at a time");
         self.add(&reply);
         self.change = Some((reply, change, frame));
     }
 
-    /// When to propose the next entry. `None` if nothing is queued, or while the disk is writing: another entry could
-    /// only wait for it, so requests are collected until the write ends. Only a full entry is proposed at once. If
-    /// there are only results, which no client waits for, at least `results_interval` passes between two entries.
+    /// Returns when to propose the next entry, or `None` if nothing is queued. A full entry is proposed at once.
+    /// Otherwise the result is also `None` while the disk is writing: a new entry would have to wait for that write
+    /// anyway, so more requests are collected. If the queue holds only results, which no client waits for, the entry
+    /// follows the previous results after at least `results_interval`.
     pub(super) fn next_deadline(
         &self,
         now: Instant,
@@ -175,7 +177,8 @@ impl Backlog {
         std::mem::take(&mut self.queued).into_iter().unzip()
     }
 
-    /// The stamp of the next entry. It is not lower than the stamps of earlier entries, and of `newest` in the log.
+    /// Returns the timestamp for the next entry. It is never lower than that of an earlier proposal, or than `newest`,
+    /// the timestamp of the last applied entry.
     pub(super) fn next_stamp(&mut self, wall: WallTime, newest: WallTime) -> WallTime {
         self.stamp = wall.max(self.stamp).max(newest);
         self.stamp

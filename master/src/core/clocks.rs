@@ -1,7 +1,8 @@
 //! The time that the masters agree on: the median of their clocks.
 //!
-//! Entries are stamped with this time, and old jobs and files expire by it, so a single wrong clock changes nothing.
-//! Every Raft message contains its sender's time, so a new leader knows the clocks of the majority that elected it.
+//! This time stamps log entries and decides when old jobs and files expire. Because it is the median, a single wrong
+//! clock has no effect. Every Raft message contains its sender's time, so a new leader knows the clocks of the majority
+//! that elected it.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use wire::{Instant, NodeId, WallTime};
 
 use super::state::{Membership, State};
 
-/// Clocks that differ by less are considered equal, in microseconds.
+/// Smallest difference from the median at which a clock is reported as wrong, in microseconds.
 const ERROR_MIN_US: i64 = 1_000_000;
 
 /// The clocks of all masters, including this one.

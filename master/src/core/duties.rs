@@ -11,7 +11,7 @@ use super::event::{Action, LogLevel, Ticket, Turn};
 use super::raft::raft_id;
 use super::state::{AcceptedJob, Membership};
 
-/// Entries that a learner may lack when it is promoted.
+/// Maximum number of entries by which a learner may lag when it is promoted.
 const LEARNER_LAG_MAX: u64 = 64;
 
 impl Core {
@@ -30,7 +30,7 @@ impl Core {
         }
     }
 
-    /// Makes a learner that has caught up a voter.
+    /// Promotes a learner to a voter once it has caught up.
     pub(super) fn promote_learners(&mut self) {
         if !self.is_ready() || self.raft.is_changing() || self.backlog.contains(RequestKey::MasterChange) {
             return;
@@ -112,7 +112,7 @@ impl Core {
         active.filter(runs).map(|job| job.job).collect()
     }
 
-    /// The workers of the market that are up, if the next block needs them.
+    /// The market's accounts whose workers are up. Empty if the next block does not need this list.
     fn live_workers(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<ledger::Name> {
         if !ledger.wants_heartbeats() {
             return Vec::new();
@@ -172,7 +172,7 @@ impl Core {
         }
     }
 
-    /// Handles the application of this leader's entry about a stored segment or shard.
+    /// Called when the log entry that records an archive file has been applied.
     pub(super) fn on_archived(&mut self, turn: &mut Turn<'_>) {
         let Some(item) = self.archiver.on_applied(&self.state, turn.now) else { return };
         if let ArchiveItem::Segment { job, range } = item

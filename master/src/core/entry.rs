@@ -2,7 +2,7 @@
 //!
 //! Most requests are messages from other nodes, stored as they were received. The leader decodes a request before it
 //! proposes it, and every master decodes it again to apply it, with the same code. Requests that only the leader makes
-//! have numbers from `INTERNAL_KIND_MIN` on, which are not message types, so admission rejects them.
+//! have numbers from `INTERNAL_KIND_MIN` on, which are not message types, so a peer cannot send them.
 
 mod request;
 
@@ -22,7 +22,7 @@ use wire::{
 
 pub use request::*;
 
-/// The first number that is only used in the log.
+/// The first request kind that occurs only in the log. The comments below give the content of each kind.
 const INTERNAL_KIND_MIN: u8 = 200;
 /// `EpochGrant`: load balancer (16 bytes), boot and epoch as varints.
 const EPOCH_GRANT: u8 = INTERNAL_KIND_MIN;
@@ -42,15 +42,15 @@ const RUN_TASK: u8 = INTERNAL_KIND_MIN + 6;
 const ARCHIVED_SHARD: u8 = INTERNAL_KIND_MIN + 7;
 /// The key of an account (32 bytes), then its request.
 const FROM_ACCOUNT: u8 = INTERNAL_KIND_MIN + 8;
-/// Keys as in `node_welcome`.
+/// `ImportKeys`: the keys, encoded as in `node_welcome`.
 const IMPORT_KEYS: u8 = INTERNAL_KIND_MIN + 9;
 /// `ArchivedDefinition`: job (16 bytes), the stored file.
 const ARCHIVED_DEFINITION: u8 = INTERNAL_KIND_MIN + 10;
 /// Maximum number of running ranges in a `Cancel`. Further chunks are recorded as if they had been waiting.
 pub const CANCEL_RUNNING_MAX: usize = 1024;
 
-/// The requests in an entry. A membership change keeps them in its context, because its data is protobuf from raft-rs,
-/// which is never parsed.
+/// Returns the encoded requests of an entry. A membership change keeps them in `context`, because its `data` is
+/// protobuf from raft-rs, which this code never parses.
 pub fn payload(entry: &Entry) -> &[u8] {
     match entry.entry_type {
         EntryType::EntryNormal => &entry.data,
@@ -58,12 +58,12 @@ pub fn payload(entry: &Entry) -> &[u8] {
     }
 }
 
-/// Adds the key of the account that sent a request.
+/// Prefixes a request with the key of the account that sent it.
 pub fn from_account(key: ClientKey, request: &[u8]) -> Vec<u8> {
     [&[FROM_ACCOUNT][..], &key.0, request].concat()
 }
 
-/// Returns the key of the account that sent a request, if it has one, and the request.
+/// Reverses `from_account`: returns the sender's key, if there is one, and the request itself.
 pub fn split_account(request: &[u8]) -> (Option<ClientKey>, &[u8]) {
     match request.split_first() {
         Some((&FROM_ACCOUNT, rest)) => match rest.split_first_chunk() {
@@ -423,7 +423,8 @@ impl<'a> Submit<'a> {
         Ok(Self { job, chunk_count, body, spec, frame })
     }
 
-    /// Hash of everything that describes the job. It is equal for repetitions, whose sender and number may differ.
+    /// Hash of everything that describes the job. It excludes the sender and the request number, so a repeated request
+    /// has the same hash.
     pub fn hash(frame: &[u8]) -> Hash {
         let mut hasher = content::Hasher::default();
         if let Ok(ToMaster::SubmitJob(fixed, body)) = ToMaster::decode(frame) {
@@ -524,7 +525,7 @@ fn check_name(file: &StoredFile) -> Result<(), RequestError> {
     Err(RequestError::Rule(format!("the uuid {} does not match the hash {}", file.file, file.hash)))
 }
 
-/// A record with the given names, which are the node's name, endpoint and bulk endpoint.
+/// Creates the record of a node. The three strings are its name, endpoint and bulk endpoint.
 pub(super) fn node_record(
     node: NodeId,
     role: Role,

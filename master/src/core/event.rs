@@ -10,8 +10,8 @@ use raft::eraftpb::{Entry, HardState};
 /// An event for a master.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
-    /// A message from an admitted peer. `role` is the role in its certificate. `None` for a local socket, which is
-    /// trusted. `key` is that of an account, or zero for peers with a certificate.
+    /// A message from an admitted peer. `role` is the role in its certificate, or `None` for a local socket, which is
+    /// trusted. `key` is the key of the sender's account, or zero for peers with a certificate.
     Received { from: PeerId, role: Option<Role>, key: ClientKey, frame: &'a [u8] },
     /// A message from another master over the connection `peer`. `payload` is part of a snapshot, or empty.
     FromMaster { peer: PeerId, from: NodeId, frame: &'a [u8], payload: &'a [u8] },
@@ -27,7 +27,8 @@ pub enum Event<'a> {
     SegmentNotStored { ticket: Ticket },
     /// Bytes of the ledger's journal from `position` on, for the query `request`.
     JournalRead { to: PeerId, request: u64, position: u64, bytes: &'a [u8] },
-    /// The disk has no space for a `Persist`. The shell tries it again, and the next `Persisted` ends this state.
+    /// The disk has no space for a `Persist`. The shell keeps retrying the write. The disk counts as full until the
+    /// next `Persisted`.
     DiskFull,
     /// The free disk space fell below the reserve, or rose above it. The reserve is for requests that end or delete
     /// something.
@@ -67,7 +68,7 @@ pub enum Action {
     ConnectMaster { node: NodeId, endpoint: String, key: ClientKey },
     /// Closes the connection to a removed master.
     DisconnectMaster { node: NodeId },
-    /// Admits exactly these keys, besides certificates.
+    /// Replaces the list of keys that may connect in addition to those with a certificate.
     Admit { keys: Vec<AdmittedKey> },
     /// Makes data durable, then returns the ticket.
     Persist(Persist),
@@ -79,7 +80,7 @@ pub enum Action {
     /// Writes records to the ledger's journal. They replace existing records from the first one's number on, and must
     /// be durable before the next snapshot.
     Journal { records: Vec<u8> },
-    /// Reads the ledger's journal from byte `position` on, then returns it with the other fields.
+    /// Reads the ledger's journal from byte `position` on. The answer is `Event::JournalRead`.
     ReadJournal { to: PeerId, request: u64, position: u64 },
     /// Deletes the log entries up to `index`.
     Compact { index: u64 },

@@ -1,8 +1,9 @@
 //! Synchronizes storage nodes with the log, in reply to their heartbeats.
 //!
-//! A storage node is never told to delete a certain file. Instead, it regularly receives the next page of the list of
-//! files that it should have, and deletes those that are marked. A lost page costs one round. From the same list, the
-//! node finds files that the log does not know, and files that it has lost.
+//! There is no separate request to delete a file. Instead, a storage node regularly receives the next page of the list
+//! of files that it should have, and deletes those that are marked for deletion. A lost page is sent again in the next
+//! pass over the list. By comparing the list with its disk, the node also finds files that the log does not record, and
+//! files that it has lost.
 //!
 //! Uploads wait for all copies, so files with too few copies exist only after a node was down, added or drained. One of
 //! the nodes that have such a file is asked to copy it. Files that cannot be copied do not delay others.
@@ -21,7 +22,7 @@ const FILES_EXAMINED_MAX: usize = 8_192;
 /// The highest id.
 const LAST: FileId = FileId([0xFF; 16]);
 
-/// The last file in the messages to each storage node.
+/// Per storage node, the file after which the next copy request and the next page start.
 #[derive(Debug, Default)]
 pub(super) struct FileSync {
     copied: BTreeMap<NodeId, FileId>,
@@ -31,7 +32,8 @@ pub(super) struct FileSync {
 }
 
 impl FileSync {
-    /// The messages from master `master` to `node`, if it is a storage node.
+    /// Returns the messages that `master` sends in reply to a heartbeat of `node`. Empty unless `node` is a storage
+    /// node.
     pub(super) fn messages(
         &mut self,
         master: NodeId,
@@ -68,7 +70,7 @@ impl FileSync {
                 && receivers.iter().any(|receiver| !copies.contains(receiver))
         };
         let after = self.copied.get(&node).copied().unwrap_or(FileId::NIL);
-        // After the last file, the next round starts.
+        // If no file follows `after`, `last` stays nil, which starts the next pass.
         let (mut files, mut last) = (Vec::new(), FileId::NIL);
         for file in state.files.short.range((Bound::Excluded(after), Bound::Unbounded)).take(FILES_EXAMINED_MAX) {
             last = *file;
@@ -91,7 +93,7 @@ impl FileSync {
             return None;
         }
         self.hurried.insert(node);
-        // The page covers no range: other files of the node are not compared.
+        // The page covers an empty range of ids, so the node does not compare its other files with it.
         let (num_files, flags) = (files.len() as u32, RECONCILE_REMOVED);
         let fixed =
             ReconcileFiles { after: LAST, last: LAST, num_files, group: state.group, flags, ..ReconcileFiles::DEFAULT };

@@ -37,7 +37,7 @@ impl Core {
     /// Handles a message from another master.
     pub(super) fn on_master(&mut self, peer: PeerId, from: NodeId, frame: &[u8], payload: &[u8], turn: &mut Turn<'_>) {
         let Ok(message) = ToMember::decode(frame) else { return };
-        // A leader that joined recently may be a member although this master does not know it yet.
+        // A leader that joined recently may be missing from this master's state until its snapshot has been fetched.
         let is_member =
             from != turn.node && (self.snapshots.is_fetching_from(from) || self.state.members.contains_key(&from));
         match message {
@@ -61,9 +61,10 @@ impl Core {
         registered.max(received).max(own)
     }
 
-    /// Checks whether the sender of a message is a member with undamaged data. Boots are counted in the data directory:
-    /// a lower count means that the directory was lost, and an equal count that it was copied. Such a process may have
-    /// forgotten acknowledgements of this master, so it is excluded.
+    /// Checks whether the sender of a message is a member with undamaged data. Each master counts its boots in its data
+    /// directory. A count below the known one means that the directory was lost; a different boot with the same count
+    /// means that it was copied. Such a process may lack entries that were acknowledged under its identity, so it is
+    /// excluded.
     fn accepts_sender(&mut self, peer: PeerId, from: NodeId, fixed: &RaftMessage, turn: &mut Turn<'_>) -> bool {
         let (boot, known) = (fixed.boot, self.newest_boot(from));
         let own_group = self.state.group;
@@ -74,8 +75,8 @@ impl Core {
             log_stranger(from, turn);
             return false;
         }
-        // Before the removal is durable here, this master could forget it in a crash, and would then need the vote of
-        // the removed master.
+        // Exclude a removed master only once its removal is durable here. Until then, a crash could undo the removal,
+        // and this master would need the removed master's vote again.
         let removed_at = self.state.removed.get(&from).filter(|index| **index <= self.snapshots.durable_index);
         if let Some(index) = removed_at {
             let detail = format!("it was removed from the group at entry {index}");
@@ -110,7 +111,7 @@ impl Core {
         turn.log(LogLevel::Warn, format!("excluded boot {} of master {node}", boot.start_counter()));
         let (code, kind) = (ErrorCode::Excluded, Some(Kind::RaftMessage));
         let frame = wire::error_frame(turn.node, code, kind, boot.0, JobId::NIL, detail);
-        // `ToMaster` could reach the legitimate process instead.
+        // Reply on the sender's connection: `Action::ToMaster` could reach the legitimate process instead.
         turn.actions.push(Action::Send { to: peer, frame });
     }
 
@@ -158,8 +159,8 @@ impl Core {
         }
     }
 
-    /// Rejects entries until this master has a snapshot in which it is a member. No entry contains the founders of the
-    /// group.
+    /// Rejects entries and requests a snapshot in which this master is a member. A joining master cannot start from the
+    /// entries alone, because no entry lists the founders of the group.
     fn request_first_snapshot(&self, to: NodeId, step: &Message, turn: &mut Turn<'_>) {
         let (index, reject, request_snapshot) = (step.index, true, 1);
         let answer = self.message(MessageType::MsgAppendResponse, step.from, step.term);
@@ -167,7 +168,7 @@ impl Core {
         self.send_step(&answer, to, turn);
     }
 
-    /// A message of raft-rs that this master sends itself.
+    /// Builds a Raft message directly, bypassing raft-rs.
     fn message(&self, msg_type: MessageType, to: u64, term: u64) -> Message {
         Message { msg_type, from: raft_id(self.config.node), to, term, ..Message::default() }
     }
@@ -199,7 +200,7 @@ impl Core {
         }
     }
 
-    /// Registers this follower with the leader, until the log contains its current boot.
+    /// Sends this follower's registration to the leader, and repeats it until the log contains the current boot.
     fn send_hello(&mut self, turn: &mut Turn<'_>) {
         let leader = self.peers.node(self.raft.leader()).filter(|leader| *leader != turn.node);
         let record = self.own_record();
@@ -257,8 +258,8 @@ impl Core {
         self.connect_members(turn);
     }
 
-    /// After its removal, this master keeps running until another master confirms that it can exit. The message sent
-    /// here has no other purpose than to be answered with this confirmation.
+    /// After its removal, this master keeps running until another master confirms that it can exit. The only purpose of
+    /// the message sent here is to trigger that confirmation.
     fn request_exclusion(&mut self, turn: &mut Turn<'_>) {
         if !self.is_hello_due(turn.now) || !self.state.removed.contains_key(&turn.node) {
             return;
@@ -270,7 +271,7 @@ impl Core {
         }
     }
 
-    /// Tells the shell which masters to connect to, if that has changed.
+    /// Connects to masters that are new or have moved, and disconnects from removed ones.
     fn connect_members(&mut self, turn: &mut Turn<'_>) {
         for node in self.state.members.keys().filter(|node| **node != turn.node) {
             let Some(record) = self.state.nodes.get(node).filter(|record| !record.bulk_endpoint.is_empty()) else {

@@ -48,8 +48,8 @@ impl Core {
         self.answer_heartbeat(from, kind, fixed.header.sender(), fixed.boot, turn);
     }
 
-    /// Answers a heartbeat. A node that is not registered in this boot is told to register: the master that received
-    /// its `node_hello` may have lost it.
+    /// Answers a heartbeat. If the node's current boot is not registered, the reply is an error that makes it register
+    /// again: the master that received its `node_hello` may have lost that request.
     fn answer_heartbeat(&self, to: PeerId, kind: Kind, node: NodeId, boot: BootNonce, turn: &mut Turn<'_>) {
         if self.state.nodes.get(&node).is_none_or(|record| record.boot < boot) {
             let reply = ErrorReply::new(ErrorCode::UnknownNode, format!("node {node} is not registered in this boot"));

@@ -126,7 +126,7 @@ impl Core {
         let mut body = Writer::new();
         let is_listed = |role: Role| matches!(role, Role::Master | Role::LoadBalancer | Role::Storage);
         for record in self.state.nodes.values().filter(|record| is_listed(record.role)) {
-            // In a cluster with thousands of storage nodes, the node queries the rest.
+            // With thousands of storage nodes, the list does not fit. The node fetches the rest with a query.
             if body.bytes.len() >= wire::limit::BLOCK_SIZE {
                 break;
             }
@@ -153,7 +153,7 @@ impl Core {
     /// Replies to a request with an error.
     pub(super) fn refuse(&self, reply: &PendingReply, error: ErrorReply, turn: &mut Turn<'_>) {
         let Some(to) = reply.to else { return };
-        // `Busy` may occur thousands of times per second.
+        // `Busy` is not logged, because it may occur thousands of times per second.
         if error.code != ErrorCode::Busy {
             turn.log(LogLevel::Debug, format!("{:?} refused, {}: {}", reply.kind, error.code, error.detail));
         }

@@ -68,13 +68,14 @@ use state_hash::StateHashes;
 use succession::Succession;
 use watch::{Topic, WatchSource, Watchers};
 
-/// Ticks after a restart in which a master takes no part in elections. A leader contacts it within this time.
+/// Number of ticks after a restart during which a master takes no part in elections. If there is a leader, it contacts
+/// the master within this time.
 const NO_VOTE_TICKS: u32 = 20;
 
 /// The timers of a master.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
-    /// Set once at the start of a single voter, which need not wait for an election timeout.
+    /// Starts an election. Set once at startup if this is the only master, which need not wait for an election timeout.
     Campaign,
     /// A tick of raft-rs, and periodic work. Runs at most once per turn.
     Tick,
@@ -117,7 +118,7 @@ pub struct Core {
     ledger_tick_at: Option<Instant>,
     /// Requests from accounts that this leader has refused.
     refused: AdminEvents,
-    /// Version of the directory whose keys are admitted.
+    /// Version of the account directory whose keys were last passed to the shell.
     admitted: u64,
 }
 
@@ -269,8 +270,8 @@ impl Core {
         self.raft.leader() != 0 && !self.raft.is_leader() && !self.state.members.is_empty()
     }
 
-    /// Panics if the core is inconsistent. The state is only checked if its index differs from `checked`, which must be
-    /// `None` for a new core.
+    /// Panics if the core is inconsistent. `checked` holds the index of the last state that was checked, so that an
+    /// unchanged state is skipped. It must be `None` for a new core.
     pub fn check_invariants(&self, checked: &mut Option<u64>) {
         if checked.replace(self.state.index) != Some(self.state.index) {
             self.state.check_invariants();
@@ -320,7 +321,8 @@ impl Core {
     fn advance(&mut self, turn: &mut Turn<'_>) {
         let mut topics = BTreeSet::new();
         loop {
-            // Resign before entries of a new leader are applied: at the same index, they differ from this master's own.
+            // Resign before applying a new leader's entries. They may have the same indexes as this master's proposals,
+            // whose clients would then get the wrong replies.
             if self.is_ready() && !(self.raft.is_leader() && self.raft.term() == self.leading_term) {
                 self.resign(turn);
             }
@@ -411,12 +413,12 @@ impl Core {
         let received = Received { from, role, key, message, frame };
         if !self.is_ready() {
             if let ToMaster::LoadBalancerHeartbeat(fixed, body) = message {
-                // A malformed heartbeat is refused like all other messages.
+                // Ignore a decoding error: the message is redirected below in any case.
                 let _ = self.presence.on_balancer_heartbeat(&self.state, &fixed, body, turn.now);
             }
             return self.redirect(received, turn);
         }
-        // The stamp of the newest entry may be far in the past.
+        // Check a token's expiry against the clock too, because the newest entry may be very old.
         let refusal = access::refusal(self.state.directory.caller(key, self.state.stamp.max(turn.wall)));
         if let Some(why) = refusal.filter(|_| !matches!(message, ToMaster::ChangeAccess(..))) {
             return turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
@@ -441,7 +443,8 @@ impl Core {
             ToMaster::WorkerStatus(fixed, body) => self.on_heartbeat(from, &fixed, body, turn),
             ToMaster::LoadBalancerHeartbeat(fixed, body) => self.on_balancer_heartbeat(from, &fixed, body, turn),
             ToMaster::Query(..) => self.answer_when_confirmed(received, turn),
-            // Other watches need no confirmation, because their answers contain their range of indexes.
+            // Only a watch that is ahead of this state needs leadership confirmed. Other answers name the range of
+            // indexes that they cover, so they are correct even if this leader was replaced.
             ToMaster::Watch(fixed, _) if watch::is_ahead(&fixed, &self.state) => {
                 self.answer_when_confirmed(received, turn);
             }
@@ -497,7 +500,7 @@ impl Core {
         }
     }
 
-    /// Answers requests for output whose workers are silent.
+    /// Fails the requests for output that a worker has not answered in time.
     fn expire_output_reads(&mut self, turn: &mut Turn<'_>) {
         while let Some(read) = self.outputs.pop_expired(turn.now) {
             let name = self.state.nodes.get(&read.worker).map_or(String::new(), |node| format!(" {}", node.name));

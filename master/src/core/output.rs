@@ -1,5 +1,5 @@
-//! Forwards requests for the output of running chunks to their workers, and the answers to the clients. Commands that
-//! users run beside a chunk, and requests to requeue it, take the same path.
+//! Forwards requests for the output of running chunks to their workers, and the answers to the clients. Sessions
+//! (commands that users run next to a running chunk) and requests to requeue a chunk take the same path.
 //!
 //! The leader stores no output. If a request or answer is lost, for example because the leader changed, the client asks
 //! again. The leader's view of the running chunks may be slightly stale, so requests name the attempt.
@@ -17,9 +17,9 @@ use super::shares::{Owner, Shares};
 use super::state::access::{may_see, owns};
 use super::state::{Caller, State, name_of};
 
-/// Requests that workers have not answered. If all answers arrive at once, they take 16 MiB.
+/// Maximum number of requests that wait for a worker. If all answers arrive at once, they take 16 MiB.
 const READS_MAX: usize = 256;
-/// Size of the body of a request: the command and input of a session.
+/// Maximum size of a request's body, which holds the command and input of a session.
 const BODY_SIZE_MAX: usize = 1 << 20;
 /// How long a worker may take to read a local file. Shorter than the client's timeout.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(800);
@@ -28,7 +28,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_millis(800);
 #[derive(Debug, Default)]
 pub(super) struct OutputRelay {
     workers: BTreeMap<NodeId, PeerId>,
-    /// By the number that the worker received, so the oldest is first.
+    /// Keyed by the request number sent to the worker. Numbers increase, so the oldest request is first.
     reads: BTreeMap<u64, ForwardedRead>,
     shares: Shares,
     last_number: u64,

@@ -9,7 +9,7 @@ use super::raft::raft_id;
 /// This master's view of the other masters.
 #[derive(Debug)]
 pub(super) struct MasterPeers {
-    /// By raft id: all masters that were ever members or sent a message.
+    /// All masters that were ever members or sent a message, by raft id.
     names: BTreeMap<u64, NodeId>,
     /// The newest boot from which each master sent a message.
     pub boots: BTreeMap<NodeId, BootNonce>,

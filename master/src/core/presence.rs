@@ -15,9 +15,9 @@ use wire::{
 use super::entry::RunningRange;
 use super::state::{AcceptedJob, Epoch, State};
 
-/// Running ranges per load balancer.
+/// Maximum number of running ranges that are kept per load balancer.
 const RUNNING_ITEMS_MAX: usize = 1024;
-/// Running chunks per worker whose start time is kept.
+/// Maximum number of running chunks per worker whose start time is kept.
 const STARTS_MAX: usize = 1024;
 
 /// The latest heartbeats. Contains only nodes that are or were registered.
@@ -27,7 +27,7 @@ pub(super) struct Presence {
     load_balancers: BTreeMap<NodeId, BalancerView>,
     /// The chunks that run on each worker.
     starts: BTreeMap<NodeId, Starts>,
-    /// Statistics of workers about inputs.
+    /// Each worker's statistics on input files.
     inputs: BTreeMap<NodeId, InputCounts>,
     /// Workers and storage nodes whose disks are full.
     full: BTreeSet<NodeId>,
@@ -64,7 +64,8 @@ impl Presence {
         }
     }
 
-    /// Records a worker's statistics about inputs. A repeated result may briefly restore older ones.
+    /// Records a worker's statistics on input files. A resent result carries older statistics, which then apply until
+    /// the next heartbeat.
     pub(super) fn on_inputs(&mut self, state: &State, status: &WorkerStatus) {
         let node = status.header.sender();
         let is_worker = state.nodes.get(&node).is_some_and(|record| record.role == Role::Worker);
@@ -88,8 +89,8 @@ impl Presence {
         self.full.iter().any(|node| is_storage(node) && self.is_alive(*node, now, silence_max))
     }
 
-    /// Records the chunks that run on a worker. The start time of a run is kept from its first heartbeat, because later
-    /// ones differ only by their transmission time.
+    /// Records the chunks that run on a worker. A chunk's start time is computed from the first heartbeat that lists
+    /// it, and then kept: later heartbeats would only make it jitter with the network delay.
     pub(super) fn on_running(&mut self, node: NodeId, running: impl Iterator<Item = RunningChunk>, wall: WallTime) {
         let before = self.starts.remove(&node).unwrap_or_default();
         let start = |run: RunningChunk| {
@@ -125,7 +126,7 @@ impl Presence {
         Ok(is_registered)
     }
 
-    /// Statistics of all workers about inputs, in order of their uuids.
+    /// Each worker's statistics on input files, ordered by the worker's uuid.
     pub(super) fn inputs(&self) -> impl Iterator<Item = NodeInputs> {
         self.inputs.iter().map(|(node, counts)| NodeInputs { node: *node, counts: *counts })
     }
@@ -223,8 +224,8 @@ impl Presence {
         push(at, range.end(), WallTime(0));
     }
 
-    /// The worker that runs a chunk at its current attempt, and the attempt. If the primary's report does not contain
-    /// the chunk, because its length is limited, the workers' reports are used.
+    /// The worker that runs a chunk at its current attempt, and the attempt. The primary's report has a limited length.
+    /// If it omits the chunk, the workers' heartbeats are searched.
     pub(super) fn run_of(&self, state: &State, job: &AcceptedJob, chunk: u32) -> Option<(NodeId, u32)> {
         if let Some(run) = self.running_of(&state.epoch, job, ChunkRange::one(chunk)).first() {
             return Some((run.worker, run.attempt));

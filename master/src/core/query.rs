@@ -28,7 +28,7 @@ use super::state::{AcceptedJob, AcceptedResult, Caller, JobGraph, Membership, Tr
 const RECORDS_MAX: u32 = 10_000;
 /// A single record may exceed the page size, but must fit into a message.
 const ANSWER_SIZE_MAX: usize = FRAME_SIZE_MAX - KIB;
-/// After this time, a new leader answers even if the primary is silent.
+/// How long a new leader waits for the primary's report of running chunks before it answers queries without it.
 const BLIND_MAX: Duration = Duration::from_secs(2);
 /// Shortest prefix of a uuid that selects a job.
 const PREFIX_DIGITS_MIN: usize = 4;
@@ -57,7 +57,8 @@ impl AnswerPage {
         true
     }
 
-    /// Adds records until the page is full. Each comes with the key of a page that starts with it.
+    /// Adds records until the page is full. Each record is paired with the key that requests a page starting at that
+    /// record.
     fn fill<T>(&mut self, records: impl Iterator<Item = (u64, T)>, encode: impl Fn(&T, &mut Writer)) {
         for (key, record) in records {
             if !self.push(|to| encode(&record, to)) {
@@ -68,8 +69,8 @@ impl AnswerPage {
     }
 }
 
-/// The items after the first `after`, with their positions as keys. If the list changes between two pages, an item may be
-/// missing or repeated.
+/// The items after the first `after`, with their positions as keys. If the list changes between two pages, an item may
+/// be missing or repeated.
 fn by_position<T>(items: impl Iterator<Item = T>, after: u64) -> impl Iterator<Item = (u64, T)> {
     let items = items.skip(usize::try_from(after).unwrap_or(usize::MAX)).enumerate();
     items.map(move |(position, item)| (after.saturating_add(position as u64), item))
@@ -196,7 +197,8 @@ impl Core {
             }
             Subject::Nodes => page.fill(by_position(self.state.nodes.values(), after), |record, to| {
                 let mut record = self.with_bulk_token(fixed.header.sender(), self.node_record(record, now));
-                // Over a local socket or with a token, a storage node could not identify the account.
+                // Accounts get only TCP addresses. Over a local socket or with a bulk token, the storage node could not
+                // identify the account.
                 if by != Caller::Operator && !record.bulk_endpoint.starts_with("tcp://") {
                     record.bulk_endpoint.clear();
                 }
@@ -358,7 +360,7 @@ impl Core {
         }
     }
 
-    /// Jobs and graphs.
+    /// Lists jobs and graphs.
     fn jobs(&self, by: Caller, flags: u32, after: u64, page: &mut AnswerPage) {
         let is_own = |owner| flags & QUERY_ALL_USERS != 0 || owner == by.account();
         let all = flags & QUERY_ALL != 0;
@@ -400,7 +402,7 @@ impl Core {
     fn job_record(&self, job: &AcceptedJob) -> JobRecord {
         let counts = self.counts(job);
         let mut started_at = job.started_at;
-        // The log learns the start time from the first result. Until then, heartbeats contain it.
+        // The log records the start time with the first result. Until then, take it from heartbeats.
         if started_at == WallTime(0) && counts.running > 0 {
             let running = self.presence.running_of(&self.state.epoch, job, job.range());
             let starts = running.iter().map(|item| item.started_at).filter(|at| *at != WallTime(0));
@@ -465,7 +467,7 @@ impl Core {
         counts
     }
 
-    /// The chunks from `first` on that are not archived. The key is a chunk.
+    /// Lists the chunks from `first` on that are not archived. The page key is a chunk number.
     fn chunks(&self, job: &AcceptedJob, first: u64, page: &mut AnswerPage) {
         let count = job.settings.chunk_count;
         let Ok(first) = u32::try_from(first) else { return };
@@ -483,7 +485,7 @@ impl Core {
         }
     }
 
-    /// `Err` contains the first chunk that does not fit.
+    /// Adds the chunks of `range` to the page. `Err` contains the first chunk that does not fit.
     fn chunks_in(&self, job: &AcceptedJob, range: ChunkRange, page: &mut AnswerPage) -> Result<(), u32> {
         let running = self.presence.running_of(&self.state.epoch, job, range);
         let mut running =
@@ -500,7 +502,7 @@ impl Core {
         Ok(())
     }
 
-    /// The chunks in each state except waiting.
+    /// Lists the set of chunks in each state except waiting.
     fn states(&self, job: &AcceptedJob, after: u64, page: &mut AnswerPage) {
         let mut running = ChunkSet::new();
         for item in self.presence.running_of(&self.state.epoch, job, job.range()) {
@@ -511,7 +513,7 @@ impl Core {
         page.fill(by_position(all, after), |record, to| record.encode(to));
     }
 
-    /// The segments with chunks from `first` on. The key is a chunk.
+    /// Lists the segments that contain chunks from `first` on. The page key is a chunk number.
     fn segments(&self, job: &AcceptedJob, first: u64, page: &mut AnswerPage) {
         let segments = job.segments.iter().skip_while(|(range, _)| range.end() <= first);
         let records = segments.map(|(range, file)| {
@@ -620,7 +622,8 @@ impl Core {
     }
 }
 
-/// The remains of a job, by chunk and attempt. The key is the chunk in the upper half and the attempt in the lower.
+/// Lists a job's remains (outputs of failed and canceled attempts), by chunk and attempt. The page key holds the chunk
+/// in its upper 32 bits and the attempt in its lower 32 bits.
 fn remains(job: &AcceptedJob, after: u64, page: &mut AnswerPage) {
     if job.is_hidden {
         return;
@@ -638,12 +641,12 @@ fn remains(job: &AcceptedJob, after: u64, page: &mut AnswerPage) {
     });
 }
 
-/// Gives each item the number of its predecessor, which is the key of a page that starts with the item.
+/// Pairs each item with its predecessor's number, which is the key that requests a page starting at the item.
 fn after_previous<T>(items: impl Iterator<Item = (u64, T)>, after: u64) -> impl Iterator<Item = (u64, T)> {
     items.scan(after, |previous, (number, item)| Some((std::mem::replace(previous, number), item)))
 }
 
-/// The items after a number, or before it if the newest are requested first.
+/// The items with numbers above `after`. With `QUERY_NEWEST`, those below it, in descending order.
 fn numbered<T>(by_number: &BTreeMap<u64, T>, flags: u32, after: u64) -> Box<dyn Iterator<Item = &T> + '_> {
     if flags & QUERY_NEWEST == 0 {
         return Box::new(by_number.range(after.saturating_add(1)..).map(|(_, id)| id));
@@ -652,8 +655,8 @@ fn numbered<T>(by_number: &BTreeMap<u64, T>, flags: u32, after: u64) -> Box<dyn 
     Box::new(by_number.range(..end).rev().map(|(_, id)| id))
 }
 
-/// Encodes three strings: an error code or nothing, the content or an error message, and the key of the next page or
-/// nothing.
+/// Encodes a ledger view as three strings: the error code (empty on success), the content or error message, and the key
+/// of the next page (empty on the last page).
 fn encode_view(view: Result<View, Rejection>, to: &mut Writer) {
     let (code, body, next) = match view {
         Ok(View { body, next }) => ("".into(), body.to_string(), next.unwrap_or_default()),

@@ -20,14 +20,16 @@ use frame::SnapshotFile;
 pub use frame::raft_id;
 pub use log::{Log, LogError};
 
-/// Ticks without a leader after which a follower may campaign. raft-rs chooses a value between this and twice as much.
+/// Ticks without a leader after which a follower may campaign. The actual timeout is random, between this value and
+/// twice this value.
 const ELECTION_TICKS: usize = 10;
 const HEARTBEAT_TICKS: usize = 2;
 
 /// A `Ready` of raft-rs that is not durable yet.
 struct PendingReady {
     number: u64,
-    /// `None` if it is durable, or contains nothing to persist. raft-rs must be notified in order all the same.
+    /// `None` if it is durable, or contains nothing to persist. Even then it stays queued, because raft-rs must be
+    /// notified in order.
     ticket: Option<Ticket>,
     /// Messages to send once it is durable.
     steps: Vec<Step>,
@@ -195,7 +197,7 @@ impl Raft {
             let has_snapshot = progress.is_some_and(|progress| {
                 progress.state == raft::ProgressState::Snapshot && progress.pending_snapshot <= step.index
             });
-            // Otherwise raft-rs would continue to offer the snapshot.
+            // Report that the follower has the snapshot, or raft-rs would continue to offer it.
             if has_snapshot {
                 self.node.report_snapshot(step.from, SnapshotStatus::Finish);
             }
@@ -205,7 +207,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Rejects messages for which raft-rs would end the process.
+    /// Rejects messages that would make raft-rs panic.
     fn check_step(&self, step: &Step) -> Result<(), StepError> {
         if raft::raw_node::is_local_msg(step.msg_type) {
             return Err(StepError::Invalid);
@@ -272,7 +274,7 @@ impl Raft {
         members.filter(|(_, progress)| progress.state == raft::ProgressState::Snapshot).map(|(id, _)| *id).collect()
     }
 
-    /// The lowest index that all other active members have. `u64::MAX` if there are none. Only leaders know it.
+    /// The index up to which all other active members have the log. `u64::MAX` if there are none. Only leaders know it.
     pub fn matched_by_others(&self) -> u64 {
         let me = self.node.raft.id;
         let others = self.node.raft.prs().iter().filter(|(id, progress)| **id != me && progress.recent_active);
@@ -298,7 +300,7 @@ impl Raft {
         self.node.raft.lead_transferee.is_some()
     }
 
-    /// Returns the work that raft-rs requests, after the actions that persist data.
+    /// Returns the work that raft-rs requests. Data to persist is appended to the turn's actions instead.
     pub(super) fn take_ready(&mut self, turn: &mut Turn<'_>) -> RaftOutput {
         let mut output = RaftOutput::default();
         while self.node.has_ready() {
@@ -384,7 +386,7 @@ impl Raft {
     }
 }
 
-/// Spreads the bits of a number, with the finalizer of splitmix64.
+/// Scrambles a number with the finalizer of splitmix64.
 fn mix(number: u64) -> u64 {
     let mut z = number.wrapping_add(0x9E37_79B9_7F4A_7C15);
     z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

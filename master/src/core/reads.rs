@@ -38,7 +38,7 @@ impl PendingRead {
 struct Round {
     number: u64,
     started_at: Instant,
-    /// Number of requests, from the front of the queue, that it serves.
+    /// Number of requests at the front of the queue that this round confirms.
     served: usize,
     /// Set when a majority has confirmed: the index that must be applied before the answers.
     index: Option<u64>,
@@ -56,7 +56,7 @@ pub(super) struct PendingReads {
 const ROUND_TICKS: u32 = 10;
 
 impl PendingReads {
-    /// Returns false if there is no room: at most `max` requests can wait.
+    /// Queues a request. Returns false if there is no room: at most `max` requests can wait.
     pub(super) fn push(&mut self, read: PendingRead, max: usize) -> bool {
         let has_room = self.shares.has_room(read.owner, 1, max);
         if has_room {

@@ -30,8 +30,8 @@ pub enum RecoverError {
 }
 
 impl Recovered {
-    /// Applies a `Persist`. Its entries replace all entries from the first one's index on, and its snapshot replaces
-    /// all.
+    /// Applies a `Persist`. Its entries replace the existing ones from the same index on. If it has a snapshot, all
+    /// existing entries are dropped.
     pub fn persist(&mut self, persist: &Persist) {
         if persist.snapshot.is_some() {
             self.entries.clear();

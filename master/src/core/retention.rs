@@ -1,6 +1,6 @@
 //! Decides when old jobs and unused files are deleted.
 //!
-//! The leader proposes two points in time. Which jobs and files are older is a function of the replicated state.
+//! The leader proposes only cutoff times. Each master then finds the older jobs and files in the replicated state.
 
 use wire::{Duration, Instant, WallTime};
 
@@ -13,7 +13,7 @@ use crate::config::Retention;
 pub(super) struct RetentionClock {
     /// The newest stamp in the log when this master became leader, and the monotonic time at that moment.
     start: Option<(WallTime, Instant)>,
-    /// Time from which remains may be deleted because storage is full.
+    /// Earliest time at which the next job's remains may be deleted early because storage is full.
     spare_at: Instant,
 }
 

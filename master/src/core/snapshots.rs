@@ -1,4 +1,4 @@
-//! Snapshots: saves those of this master, offers them to followers, and fetches those of the leader.
+//! Saves this master's snapshots, offers them to followers, and fetches snapshots from the leader.
 //!
 //! A follower that needs deleted log entries is offered a snapshot, and fetches it from the leader in parts. raft-rs
 //! learns of the snapshot only when it is durable on the follower.
@@ -18,7 +18,7 @@ use crate::config::{CoreConfig, Limits};
 
 /// Ticks after which a part of a snapshot is requested again.
 const REQUEST_TICKS: u32 = 20;
-/// Ticks without a request after which a follower has given up on a snapshot.
+/// Ticks without a request after which the leader assumes that a follower has stopped fetching the snapshot.
 const OFFER_TICKS: u32 = 100;
 
 /// The newest snapshot of this master, and the one that it fetches.
@@ -66,13 +66,14 @@ struct SnapshotFetch {
 }
 
 impl Snapshots {
-    /// After a start from a snapshot at `index`.
+    /// Creates the state for a master that starts from a snapshot at `index`.
     pub(super) fn new(index: u64) -> Self {
         Self { index, durable_index: index, ..Self::default() }
     }
 
-    /// Saves the state if enough entries were applied since the newest snapshot, or if the members have changed: a
-    /// master that joins must be a member in its first snapshot, and a removed one runs until its removal is durable.
+    /// Saves the state if enough entries were applied since the newest snapshot, or if the members have changed. A
+    /// joining master needs a snapshot that lists it as a member, and a removed master keeps running until its removal
+    /// is in a durable snapshot.
     pub(super) fn save_if_due(&mut self, state: &State, raft: &Raft, config: &CoreConfig, turn: &mut Turn<'_>) {
         let is_due = state.index - self.index >= config.timings.snapshot_entries.max(1)
             || self.log_bytes >= config.limits.snapshot_log_bytes_max

@@ -58,7 +58,8 @@ pub use results::AcceptedResult;
 pub use services::IMAGE_PATH;
 pub use tries::Tries;
 
-/// Epochs whose load balancer is remembered. Late results are credited to the load balancer that assigned them.
+/// Number of recent epochs whose load balancer is remembered, so that a late result can be credited to the load
+/// balancer that assigned its chunks.
 const DISPATCHERS_MAX: usize = 64;
 /// Maximum number of accounts with which a job can be shared.
 const SHARES_MAX: usize = 100;
@@ -103,7 +104,8 @@ pub struct State {
     pub(crate) dependents: BTreeMap<JobId, BTreeSet<JobId>>,
     /// Live jobs with a delayed start, ordered by start time.
     pub(crate) begins: BTreeSet<(WallTime, JobId)>,
-    /// Live jobs that protocols pay for, by owner and researcher of the protocol, and ordered by number.
+    /// Live jobs that a protocol (a funding contract in the ledger) pays for. Keyed by the protocol's owner and
+    /// researcher, and ordered by job number.
     pub(crate) paid: BTreeMap<(Name, Name), BTreeSet<(u64, JobId)>>,
     /// Ended jobs that can be submitted again.
     pub(crate) definitions: Definitions,
@@ -332,7 +334,7 @@ impl State {
                 removed
             }
         };
-        // Storage nodes receive the new list of keys together with the node list.
+        // Keys are distributed with the node list, so a new version makes storage nodes fetch them.
         self.nodes_version += changed;
         Ok(changed)
     }
@@ -374,7 +376,8 @@ impl State {
             false => job.fail(worker, attempt, runs, memory_max, stamp),
         })?;
         changes.holder = (state == StatusState::Failed).then_some(ChunkHolder { worker, boot, attempt_max: attempt });
-        // Only results that changed nothing or led to a retry can leave remains, but any result can replace them.
+        // Only results that changed nothing or led to a retry can become remains (see `job/remains.rs`), but any result
+        // can replace existing remains.
         let all: u64 = runs.iter().map(|run| u64::from(run.range().count)).sum();
         let may_remain = !is_success || changes.changed < all;
         let job = self.jobs.get_mut(&id).filter(|job| may_remain || !job.remains.is_empty());
@@ -393,7 +396,7 @@ impl State {
             if is_stored {
                 self.files.hold(file.file, job.owner);
             }
-            // Files that hold only failures which are retried need not be kept as long as the job.
+            // Keep the file for the job's lifetime only if it holds an accepted result, not just retried failures.
             if is_stored && changes.changed > 0 && job.results.has_file(file.file) && job.files.insert(file.file) {
                 self.files.need(file.file);
                 self.show_files(id, [file.file]);
@@ -558,7 +561,7 @@ impl State {
         job.drop_definition();
     }
 
-    /// Replaces the definition of an ended job with a reference to the stored file, if that is its content.
+    /// Replaces the definition of an ended job with a reference to the stored file, if the file's content matches.
     fn archive_definition(&mut self, archived: &ArchivedDefinition) -> Changed {
         let ArchivedDefinition { job: id, ref file } = *archived;
         let job = self.jobs.get(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;

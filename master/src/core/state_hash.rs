@@ -13,7 +13,7 @@ use super::state::State;
 
 /// Entries between two comparisons.
 const INTERVAL: u64 = 1024;
-/// Own hashes to keep, for comparison with masters that lag.
+/// Number of this master's hashes to keep, for comparison with masters that lag.
 const HASHES_MAX: usize = 16;
 /// Ticks after which the newest hash is sent again, in case it was lost.
 const RESEND_TICKS: u32 = 50;
@@ -42,7 +42,7 @@ impl StateHashes {
         self.compare(state, turn);
     }
 
-    /// Sends the newest hash again if the last time was long ago.
+    /// Sends the newest hash again, once every `RESEND_TICKS`.
     pub(super) fn resend(&mut self, state: &State, tick: Duration, turn: &mut Turn<'_>) {
         if self.sent_at.is_none_or(|at| turn.now.since(at) >= tick * RESEND_TICKS) {
             self.sent_at = Some(turn.now);

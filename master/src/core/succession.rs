@@ -15,7 +15,7 @@ use crate::config::Timings;
 const OUTNUMBERED_MAX: Duration = Duration::from_secs(3);
 /// How long a new leader waits for the heartbeat of a silent primary before it replaces it.
 const LEADER_GRACE: Duration = Duration::from_millis(100);
-/// Longest time between two replacements.
+/// Upper limit of the hold-down: the time after a replacement during which the new primary is not replaced.
 const HOLD_DOWN_MAX: Duration = Duration::from_secs(30);
 
 /// State of the leader between two grants.
@@ -23,7 +23,7 @@ const HOLD_DOWN_MAX: Duration = Duration::from_secs(30);
 pub(super) struct Succession {
     /// Time since which another load balancer is connected to clearly more workers than the primary.
     outnumbered_since: Option<Instant>,
-    /// Time of the last replacement of a primary that had not restarted, and how long its successor is protected.
+    /// Time of the last replacement, and the hold-down that follows it. Replacing a restarted primary does not count.
     replaced: Option<(Instant, Duration)>,
 }
 
@@ -32,7 +32,7 @@ impl Succession {
         self.replaced.is_some_and(|(at, hold_down)| now.since(at) < hold_down)
     }
 
-    /// Records a replacement. The protection doubles if replacements follow each other quickly.
+    /// Records a replacement. The hold-down doubles if replacements follow each other quickly.
     fn replace(&mut self, now: Instant, hold_down_min: Duration) {
         let is_flapping = |(at, hold_down): &(Instant, Duration)| now.since(*at) < *hold_down * 2;
         let before = self.replaced.filter(is_flapping);

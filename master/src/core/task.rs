@@ -10,7 +10,8 @@ use super::state::IMAGE_PATH;
 /// Time limit of a paid run, in milliseconds: one hour.
 const PAID_TIME_MAX_MS: u64 = 3_600_000;
 
-/// Adds the job to a signed command that starts a task. `None` if the command is invalid or of another kind.
+/// Returns a log request that combines a signed command to start a task with the job that runs it. `None` if the
+/// command is invalid or of another kind.
 pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Option<Vec<u8>> {
     let parsed = SignedCommand::decode(command).ok().filter(|parsed| parsed.kind == Kind::RunTask as u16)?;
     let run = ledger.check_run(parsed.account, &parsed.digest(), parsed.body).ok()?;

@@ -1,8 +1,8 @@
-//! Events for watchers, who read them from a log index on.
+//! Serves watches: requests for the events that follow a log index.
 //!
 //! A watcher asks for everything after an index. If the events after it were discarded, it receives a snapshot of the
-//! current state instead. Every message contains its range of indexes, so a watcher notices lost messages. A watch
-//! without new events is answered when there are some, or after a time limit.
+//! current state instead. Every message contains its range of indexes, so a watcher notices lost messages. If there are
+//! no new events, the watch stays open until one occurs or a time limit passes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -161,7 +161,7 @@ impl Watchers {
         (events, newest)
     }
 
-    /// Answers a watch, or keeps it for at most `hold`.
+    /// Answers a watch, or keeps it open for at most `hold` if there are no new events.
     pub(super) fn on_watch(
         &mut self,
         (from, by): (PeerId, Caller),
@@ -345,7 +345,7 @@ fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
     events
 }
 
-/// Space in a snapshot event beside the job's message and sets.
+/// Bytes reserved in a snapshot event for everything except the job's message and chunk sets.
 const SNAPSHOT_EVENT_RESERVE: usize = 4 * KIB;
 
 /// The current state of a job.

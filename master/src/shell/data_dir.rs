@@ -1,9 +1,9 @@
 //! The data directory: the master's identity, and how it became a member of its group.
 //!
-//! A master that lost its directory would have forgotten its votes and acknowledgements. So a master starts in an
-//! empty directory only if it is known to be new: `zg cluster init` has written `FOUNDERS`, or the first start with an
-//! invitation, after which the group adds the master as a learner. The first start writes `MEMBERS` last. If it exists,
-//! identity and log must exist too.
+//! A master that lost its directory would have forgotten its votes and acknowledgements. So a master starts without
+//! data only if the file `FOUNDERS` marks it as new. That file is written by `zg cluster init`, or when the master
+//! joins with an invitation, in which case the group adds it as a learner. The last step of the first start writes
+//! `MEMBERS`. If that file exists, the identity and the log must exist too.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -94,7 +94,7 @@ impl DataDir {
         let lines: String = self.founders.iter().map(|founder| format!("{founder}\n")).collect();
         let text = if lines.is_empty() { format!("{JOINED}\n") } else { lines };
         write_new(&path, text.as_bytes()).map_err(|source| DataDirError::Io { path, what: "cannot write", source })?;
-        // An ignored leftover, so a failure does no harm.
+        // `FOUNDERS` is ignored from now on, so a failure to delete it does no harm.
         let _ = fs::remove_file(self.dir.join(FOUNDERS));
         Ok(())
     }

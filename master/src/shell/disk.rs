@@ -3,10 +3,10 @@
 //! The log is stored by raft-engine. All writes that are queued when the log thread is free share one fsync. If an
 //! fsync fails, it is unknown which data is durable, so the process aborts and recovers at the next start.
 //!
-//! A full disk is handled in two steps. If less than `free_bytes_min` is free, the core is told that the disk is low,
-//! and accepts only requests that end or delete something. If less than a quarter of that is free, nothing is written:
-//! the core is told that the disk is full, and the log thread waits for space. Snapshots wait without notice to the
-//! core.
+//! A full disk is handled in two steps. If less than `free_bytes_min` is free, the core receives `DiskLow` and refuses
+//! new jobs and files, but still accepts requests that end or delete something. If less than a quarter of that is free,
+//! nothing is written: the core receives `DiskFull`, and the log thread waits for space. Snapshots wait for space too,
+//! but the core is not notified of that.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -38,9 +38,10 @@ use super::snapshot;
 /// raft-engine can store several logs. This is the id of the only one.
 const GROUP: u64 = 1;
 const HARD_STATE: &[u8] = b"hard_state";
-/// Key of the number of the last write, little-endian. See `mark`.
+/// Key under which the sequence number of the last write is stored, little-endian. See `mark`.
 const WRITE: &[u8] = b"write";
-/// Key of the index up to which entries were deleted, little-endian. The snapshot must contain these entries.
+/// Key under which the index of the last deleted entry is stored, little-endian. The snapshot must cover all entries up
+/// to it.
 const COMPACTED: &[u8] = b"compacted";
 
 /// Start of each log file of raft-engine: magic bytes and version. The alignment follows, in 8 bytes.
@@ -103,7 +104,8 @@ pub(super) struct DiskThreads {
     /// Commands for which the channel has no room. Their number is limited, because the core limits its backlog.
     waiting: VecDeque<LogCommand>,
     saves: Orders<SnapshotCommand>,
-    /// At most two snapshots, one of this master and one from the leader, and `READS_MAX` reads.
+    /// Commands that wait for the snapshot thread: journal writes, at most `READS_MAX` journal reads, and at most two
+    /// snapshots (this master's own, and one from the leader).
     waiting_saves: VecDeque<SnapshotCommand>,
     done: Inbox<DiskEvent>,
     /// Duration of writes to the log, including fsync.
@@ -188,7 +190,8 @@ impl DiskThreads {
         self.done.try_recv().ok()
     }
 
-    /// Waits for the commands that were moved to the threads. The others were not acknowledged.
+    /// Waits for the threads to exit. Commands that were not forwarded to them are dropped, which is safe because they
+    /// were never acknowledged.
     pub(super) fn close(self) {
         let Self { commands, saves, done, threads, .. } = self;
         drop((commands, saves, done));
@@ -267,8 +270,8 @@ fn damaged(log: &Path, what: &dyn Display) -> LoadError {
     LoadError::Damaged(format!("log {} is damaged: {what}", log.display()))
 }
 
-/// Refuses log files whose head contains an alignment, which this program never writes. raft-engine would allocate as
-/// much memory as the damaged number says.
+/// Refuses log files whose header has a nonzero alignment. This program never writes one, so the header is damaged, and
+/// raft-engine would allocate a buffer of that size.
 fn check_heads(log: &Path) -> Result<(), LoadError> {
     let failed = |source: io::Error| LoadError::Log { path: log.to_owned(), source: source.into() };
     let files = match fs::read_dir(log) {
@@ -312,7 +315,7 @@ fn is_damage(error: &raft_engine::Error) -> bool {
             matches!(error.kind(), K::UnexpectedEof | K::InvalidData | K::InvalidInput)
                 || error.raw_os_error() == Some(libc::EIO)
         }
-        // Otherwise another process uses the directory.
+        // Any other error of this kind means that another process uses the directory.
         E::Other(error) => error.to_string().contains("Decompression failed"),
         E::InvalidArgument(_) | E::TryAgain(_) | E::Full => false,
     }
@@ -378,8 +381,8 @@ impl LogThread {
         }
     }
 
-    /// Waits for a command. While the disk is low, it also checks the free space: without new jobs there may be no
-    /// commands.
+    /// Waits for a command. While space is low, it also polls the free space: new jobs are refused then, so no command
+    /// may arrive to trigger a check.
     fn next_command(&mut self, commands: &node::channel::Receiver<LogCommand>) -> Option<LogCommand> {
         loop {
             if !self.is_low {
@@ -395,8 +398,8 @@ impl LogThread {
         }
     }
 
-    /// Returns the free space, and tells the core if the disk became low or is no longer low. `None` if the owner is
-    /// gone.
+    /// Returns the free space, and notifies the core when it crosses `free_bytes_min`. `None` if the shell has shut
+    /// down.
     fn look(&mut self) -> Option<u64> {
         let free = free_bytes(&self.dir);
         let is_low = free < self.free_bytes_min;
@@ -413,8 +416,8 @@ impl LogThread {
         Some(free)
     }
 
-    /// Waits until there is space for a write of `size` bytes, and tells the core that the disk is full meanwhile.
-    /// Returns false if the owner is gone.
+    /// Waits until there is space for a write of `size` bytes, and meanwhile reports a full disk to the core. Returns
+    /// false if the shell has shut down.
     fn wait_for_room(&mut self, size: u64) -> bool {
         let needed = (self.free_bytes_min / UNTOUCHED_PART).saturating_add(size);
         let mut is_reported = false;
@@ -508,8 +511,8 @@ impl SnapshotThread {
         }
     }
 
-    /// Waits until there is space for a snapshot of `size` bytes. The core is not told, because the log can still
-    /// grow. Returns false if the owner is gone.
+    /// Waits until there is space for a snapshot of `size` bytes. The core is not notified, because the log can still
+    /// grow. Returns false if the shell has shut down.
     fn wait_for_room(
         &self,
         size: u64,

@@ -1,8 +1,8 @@
 //! The ledger's journal on disk: files of records, named after the number of their first record.
 //!
 //! After a restart, all entries since the last snapshot are applied again and produce the same records. So a record
-//! replaces the existing one with its number and all later ones, and the journal needs to be durable only when the
-//! next snapshot is.
+//! replaces the existing one with its number and all later ones, and the journal only has to be synced before a
+//! snapshot is saved.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,7 +17,7 @@ use super::data_dir::numbered_files;
 /// Folder in the data directory.
 const DIR: &str = "ledger";
 const SUFFIX: &str = ".journal";
-/// A file that reaches this size is followed by another one.
+/// Size at which a new file is started.
 const FILE_SIZE_MAX: u64 = 64 * wire::limit::MIB as u64;
 
 pub(super) struct LedgerJournal {
@@ -54,7 +54,7 @@ impl LedgerJournal {
         Ok(())
     }
 
-    /// Reads up to a block from a position in all files together.
+    /// Reads at most `BLOCK_SIZE` bytes. `position` is an offset into the concatenation of all files.
     pub(super) fn read(&self, mut position: u64) -> io::Result<Vec<u8>> {
         for (_, path) in numbered_files(&self.dir, SUFFIX)? {
             let file = File::open(path)?;

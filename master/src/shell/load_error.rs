@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// Reports that the data of a master cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Acknowledged data may be lost, so that trying again is useless.
+    /// Acknowledged data may be lost. Trying again does not help.
     #[error("{0}")]
     Damaged(String),
     #[error("log {}: {source}", path.display())]

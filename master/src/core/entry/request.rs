@@ -96,7 +96,7 @@ pub struct RunningRange {
 #[derive(Clone, PartialEq, Debug)]
 pub struct ResultBatch {
     pub job: JobId,
-    /// Succeeded, failed, canceled, or writing back if the programs have not ended.
+    /// `Succeeded`, `Failed` or `Canceled`, or `WritingBack` for the saved output of programs that still run.
     pub state: StatusState,
     pub worker: NodeId,
     pub boot: BootNonce,
@@ -110,7 +110,7 @@ pub struct ResultBatch {
     pub runs: Vec<Run>,
 }
 
-/// Makes one boot of a load balancer the primary.
+/// Starts a new epoch, in which this boot of a load balancer is the primary.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EpochGrant {
     pub load_balancer: NodeId,
@@ -118,7 +118,7 @@ pub struct EpochGrant {
     pub epoch: u64,
 }
 
-/// A segment of a job that is stored.
+/// A segment of a job that has been written to a file on storage.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ArchivedSegment {
     pub job: JobId,
@@ -126,7 +126,7 @@ pub struct ArchivedSegment {
     pub file: StoredFile,
 }
 
-/// The `submit_job` message of an ended job that is stored.
+/// An ended job's `submit_job` message that has been written to a file on storage.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ArchivedDefinition {
     pub job: JobId,
@@ -151,7 +151,7 @@ pub struct MasterChange {
 pub enum MasterStep {
     /// Adds a learner. The record is used until the master registers itself.
     Add(Box<NodeRecord>),
-    /// Makes a learner that has caught up a voter.
+    /// Promotes a learner that has caught up to a voter.
     Promote,
     Remove,
 }
@@ -166,7 +166,7 @@ pub struct NodeChange {
 /// An invitation to create.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewInvitation {
-    /// 0 = the operators, for nodes that serve all accounts.
+    /// The account to join; 0 = the operators, which also covers nodes that serve all accounts.
     pub account: u64,
     pub key: ClientKey,
     pub role: Role,
@@ -264,7 +264,7 @@ pub enum NodeStep {
     Drain,
     /// The node gets work and files again.
     Undrain,
-    /// Removes the node. Refused if it has the only copy of a file, unless `are_lost`.
+    /// Removes the node. Refused if it has the only copy of a file, unless `are_lost` accepts the loss of such files.
     Forget { are_lost: bool },
     /// A worker has shut down and holds no chunks. It may come back.
     Leave,
@@ -280,7 +280,7 @@ pub struct RecordedFile<'a> {
     pub by: NodeId,
 }
 
-/// Deletes old jobs, remains and unused files.
+/// Deletes old jobs, their remains (outputs of failed and canceled attempts), and unused files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Expiry {
     /// Deletes jobs that ended before this time.

@@ -1,11 +1,12 @@
 //! Encoding of raft-rs messages as frames. Protobuf from the network is never parsed.
 //!
-//! The sender is the node in the frame's header, which admission has compared with the sender's key.
+//! The sender is the node named in the frame's header. The endpoint has already checked it against the connection's
+//! key.
 
 use raft::eraftpb::{Entry, EntryType, Message as Step, MessageType};
 use wire::{BootNonce, DecodeError, FixedPart, Hash, NodeId, RaftMessage, Reader, U64, WallTime, Writer};
 
-/// Messages between masters. Their position is their number in a frame.
+/// The message types that masters exchange. A frame identifies the type by its position in this array.
 const STEPS: [MessageType; 10] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,

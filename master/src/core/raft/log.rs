@@ -1,4 +1,4 @@
-//! The log in memory, from which raft-rs reads. It contains entries before they are durable.
+//! The log in memory, from which raft-rs reads. It includes entries that are not durable yet.
 
 use std::collections::VecDeque;
 
@@ -58,7 +58,8 @@ impl Log {
         if hard_state.commit > last {
             return Err(LogError::EndMissing { last, commit: hard_state.commit });
         }
-        // A new commit index alone is not made durable, but everything in the snapshot was committed.
+        // The commit index on disk may be stale, because it is only written along with other data. Everything in the
+        // snapshot was committed.
         hard_state.commit = hard_state.commit.max(index);
         hard_state.term = hard_state.term.max(term);
         let size = newer.iter().map(|entry| entry.data.len()).sum();
@@ -78,8 +79,8 @@ impl Log {
         self.size
     }
 
-    /// The index up to which entries can be deleted, if the last ones before `index` are kept: at most `entries_max`,
-    /// with at most `bytes_max` bytes.
+    /// Returns the index up to which entries can be deleted while keeping a tail that ends at `index`. The tail has at
+    /// most `entries_max` entries and `bytes_max` bytes.
     pub fn all_but_last(&self, index: u64, entries_max: u64, bytes_max: usize) -> u64 {
         let (mut first, mut bytes) = (index, 0);
         while first > self.compacted.0 && index - first < entries_max {
@@ -112,7 +113,7 @@ impl Log {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// The snapshot that must replace the log on disk, if any. Returns it once.
+    /// The snapshot that must replace the log on disk, if any. Later calls return `None`.
     pub(super) fn take_disk_restart(&mut self) -> Option<(u64, u64)> {
         std::mem::take(&mut self.is_disk_behind).then_some(self.compacted)
     }

@@ -111,7 +111,8 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
     if scope < needed { Err(RequestOutcome::not_allowed(detail())) } else { Ok(()) }
 }
 
-/// A worker that serves one account may report only about this account's jobs.
+/// Checks a request from a worker that serves only one account. Such a worker may register, leave, and report results
+/// of that account's jobs or of jobs placed on that account's workers.
 fn check_worker(state: &State, account: u64, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     let is_own =
         |job: &JobId| state.jobs.get(job).is_none_or(|job| job.owner == account) || state.is_lent(account, *job);
@@ -140,7 +141,8 @@ pub fn may_see(by: Caller, job: &AcceptedJob) -> bool {
     owns(by, job) || matches!(by, Caller::Account(account) | Caller::Worker(account) if job.is_shared_with(account))
 }
 
-/// True if the account may also see the environment of a job, and run commands beside it.
+/// True if the caller owns the job or is an operator. Only then may it see the job's environment and run commands next
+/// to its chunks.
 pub fn owns(by: Caller, job: &AcceptedJob) -> bool {
     match by {
         Caller::Operator => true,
@@ -169,7 +171,7 @@ fn check_owner(state: &State, account: u64, job: JobId) -> Result<(), RequestOut
             Err(RequestOutcome::not_allowed(detail))
         }
         Some(known) if known.owner != account => Err(RequestOutcome::UnknownJob { job }),
-        // A job that does not exist is refused later, in the same way.
+        // A job that does not exist is refused later with the same error.
         Some(_) | None => Ok(()),
     }
 }
@@ -208,7 +210,8 @@ fn check_submit(state: &State, account: u64, submit: &Submit<'_>) -> Result<(), 
         let detail = format!("account {own} may not submit jobs that {other} pays for: leave out --researcher {other}");
         return Err(RequestOutcome::not_allowed(detail));
     }
-    // Inputs are checked together with unknown files, so that forbidden and missing files give the same error.
+    // Input files are not checked here but where missing files are detected, so that forbidden and missing files give
+    // the same error.
     let may_use = |job: &JobId| state.jobs.get(job).is_none_or(|known| may_see(Caller::Account(account), known));
     let after = submit.spec.after.iter().map(|dependency| &dependency.job);
     match submit.spec.uses.iter().chain(after).find(|job| !may_use(job)) {

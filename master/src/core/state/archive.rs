@@ -1,4 +1,5 @@
-//! The content of a job's segments, and the records that replace it in memory.
+//! Builds a job's segments (files with the records of ended chunks), and replaces the records in memory with references
+//! to these files.
 //!
 //! The record of an ended chunk never changes, so it can move to a file. The leader chooses which neighbouring chunks
 //! form a segment. Each master compares the file's hash with the segment that its own state produces.
@@ -15,8 +16,7 @@ use super::results::AcceptedResult;
 use super::tries::Tries;
 
 impl AcceptedJob {
-    /// The segment of these chunks, which must all have ended and not be archived. `Err` contains the reason
-    /// otherwise.
+    /// The segment of these chunks, which must all have ended and not be archived. Otherwise `Err` contains the reason.
     pub fn segment(&self, range: ChunkRange) -> Result<Segment, String> {
         let number = self.number;
         if range.count == 0 || range.count > SEGMENT_CHUNKS_MAX || !range.is_within(self.settings.chunk_count) {
@@ -80,14 +80,14 @@ impl AcceptedJob {
         next.into_iter().flatten().min()
     }
 
-    /// Approximate memory of the records in bytes. Attempts are not included: they also exist for open chunks, which
-    /// cannot be archived, so they would block results without a way to free memory. The same holds for copies that
-    /// have not been compared yet.
+    /// Approximate memory of the records in bytes. This counts only memory that archiving can free; anything else could
+    /// block new results forever. So it excludes attempt counters, which open chunks have too, and copies that have not
+    /// been compared yet.
     pub fn record_bytes(&self) -> u64 {
         if self.is_hidden { 0 } else { self.results.bytes() + self.canceled.bytes() }
     }
 
-    /// Checks that segments contain only ended chunks, of which no details are left in memory.
+    /// Checks that all archived chunks have ended and have no records left in memory.
     pub(super) fn has_consistent_segments(&self) -> bool {
         self.segments.iter().all(|(range, _)| {
             let is_kept = self.next_kept(range.first).is_some_and(|chunk| range.contains(chunk));
@@ -96,7 +96,8 @@ impl AcceptedJob {
     }
 }
 
-/// The result of a chunk that failed because its workers were lost. No run ever reported one.
+/// The result of a chunk that failed because its workers were lost. It is made up here, because no attempt reported a
+/// result.
 const WORKER_LOST: ChunkResult = ChunkResult {
     started_at: WallTime(0),
     duration_us: 0,

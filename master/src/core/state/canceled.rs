@@ -1,4 +1,4 @@
-//! Runs that a cancel ended: their worker and start time.
+//! The worker and start time of chunks that were running when they were canceled.
 //!
 //! Canceled runs have no results, so the leader's view at the time of the cancel is kept instead, as ranges of chunks.
 
@@ -33,7 +33,7 @@ pub struct CanceledRun {
 }
 
 impl CanceledRuns {
-    /// Adds the canceled runs of all chunks in `range`. None of them may have one yet.
+    /// Adds the canceled runs of all chunks in `range`. These chunks must not have a canceled run yet.
     pub fn keep(&mut self, range: ChunkRange, run: CanceledRun) {
         let CanceledRun { worker, started_at, canceled_at } = run;
         let worker = position(&mut self.workers, worker);

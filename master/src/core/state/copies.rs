@@ -1,8 +1,9 @@
 //! Copies of a job: different nodes run the same chunks, and their outputs are compared.
 //!
-//! A job has copies if it requests `redundancy`, or while a market agreement serves it. The original job then runs
-//! nothing itself. A chunk ends once it has ended in all copies, and takes the output that more than half of them
-//! produced. The outputs of copies are hidden until the job has ended, so that a worker cannot plagiarize another.
+//! A job has copies if it requests `redundancy`, or while it runs on nodes bought through a market agreement. The
+//! original job then runs nothing itself. A chunk ends once it has ended in all copies, and takes the output that more
+//! than half of them produced. The outputs of copies are hidden until the job has ended, so that a worker cannot
+//! plagiarize another.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,8 @@ enum Verdict {
     Canceled(u32),
 }
 
-/// The owner of workers: an account, or a single node without one. Owners may not see each other's copies.
+/// The owner of workers: an account, or the node itself if it belongs to no account. Owners may not see each other's
+/// copies.
 type NodeOwner = (u64, NodeId);
 
 impl AcceptedJob {
@@ -122,7 +124,7 @@ impl State {
         original.copies.contains(&copy).then_some(original)
     }
 
-    /// The number that programs of the job see. It is the same in all copies.
+    /// The job number that the job's programs see. For a copy, this is the number of the original.
     pub fn number_for_programs(&self, job: &AcceptedJob) -> u64 {
         self.jobs.get(&job.settings.copy_of).unwrap_or(job).number
     }
@@ -203,7 +205,8 @@ impl State {
         }
     }
 
-    /// Runs the jobs of active agreements on the nodes that they have bought. Testers get a random sample of the chunks.
+    /// Runs the jobs of active agreements on the nodes that the agreements have bought. Testers get a random sample of
+    /// the chunks.
     pub(super) fn serve_agreements(&mut self, applied: &mut AppliedEntry<'_>) {
         let Some(ledger) = &self.ledger else { return };
         let mut served = BTreeMap::new();
@@ -252,8 +255,9 @@ impl State {
         self.ledger.as_ref().is_some_and(|ledger| ledger.silence(account) > SILENCE_MAX)
     }
 
-    /// Ends a silent worker's chunks that more than half of the expected workers have already run. Otherwise the work
-    /// of those workers would be lost when their agreement ends.
+    /// Cancels chunks in the copy of a silent worker if more than half of the expected workers have already run them,
+    /// so that these chunks can be decided. Otherwise the work of the other workers would be lost when the agreement
+    /// ends.
     fn decide_without(&mut self, job: JobId, silent: JobId, applied: &mut AppliedEntry<'_>) {
         let copies: Vec<&AcceptedJob> = self.jobs[&job].copies.iter().map(|copy| &self.jobs[copy]).collect();
         let is_decided = |chunk: &u32| {
@@ -278,7 +282,8 @@ impl State {
         bound.filter(|node| self.nodes.contains_key(node)).or_else(|| own.next().map(|node| node.node))
     }
 
-    /// Random chunks that have not ended. Workers cannot know them in advance, because only masters know `chain`.
+    /// Picks random chunks that have not ended, for testers. Workers cannot predict them, because the seed is `chain`,
+    /// which only masters have.
     fn sample(&self, job: JobId) -> ChunkSet {
         let open = &self.jobs[&job].open;
         let count = u64::from(self.jobs[&job].settings.chunk_count);
@@ -358,7 +363,7 @@ impl State {
         for copy in copies {
             self.change(*copy, |copy| copy.is_hidden = false).expect("the copy exists");
             if !self.jobs[copy].has_differed {
-                // Another job may use its results.
+                // This fails, and the copy stays, if another job uses its results.
                 let _ = self.forget(*copy);
             }
             if self.jobs.contains_key(copy) {
@@ -367,8 +372,9 @@ impl State {
         }
     }
 
-    /// Propagates ended chunks between a job and its copies. If the job is a copy, compares the chunks. If they were
-    /// canceled or aborted, cancels them in the job's copies. Returns the other jobs that changed.
+    /// Propagates ended chunks between a job and its copies. If the job is a copy, compares its ended chunks with the
+    /// other copies. If it is an original, cancels its canceled and aborted chunks in all copies. Returns the other
+    /// jobs that changed.
     pub(super) fn follow_copies(
         &mut self,
         job: JobId,
@@ -450,13 +456,13 @@ impl State {
         }
     }
 
-    /// Ends the agreement that serves a job which has ended.
+    /// Ends the agreement, if any, under which an ended job ran.
     pub(super) fn end_agreement_of(ledger: &mut Ledger, job: JobId, stamp: WallTime) -> Vec<u8> {
         let found = ledger.served_agreements().find(|(_, served, _)| *served == job.0).map(|(address, ..)| address);
         found.map(|address| ledger.end_agreement(address, stamp.0).record).unwrap_or_default()
     }
 
-    /// The jobs of other accounts that this account's workers run, and the jobs whose results those use.
+    /// The jobs of other accounts that this account's workers run, and the jobs whose results they need as inputs.
     fn lent_jobs(&self, account: u64) -> impl Iterator<Item = &AcceptedJob> {
         let is_of = move |node: &NodeId| self.nodes.get(node).is_some_and(|known| known.account == account);
         let is_placed =

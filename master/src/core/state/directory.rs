@@ -1,8 +1,8 @@
 //! The people and nodes that may connect, with the public keys of their connections.
 //!
-//! The log holds the only list. The leader imports the certificates of the first nodes and operators from its own
-//! directory. All others join by invitation. An invitation is itself a key, which its holder can use only to register a
-//! permanent key.
+//! The log holds the only list. The leader imports the certificates of the first nodes and operators from its
+//! certificate directory. All others join by invitation. An invitation is itself a key, which its holder can use only
+//! to register a permanent key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +84,7 @@ struct ListedKey {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct DirectoryAccount {
-    /// Numbers accounts in the order of their creation, from 1.
+    /// Position of the account in the order of creation, from 1.
     number: u32,
     created_at: WallTime,
     /// Id and name of the Unix user that an operator has set.
@@ -116,7 +116,8 @@ fn refuse<T>(detail: impl Into<String>) -> Changed<T> {
 }
 
 impl AccountDirectory {
-    /// `key` is zero for nodes and operators. `now` is the time of the newest entry.
+    /// Identifies the holder of a key. `key` is zero for nodes and operators. `now` decides whether a token has
+    /// expired.
     pub fn caller(&self, key: ClientKey, now: WallTime) -> Caller {
         match self.keys.get(&key) {
             None if key == ClientKey::default() => Caller::Operator,
@@ -146,7 +147,8 @@ impl AccountDirectory {
             let (node, role, account) = match listed.usage {
                 KeyUse::Holder { node } => (node, listed.role as u8, listed.account),
                 KeyUse::Token { .. } => (NodeId::NIL, Role::Client as u8, u64::MAX),
-                // Masters admit these keys, so that they can send an error message.
+                // Masters admit invitations, so that their holders can join, and people's revoked keys, so that their
+                // holders get an error message.
                 KeyUse::Invitation { .. } if to == Role::Master => (NodeId::NIL, Role::Client as u8, u64::MAX),
                 KeyUse::Revoked if to == Role::Master && of_person => (NodeId::NIL, Role::Client as u8, u64::MAX),
                 KeyUse::Revoked => (NodeId::NIL, 0, 0),
@@ -348,7 +350,7 @@ impl AccountDirectory {
         self.changed(revoked as u64);
     }
 
-    /// Sets the Unix user that runs the programs of an account. Without a name, the account gets its own id back.
+    /// Sets the Unix user that runs the programs of an account. An empty name restores the account's default user id.
     pub(super) fn set_unix_user(&mut self, account: u64, id: u32, name: &str) -> Changed {
         let Some(known) = self.accounts.get_mut(&account) else { return refuse("no such account") };
         let unix_user = (!name.is_empty()).then(|| (id, name.to_owned()));
@@ -383,7 +385,7 @@ impl AccountDirectory {
         Some(AccountRecord { account, created_at, user_id, user_name, keys })
     }
 
-    /// The account of an access token, with only this key.
+    /// The record of the account that owns a valid access token. It lists no key other than the token's.
     pub fn token_owner(&self, key: ClientKey, now: WallTime) -> Option<AccountRecord> {
         let known = self.keys.get(&key)?;
         let is_valid = matches!(known.usage, KeyUse::Token { ends_at, .. } if !has_ended(ends_at, now));

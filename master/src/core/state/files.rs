@@ -31,7 +31,7 @@ pub struct TrackedFile {
     pub stored_at: WallTime,
     /// Number of references from jobs, trees and the ledger.
     pub needed_by: u64,
-    /// Time of the last upload, or of the end of the last reference.
+    /// Time of the last use: the latest upload, or the latest release of a reference.
     pub wanted_at: WallTime,
     pub pinned_until: WallTime,
     /// True if the file is being deleted. It cannot be used, but uploading it again restores it.
@@ -42,7 +42,8 @@ pub struct TrackedFile {
     pub parts: Vec<FileId>,
     /// Name under which a person stored it; may be empty.
     pub name: Vec<u8>,
-    /// The accounts that stored the file, directly or through their jobs, sorted; 0 = an operator.
+    /// The accounts that may use the file because they stored it, directly or through their jobs. Sorted; 0 = an
+    /// operator.
     pub holders: Vec<u64>,
 }
 
@@ -66,7 +67,8 @@ impl TrackedFile {
         (self.needed_by == 0 && !self.is_condemned).then(|| self.wanted_at.max(self.pinned_until))
     }
 
-    /// True if a file that can be copied has too few copies, not counting those on nodes that are drained.
+    /// True if the file has too few copies, not counting those on drained nodes. False if it is condemned, or has no
+    /// copy left to copy from.
     fn is_short(&self, leaving: &BTreeSet<NodeId>, copies_wanted: usize) -> bool {
         let staying = self.copies.iter().filter(|node| !leaving.contains(node)).count();
         !self.is_condemned && !self.copies.is_empty() && staying < copies_wanted
@@ -87,7 +89,7 @@ pub struct FileTable {
     pub gone: BTreeSet<NodeId>,
     /// Required copies of each file. This is a setting, not part of the log.
     copies_wanted: usize,
-    /// Files with fewer copies.
+    /// Files with fewer than `copies_wanted` copies.
     pub short: BTreeSet<FileId>,
     /// Files without any copy. They stay until they are stored again or are no longer referenced.
     pub lost: BTreeSet<FileId>,
@@ -263,9 +265,9 @@ impl FileTable {
         self.forget_if_gone(id);
     }
 
-    /// Removes copies of a node. Unless they are lost, the node may delete only condemned files. If one of the files
-    /// is not condemned, nothing is removed, and the copies of all such files are recorded: the log may not have known
-    /// them.
+    /// Removes a node's copies of these files. Unless the copies are lost, the node may drop only condemned or unknown
+    /// files. If any file is still in use, nothing is removed. Instead, the node is recorded as having a copy of each
+    /// file in use, because the log may have lacked these copies.
     pub fn drop_copies(&mut self, node: NodeId, files: &[FileId], are_lost: bool) -> Changed {
         let kept = files.iter().copied().filter(|id| !are_lost && self.get(*id).is_some());
         let kept: Vec<FileId> = kept.collect();
@@ -374,7 +376,7 @@ impl FileTable {
         self.by_id.insert(id, file);
     }
 
-    /// Changes a file, if it exists, and updates the sets of files.
+    /// Changes a file, if it exists, and updates `short`, `lost`, `removed` and `idle`.
     fn change<T>(&mut self, id: FileId, change: impl FnOnce(&mut TrackedFile) -> T) -> Option<T> {
         let mut file = std::mem::take(self.by_id.get_mut(&id)?);
         self.note(id, &file, false);
@@ -384,7 +386,7 @@ impl FileTable {
         Some(changed)
     }
 
-    /// Adds the file to the sets that its values require, or removes it.
+    /// Adds the file to, or removes it from, whichever of `short`, `lost`, `removed` and `idle` apply to it.
     fn note(&mut self, id: FileId, file: &TrackedFile, is_added: bool) {
         if file.is_short(&self.leaving, self.copies_wanted) {
             let _ = if is_added { self.short.insert(id) } else { self.short.remove(&id) };

@@ -12,7 +12,7 @@ use super::super::entry::Expiry;
 use super::outcome::Changed;
 use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
 
-/// Maximum number of remembered uuids of each kind. They take about 2 MB.
+/// Maximum number of uuids in each of the sets `timed` and `others`. They take about 2 MB.
 const FORGOTTEN_MAX: usize = 100_000;
 /// Limits on the jobs that one `Expire` request deletes, and on their files. The rest follow with the next request.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
@@ -20,11 +20,11 @@ const RELEASED_AT_ONCE_MAX: usize = 50_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DeletedJobs {
-    /// Uuids with a time, and so in the order of creation.
+    /// Uuids that start with their time of creation, so they sort by age.
     timed: BTreeSet<JobId>,
     /// Unknown jobs with a uuid up to this one count as deleted.
     horizon: JobId,
-    /// Uuids without a time. If there are too many, some can be used again.
+    /// Uuids without a time. If there are too many, some are dropped and can then be used again.
     others: BTreeSet<JobId>,
 }
 
@@ -95,7 +95,7 @@ impl State {
         self.jobs_ended.remove(&(job.finished_at, id));
         self.record_bytes -= job.record_bytes();
         job.references().iter().for_each(|file| self.files.release(*file, self.stamp));
-        // Copies are never submitted again.
+        // No client submits a copy, so its uuid need not be remembered.
         if job.settings.copy_of.is_nil() {
             self.forgotten.insert(id);
         }
@@ -103,7 +103,7 @@ impl State {
         Ok(1)
     }
 
-    /// Deletes an ended job for a user, together with the results that nothing else uses.
+    /// Deletes an ended job at a user's request, together with the results that nothing else uses.
     pub(super) fn forget_now(&mut self, id: JobId) -> Changed {
         let made = self.jobs.get(&id).map_or(Vec::new(), AcceptedJob::references);
         let changed = self.forget(id)?;

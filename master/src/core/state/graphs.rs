@@ -1,7 +1,7 @@
 //! Graphs: jobs that were submitted in one request.
 //!
-//! A graph is only a name for its jobs, whose numbers follow the graph's own. It has no state: a client applies an
-//! operation on a graph to each of its jobs.
+//! A graph is only a name for a group of jobs, which are numbered consecutively after the graph's number. It has no
+//! state: a client applies an operation on a graph to each of its jobs.
 
 use std::collections::BTreeMap;
 
@@ -133,7 +133,7 @@ impl State {
         self.jobs_by_number.range(numbers).filter_map(|(_, job)| self.jobs.get(job))
     }
 
-    /// Deletes the graph of a deleted job, if that was its last one.
+    /// Deletes the graph of a deleted job, if the graph has no other jobs left.
     pub(super) fn forget_graph(&mut self, job: &AcceptedJob) {
         let Some(graph) = self.graph_of(job).filter(|graph| self.jobs_of(graph).next().is_none()) else { return };
         let (id, number) = (graph.graph, graph.number);

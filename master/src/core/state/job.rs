@@ -70,14 +70,14 @@ pub struct AcceptedJob {
     pub lost: ChunkSet,
     pub tries: TryMap,
     pub results: ResultRuns,
-    /// The runs that a cancel ended.
+    /// The chunks that were running when they were canceled, with worker and start time.
     pub canceled: CanceledRuns,
     /// Number of chunks that were running when they were canceled, including archived ones.
     killed: u64,
-    /// The files with the records of archived chunks. Of these chunks, only the terminal state is kept in memory.
+    /// The files with the records of archived chunks. For these chunks, only the terminal state is kept in memory.
     pub segments: RangeMap<FileId>,
     pub control: JobControl,
-    /// Owner of the protocol that pays; 0 = the job is unpaid.
+    /// Owner of the protocol (a funding contract in the ledger) that pays for the job; 0 = the job is unpaid.
     pub payer: u64,
     /// Number of chunks that may run because the protocol's fund covers them. `None` = all.
     pub covered: Option<u32>,
@@ -87,7 +87,7 @@ pub struct AcceptedJob {
     /// Files that are kept until the job is deleted: its outputs and its segments.
     pub files: BTreeSet<FileId>,
     pub remains: Remains,
-    /// Copies that are run instead of this job, until their outputs are compared.
+    /// Copies that run in place of this job, and whose outputs are compared. See `copies.rs`.
     pub copies: BTreeSet<JobId>,
     /// Digests of a copy's outputs that are not compared yet.
     pub(super) digests: RangeMap<Hash>,
@@ -118,7 +118,7 @@ pub struct JobPlacement {
 /// How a request changed the chunks of one job.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct JobChanges {
-    /// The worker that the request is about, unless its chunks succeeded.
+    /// The worker on which the chunks failed, or that was lost. `None` for other requests.
     pub holder: Option<ChunkHolder>,
     /// Chunks that this worker no longer holds. Some of them may not have ended.
     freed: Vec<ChunkRange>,
@@ -248,7 +248,7 @@ impl AcceptedJob {
         (fixed, body.expect("the message was decoded when the job was accepted"))
     }
 
-    /// The input files, repeated if the job names them repeatedly.
+    /// The input files. A file appears as often as the job names it.
     pub fn inputs(&self) -> Vec<FileId> {
         self.message().1.inputs.to_vec()
     }
@@ -259,7 +259,8 @@ impl AcceptedJob {
         inputs.into_iter().chain(self.files.iter().chain(&self.remains.files).copied()).collect()
     }
 
-    /// The input files with their settings. Without the definition, only the first `INPUTS_KEPT_MAX`.
+    /// The input files with their settings. Once the definition has been dropped, only the first `INPUTS_KEPT_MAX`
+    /// remain.
     pub fn described_inputs(&self) -> Vec<(FileId, Input)> {
         let body = self.message().1;
         let spec = JobSpec::decode(body.spec).expect("the message was decoded when the job was accepted");
@@ -372,7 +373,7 @@ impl AcceptedJob {
         TERMINAL.into_iter().zip(&self.ended).filter(|(_, set)| !set.is_empty())
     }
 
-    /// Checks that all chunks of the runs exist.
+    /// Checks that these results refer only to chunks that exist.
     pub fn check_runs(&self, runs: &[Run]) -> Result<(), RequestError> {
         let count = self.settings.chunk_count;
         if runs.iter().all(|run| run.range().is_within(count)) {
@@ -407,8 +408,8 @@ impl AcceptedJob {
         result.cpu_us.min(used_max).min(self.chunk_time_max()).max(1)
     }
 
-    /// Applies failures of one attempt. Chunks at that attempt are retried or fail; others are unaffected. No worker has more
-    /// than `memory_max` bytes of memory.
+    /// Applies failures of one attempt. Chunks at that attempt are retried or fail; others are unaffected. `memory_max`
+    /// is the memory of the largest worker, in bytes; retries never request more.
     pub fn fail(&mut self, worker: NodeId, attempt: u32, runs: &[Run], memory_max: u64, stamp: WallTime) -> JobChanges {
         let mut changes = JobChanges::default();
         for run in runs {
@@ -516,7 +517,7 @@ impl AcceptedJob {
         self.open.ranges_in(range).collect()
     }
 
-    /// The open chunks in `range` that are at this attempt, as ranges of equal tries.
+    /// The open chunks in `range` that are at this attempt, split into ranges with equal `Tries`.
     fn open_at(&self, range: ChunkRange, attempt: u32) -> Vec<(ChunkRange, Tries)> {
         let pieces = self.open.ranges_in(range).flat_map(|open| self.tries.pieces(open));
         pieces.filter(|(_, tries)| tries.attempt == attempt).collect()
@@ -529,7 +530,7 @@ impl AcceptedJob {
         self.results.keep(worker, attempt, range.first, &results);
     }
 
-    /// Updates the start of the job with the start of a chunk, if that is known.
+    /// Moves the job's start time back to `at`, the start of a chunk, if that is known and earlier.
     fn start_at(&mut self, at: Option<WallTime>) {
         let known = [at, Some(self.started_at)].into_iter().flatten().filter(|at| *at != WallTime(0));
         self.started_at = known.min().unwrap_or_default();

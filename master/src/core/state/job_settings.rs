@@ -35,7 +35,7 @@ pub struct JobSettings {
     pub cpus_milli: u32,
     pub memory: u64,
     pub(super) retry_wait_ms: u64,
-    /// As submitted.
+    /// The changeable settings, with the values that were submitted.
     pub(super) control: JobControl,
     pub after: Vec<Dependency>,
     /// Number of copies to compare; 0 or 1 = none.

@@ -39,7 +39,7 @@ impl State {
         if let Some(stored) = Ledger::pushed_shard(command) {
             return self.push_shard(command, &stored, journal);
         }
-        // A run needs its job, which only the leader can add. See `run_task`.
+        // A command that runs a task must come with a job, which only the leader can add. See `run_task`.
         if SignedCommand::decode(command).is_ok_and(|command| command.kind == Kind::RunTask as u16) {
             return RequestOutcome::refused("a command that runs a task must include its job");
         }
@@ -84,8 +84,8 @@ impl State {
         Err(RequestOutcome::refused(format!("job {number} {why}")))
     }
 
-    /// Binds a seller's own worker to its ledger account, so that no operator has to. Returns the seller if it has no
-    /// node.
+    /// Binds a seller's own worker to its ledger account, so that no operator has to. Returns the seller's name if it
+    /// has no worker to bind.
     fn bind_own_node(&mut self, command: &[u8], journal: &mut Vec<u8>) -> Option<Name> {
         let seller = self.ledger.as_ref()?.seller_without_node(command)?;
         let is_own = |node: &&NodeRecord| node.role == Role::Worker && node.account == seller.0;
@@ -190,11 +190,12 @@ impl State {
     }
 
     /// Limits each paid job to the number of chunks that its fund covers. The log does not record which chunks are
-    /// running, so each job keeps its share of the fund, and the remainder goes to the jobs in order of their numbers.
+    /// running, so each job first keeps the share of the fund that it already has. The remainder goes to the jobs in
+    /// order of their numbers.
     pub(super) fn cover_jobs(&mut self, events: &mut Vec<LogEvent<'_>>) {
         let Some(ledger) = &self.ledger else { return };
         for ((owner, researcher), jobs) in &self.paid {
-            // Copies are run instead of their job.
+            // Skip jobs that have copies: only the copies run.
             let jobs = jobs.iter().filter(|(_, id)| self.jobs[id].copies.is_empty());
             let before: Vec<_> = jobs.map(|(_, id)| (*id, self.jobs[id].dispatch_control())).collect();
             let mut left = ledger.covered_time(*owner, *researcher);
@@ -217,8 +218,8 @@ impl State {
         }
     }
 
-    /// Records the CPU time of accepted results, if a protocol pays for the job. `epoch` is that of the load balancer that
-    /// assigned the chunks.
+    /// Records the CPU time of accepted results, if a protocol pays for the job. `epoch` identifies the load balancer
+    /// that assigned the chunks.
     pub(super) fn meter(&mut self, job: JobId, (worker, epoch): (NodeId, u64), cpu_us: u64, journal: &mut Vec<u8>) {
         let number = self.number_for_programs(&self.jobs[&job]);
         let Some(ledger) = self.ledger.as_mut().filter(|_| cpu_us > 0) else { return };
@@ -241,8 +242,8 @@ impl State {
     pub(super) fn settle_work(&mut self, events: &[LogEvent<'_>], journal: &mut Vec<u8>) {
         let Some(ledger) = &mut self.ledger else { return };
         for event in events {
-            // Copies are deleted when they end.
             let LogEvent::JobEnded { job, .. } = event else { continue };
+            // A copy may have been deleted as soon as it ended.
             let Some(job) = self.jobs.get(job) else { continue };
             journal.extend(Self::end_agreement_of(ledger, job.job, self.stamp));
             let counts = job.counts();
@@ -325,7 +326,7 @@ fn expect_content(bytes: &[u8], shard: u16, (file, hash, length): (FileId, Hash,
     Err(RequestOutcome::refused(format!("file {file} does not match shard {shard}: see zg contract shards")))
 }
 
-/// The file in the repository `file:UUID` of a task.
+/// Parses a task's repository of the form `file:UUID`.
 fn stored_image(repository: &str) -> Option<FileId> {
     repository.strip_prefix("file:")?.parse().ok()
 }

@@ -8,7 +8,7 @@ use super::super::raft::raft_id;
 use super::outcome::{AppliedEntry, Changed};
 use super::{Membership, State};
 
-/// Every additional member makes every request slower.
+/// Maximum number of masters. Every additional member makes every request slower.
 const MEMBERS_MAX: usize = 9;
 
 impl State {
@@ -42,7 +42,7 @@ impl State {
         Ok(1)
     }
 
-    /// Checks whether the group can be changed like this. The leader also checks it before it proposes the entry.
+    /// Checks whether this change of the group is allowed. The leader also calls this before it proposes the entry.
     pub(in crate::core) fn check_change(&self, node: NodeId, step: &MasterStep) -> Result<(), RequestError> {
         let rule = |detail: String| Err(RequestError::Rule(detail));
         let voters = || self.members.iter().filter(|(_, standing)| **standing == Membership::Voter);

@@ -99,7 +99,7 @@ impl State {
         Ok(1)
     }
 
-    /// Checks whether a node can be changed like this. The leader also checks it before it proposes the entry.
+    /// Checks whether this change of a node is allowed. The leader also calls this before it proposes the entry.
     pub(crate) fn check_node_change(&self, change: NodeChange) -> Result<(), RequestError> {
         let NodeChange { node, step } = change;
         let rule = |detail| Err(RequestError::Rule(detail));

@@ -13,7 +13,7 @@ pub enum Membership {
     Learner,
 }
 
-/// The term of a primary load balancer.
+/// A period during which one load balancer is primary, like a term in Raft.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Epoch {
     /// 0 if no epoch was granted yet.
@@ -33,7 +33,8 @@ impl Epoch {
 
 /// The outcome of one request in an entry, which the leader turns into a reply.
 ///
-/// Outcomes are part of the hash chain, except for their texts: masters of different versions may word them differently.
+/// Outcomes are part of the hash chain, except for their texts: masters of different versions may word them
+/// differently.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RequestOutcome {
     /// The job is in the log, because of this request or an earlier one.
@@ -56,7 +57,7 @@ pub enum RequestOutcome {
     Refused(RequestError),
 }
 
-/// The number of changed chunks, files or records, or another outcome.
+/// `Ok` with the number of changed chunks, files or records, or `Err` with any other outcome.
 pub type Changed<T = u64> = Result<T, RequestOutcome>;
 
 impl From<RequestError> for RequestOutcome {

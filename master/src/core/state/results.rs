@@ -1,7 +1,7 @@
 //! Accepted results of a job, stored in packed form.
 //!
-//! A job may have millions of results that are rarely read. They stay in the columns in which they arrived, a few
-//! bytes each, and are decoded on request. Adjacent chunks with equal results share one entry.
+//! A job may have millions of results that are rarely read. They are kept in the compact encoding in which they arrived
+//! ("columns", a few bytes per result), and are decoded on request. Adjacent chunks with equal results share one entry.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,8 @@ pub struct ResultRuns {
     runs: BTreeMap<u32, PackedRun>,
     /// The workers that ran the chunks. Runs refer to them by position.
     workers: Vec<NodeId>,
-    /// Files that contain bundles, by the number that results use, and the number of bundles in each.
+    /// The files that contain bundles (the packed outputs of a chunk), each with its number of bundles. Results refer
+    /// to a file by its key in this map.
     files: BTreeMap<u32, (FileId, u32)>,
     /// Total size of all columns.
     column_bytes: u64,
@@ -142,7 +143,7 @@ impl ResultRuns {
         }
     }
 
-    /// Subtracts bundles from a file, and removes it if none are left.
+    /// Lowers a file's count of bundles, and removes the file when the count reaches zero.
     fn release(&mut self, number: u32, bundles: u32) {
         let (_, left) = self.files.get_mut(&number).expect("bundles refer to known files");
         *left -= bundles;
@@ -243,7 +244,8 @@ pub(super) fn position<T: PartialEq>(list: &mut Vec<T>, value: T) -> u32 {
     found as u32
 }
 
-/// The number of a file, to which it adds `bundles`. Searches from the end, like `position`.
+/// Returns the file's key in `files`, inserting the file if necessary, and adds `bundles` to its count. Searches from
+/// the end, like `position`.
 fn number(files: &mut BTreeMap<u32, (FileId, u32)>, file: FileId, bundles: u32) -> u32 {
     if let Some((number, (_, known))) = files.iter_mut().rev().find(|(_, (known, _))| *known == file) {
         *known += bundles;

@@ -1,6 +1,7 @@
 //! Reserved containers. Each runs as a job that is placed on its node and restarted whenever it fails.
 //!
-//! The messages of results are data of the ledger. Masters that word them differently cannot run in one group.
+//! The status messages in this file are stored in the ledger, so they are part of the replicated state. Masters that
+//! word them differently cannot run in one group.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

@@ -12,7 +12,7 @@ use super::{AcceptedJob, AccountDirectory, AdminEvents, DeletedJobs, Epoch, File
 /// Version of the layout: the first byte.
 const VERSION: u8 = 16;
 
-/// Upper bound of all counters. No cluster reaches it, and counting on from it cannot overflow.
+/// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that increments cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
 
 impl State {

@@ -36,7 +36,7 @@ impl TryMap {
         self.0.with(chunk).map_or(Tries::FIRST, |(_, tries)| tries)
     }
 
-    /// Splits `range` into ranges of equal tries, in order and without gaps.
+    /// Splits `range` into ranges with equal `Tries`, in order and without gaps.
     pub fn pieces(&self, range: ChunkRange) -> Vec<(ChunkRange, Tries)> {
         let first = self.0.gaps(range).into_iter().map(|gap| (gap, Tries::FIRST));
         let mut pieces: Vec<_> = self.0.pieces(range).chain(first).collect();

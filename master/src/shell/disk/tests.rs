@@ -143,7 +143,7 @@ fn next_event(disk: &DiskThreads) -> DiskEvent {
 #[test]
 fn a_low_disk_still_writes_and_reports_when_it_has_space_again() {
     let dir = tempfile::tempdir().unwrap();
-    // Half of it is free, which is more than the untouched quarter.
+    // Half of `free_bytes_min` is free. Writes stop only below a quarter.
     let free_bytes_min = free_bytes(dir.path()) * 2;
     let (outbox, done) = to_owner(8, &Bell::new().unwrap());
     let (commands, command_rx) = to_helper(1);

@@ -1,7 +1,7 @@
 //! Dependencies of a job's chunks on other jobs, or on single chunks of other jobs.
 //!
-//! Load balancers learn only which chunks may start now. The cost of a change depends on the number of ranges, not of
-//! chunks.
+//! Load balancers do not track dependencies: events announce which chunks may start. The cost of a change depends on
+//! the number of ranges, not of chunks.
 
 use wire::job::Dependency;
 use wire::{ChunkRange, ChunkSet, ChunkState, DecodeError, DependencyKind, JobId, JobState, Reader, Writer};
@@ -28,7 +28,7 @@ pub struct EndedChunks {
     job: Option<JobState>,
 }
 
-/// Chunks for which dependencies are settled.
+/// Chunks that no longer wait for their dependencies.
 #[derive(Default, PartialEq, Debug)]
 pub struct Settled {
     /// Chunks whose dependencies are all met.
@@ -78,7 +78,7 @@ impl Dependencies {
         self.0.is_empty()
     }
 
-    /// The jobs that have to end, possibly repeated.
+    /// The jobs that this job still waits for. A job may appear more than once.
     pub fn jobs(&self) -> impl Iterator<Item = JobId> + '_ {
         self.0.iter().map(|open| open.on.job)
     }

@@ -19,7 +19,7 @@ const BYTES_MAX: u64 = 16 << 20;
 /// The remains of one job.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Remains {
-    /// By attempt. An attempt of a chunk has at most one.
+    /// The records, by attempt. Each attempt of a chunk has at most one record.
     by_attempt: BTreeMap<u32, ResultRuns>,
     /// The files that contain their outputs.
     pub files: BTreeSet<FileId>,
@@ -80,8 +80,8 @@ impl Remains {
     }
 }
 
-/// True if `new` replaces the known record of the same attempt. A running program's output is saved several times, but
-/// the program ends only once.
+/// True if `new` replaces the known record of the same attempt. The output of a running program is saved periodically,
+/// with the cause `WorkerLost`. A later save or the final record replaces it; the final record is never replaced.
 fn replaces(new: &ChunkResult, known: &ChunkResult) -> bool {
     let end = |result: &ChunkResult| result.started_at.0.saturating_add(result.duration_us);
     known.cause == Cause::WorkerLost && (new.cause != Cause::WorkerLost || end(new) > end(known))
@@ -93,7 +93,7 @@ impl AcceptedJob {
     /// This depends only on the chunk's state, because its record may have moved to a segment.
     fn has_result(&self, chunk: u32, is_success: bool, result: &ChunkResult) -> bool {
         match self.ended_state(chunk) {
-            // This is the only record of its attempt, so keep it even if a later attempt has succeeded.
+            // A periodic save may be the only record of its attempt, so keep it even if a later attempt has succeeded.
             _ if result.cause == Cause::WorkerLost => false,
             Some(ChunkState::Canceled | ChunkState::Aborted) => false,
             Some(_) => true,
