@@ -12,26 +12,28 @@
 //! # slots = 2                              # default: the number of CPUs
 //! # memory = 8589934592                    # bytes available to programs; default: all memory of the machine
 //! # kill_grace_ms = 2000                   # time from SIGTERM to SIGKILL
-//! # stage_timeout_ms = 600000              # time limit for fetching an input of a job, unless its data is arriving
-//! # output_size_max = 68719476736          # bytes that one chunk may keep, unless its job sets a limit
-//! # free_bytes_min = 134217728             # with less free disk no program starts, and the largest disk user is killed
-//! # cache_size_max = 68719476736           # bytes of cached input files; above it, files that no job needs are evicted
+//! # stage_timeout_ms = 600000              # fetching an input fails after this long without data
+//! # output_size_max = 68719476736          # bytes of outputs kept per chunk, unless its job sets a limit
+//! # free_bytes_min = 134217728             # with less free disk space, no program starts, and the run that uses
+//! #                                        # the most is killed
+//! # cache_size_max = 68719476736           # bytes of cached inputs above which unneeded files are evicted
 //! # docker_socket = "/run/docker.sock"     # Docker Engine that runs jobs in images; omit to use crun
 //! # groups = true                          # false: no control groups; limits are then less exact
 //! # sandbox = true                         # false: programs see the machine and each other
 //! # hidden = ["/srv/keys"]                 # further files and directories that programs in a sandbox must not see
-//! # fuse = true                            # false: write inputs out instead of mounting them
-//! # read_timeout_ms = 10000                # time limit for reading bytes of an input that must be fetched, unless they are arriving
+//! # fuse = true                            # false: copy inputs to disk instead of mounting them
+//! # read_timeout_ms = 10000                # a program's read of an input fails after this long without data
 //! # storage_dirs = ["/var/lib/ziggurat/storage"]  # local storage nodes whose files are read in place
-//! # mount_dir = "/run/ziggurat"            # default: this for root, otherwise a directory in $XDG_RUNTIME_DIR
+//! # mount_dir = "/run/ziggurat"            # where inputs are mounted; default without root: in $XDG_RUNTIME_DIR
 //!
 //! [[masters]]                              # every master, unless ZG_MASTERS lists them; none for a stand-alone worker
 //! endpoint = "tcp://10.0.0.1:7001"
 //! key = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"   # public key from the master's certificate
 //! ```
 //!
-//! Masters tell the worker about load balancers and storage nodes. To connect a worker to a single load balancer
-//! without masters, for example to a peer that knows only the seed's structs, replace `[[masters]]` with:
+//! The worker gets the list of load balancers and storage nodes from the masters. It can also run without masters and
+//! connect to a single load balancer, for example to one that implements only the original protocol (message kinds 1 to
+//! 4). In that case, replace `[[masters]]` with:
 //!
 //! ```toml
 //! [[loadbalancers]]
@@ -152,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_examples_are_settings() {
+    fn the_documented_examples_are_valid_settings() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("worker.toml");
         std::fs::write(&path, example(0)).expect("written");

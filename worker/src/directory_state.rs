@@ -58,8 +58,8 @@ pub(crate) fn is_untouched(path: &Path, mode: u32) -> bool {
         && fgetxattr(&directory, DEFAULT_ACL, &mut [0_u8; 0]).is_err()
 }
 
-/// The state of some directories at one time. The kernel changes a directory's `ctime` with every change of its entries,
-/// owner, mode or attributes, so one system call for each directory tells whether it is still the same.
+/// The state of a set of directories at one point in time. The kernel updates a directory's `ctime` whenever its
+/// entries, owner, mode or attributes change, so one system call per directory is enough to detect a change.
 #[derive(Debug)]
 pub(crate) struct Snapshot(Vec<(PathBuf, Stamp)>);
 
@@ -72,8 +72,8 @@ fn stamp(path: &Path) -> Option<Stamp> {
 }
 
 impl Snapshot {
-    /// Returns `None` if the next change of a directory could get the same `ctime` as its last one: because that was
-    /// less than a clock tick ago, or because the file system stores only seconds.
+    /// Records the state of the directories. Returns `None` if a later change could leave a `ctime` unchanged. This
+    /// happens if the last change was less than a clock tick ago, or if the file system stores only whole seconds.
     pub(crate) fn take(paths: impl IntoIterator<Item = PathBuf>) -> Option<Self> {
         // The clock that the kernel uses for file time stamps.
         let now = clock_gettime(ClockId::RealtimeCoarse);

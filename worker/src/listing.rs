@@ -1,8 +1,9 @@
-//! Lists the results of an array job that are the input of another job. Listing happens on demand, when a program
-//! accesses them.
+//! Lists the results of an array job that another job uses as an input. Listing happens on demand, when a program
+//! accesses the results.
 //!
-//! The input names the segments of the array's job. The segments point to each chunk's bundle, and the bundle's index
-//! lists the files. Both are read for a page of neighbouring chunks at a time.
+//! The input is a list of the array job's segments, which are stored files with the records of its chunks. Each record
+//! points to the chunk's bundle (its packed outputs), and the bundle's index lists the output files. Records and
+//! indexes are read one page of neighbouring chunks at a time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,13 +22,13 @@ use crate::supply::{FileCache, Supplier};
 /// Number of chunks per page of a listing.
 pub const PAGE_CHUNKS: u32 = 512;
 
-/// Largest result with holes that can be read, in bytes.
+/// Maximum size of a sparse result file that can be used as an input, in bytes.
 const RESTORED_SIZE_MAX: u64 = 4 << 30;
 
 /// The results of an array.
 #[derive(Debug)]
 pub struct Listing {
-    /// The stored file that names the segments.
+    /// The file that lists the segments.
     pub file: FileId,
     results: ArrayResults,
     /// The segment that was read last, with its position.
@@ -36,14 +37,14 @@ pub struct Listing {
     sparse: Mutex<BTreeMap<FileId, (OutputEntry, Option<FileAddress>)>>,
 }
 
-/// A result with its path and its stored bytes.
+/// A result file: its path, its index entry, and the address of its stored bytes.
 pub type Placed = (Vec<u8>, OutputEntry, Option<FileAddress>);
 
 /// Source of upload numbers for files that are restored to the cache.
 static RESTORED: AtomicU64 = AtomicU64::new(1 << 63);
 
 impl Listing {
-    /// Reads the stored file `file`. `None` if it is something else, such as a tree.
+    /// Decodes the content of `file`. Returns `None` if it is not a list of segments but, for example, a tree.
     pub fn decode(file: FileId, bytes: &[u8]) -> Option<Result<Self, String>> {
         let results = ArrayResults::decode(bytes)?.map_err(|error| error.to_string());
         Some(results.map(|results| Self { file, results, segment: Mutex::default(), sparse: Mutex::default() }))
@@ -93,12 +94,12 @@ impl Listing {
         Ok(bytes)
     }
 
-    /// True if this is a listed result with holes, which no storage node has in one piece.
+    /// True if this is a listed sparse result. Storage has only its data, without the holes.
     pub fn is_sparse(&self, file: FileId) -> bool {
         lock(&self.sparse).contains_key(&file)
     }
 
-    /// Puts a result with holes into the cache, unless it is there.
+    /// Rebuilds a sparse result in the cache, unless it is already there.
     pub fn restore(&self, file: FileId, from: &StoredReader<'_>) -> Result<(), String> {
         let Some((entry, place)) = lock(&self.sparse).get(&file).cloned() else { return Ok(()) };
         restore(&entry, place, from)
@@ -115,7 +116,7 @@ impl Listing {
         let bytes = from.read_all(&[address])?.pop().unwrap_or_default();
         let segment = Segment::decode(&bytes).map_err(|error| error.to_string())?;
         if segment.job != self.results.job || segment.range() != wanted.range {
-            return Err(format!("file {} is not the segment of this job", wanted.file));
+            return Err(format!("file {} is not the expected segment of this job", wanted.file));
         }
         let segment = Arc::new(segment);
         *lock(&self.segment) = Some((position, segment.clone()));
@@ -131,21 +132,22 @@ pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed
     Ok(bundle.places(&index.outputs).map(|(entry, place)| (entry.name.clone(), entry.clone(), place)).collect())
 }
 
-/// Returns a tree of these results. Those with holes must be in the cache, or be restored when a program opens them.
+/// Builds a tree of these results. Sparse results must already be in the cache, or be restored when a program opens
+/// them.
 pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, String> {
     let placed = found.iter().map(|(path, entry, place)| PlacedResult { path, entry, place: *place });
     let placed: Vec<PlacedResult<'_>> = placed.collect();
     Ok(compose_tree(&placed, &mut WorkerComposer { from, results: &placed })?.0)
 }
 
-/// Puts a result into the cache as a file of its own, unless it is there.
+/// Writes a result to the cache as a separate file, unless it is already there.
 pub fn restore(entry: &OutputEntry, place: Option<FileAddress>, from: &StoredReader<'_>) -> Result<(), String> {
     let (store, file) = (from.cache.store(), FileId::of(entry.hash));
     if store.have(file) {
         return Ok(());
     }
     if entry.length > RESTORED_SIZE_MAX {
-        return Err(format!("a result with holes has {} GiB, which is too much for an input", entry.length >> 30));
+        return Err(format!("a sparse result of {} GiB is too large to use as an input", entry.length >> 30));
     }
     let upload = RESTORED.fetch_add(1, Ordering::Relaxed);
     let restored = write_with_holes(entry, place, from, upload);
@@ -156,7 +158,7 @@ pub fn restore(entry: &OutputEntry, place: Option<FileAddress>, from: &StoredRea
     restored
 }
 
-/// Writes a result to the cache, with the zeros of its holes.
+/// Writes a result to the cache, filling its holes with zeros.
 fn write_with_holes(
     entry: &OutputEntry,
     place: Option<FileAddress>,
@@ -204,7 +206,7 @@ impl ComposeTree for WorkerComposer<'_> {
         self.from.describe(file).map(Some)
     }
 
-    /// Results with holes are not stored in one piece. `Listing::restore` puts them into the cache when a program opens them.
+    /// Stores nothing: `Listing::restore` rebuilds a sparse result in the cache when a program opens it.
     fn store_again(&mut self, position: usize) -> Result<(Hash, u64), String> {
         let entry = self.results[position].entry;
         Ok((entry.hash, entry.length))
@@ -219,7 +221,7 @@ pub struct StoredReader<'a> {
 }
 
 impl StoredReader<'_> {
-    /// Reads these pieces of files, all at the same time.
+    /// Reads these pieces of files, fetching them in parallel.
     pub fn read_all(&self, addresses: &[FileAddress]) -> Result<Vec<Vec<u8>>, String> {
         addresses.iter().for_each(|address| self.cache.pin(address.file));
         let read = self.fetch_all(addresses).and_then(|lengths| {
@@ -229,7 +231,7 @@ impl StoredReader<'_> {
         read
     }
 
-    /// Returns the lengths of the files.
+    /// Fetches these pieces into the cache, and returns the length of the file that contains each.
     fn fetch_all(&self, addresses: &[FileAddress]) -> Result<Vec<u64>, String> {
         let (tx, rx) = mpsc::channel();
         for (position, address) in addresses.iter().enumerate() {

@@ -1,8 +1,8 @@
 //! `zg-worker`: runs a worker until SIGTERM or SIGINT.
 //!
 //! The worker starts its own executable again for its helper processes: `zg-worker slot` runs programs in one slot,
-//! `zg-worker watch` is the watchdog of the mount, and `zg-worker container` represents a container that a Docker
-//! Engine runs.
+//! `zg-worker watch` is the watchdog of the mount, and `zg-worker container` stands in for a container that runs in a
+//! Docker Engine.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -31,7 +31,8 @@ fn main() -> ExitCode {
 fn contain(what: &OsStr, socket: &Path, name: &str) -> ExitCode {
     if what == "run" {
         let Some(code) = image::engine::run(socket, name) else {
-            // Exit by SIGKILL like the container's program, so that the slot process reports the correct cause.
+            // The container's program was killed. Die by SIGKILL too, so that the slot process reports the correct
+            // cause.
             let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
             return ExitCode::FAILURE;
         };

@@ -1,7 +1,7 @@
 //! Runs a worker: passes events to the core and performs its actions.
 //!
-//! One thread owns the core, the endpoint and the slots, and never waits for a disk or for storage. Helper threads
-//! fetch inputs (stagers), store outputs (uploader) and delete leftover files (sweeper).
+//! One thread owns the core, the endpoint and the slots. It leaves slow work to helper threads, which fetch inputs
+//! (stagers), store outputs (uploader) and delete leftover files (sweeper).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -123,8 +123,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         }
         None => Groups::none(),
     };
-    // Must follow opening the groups, which kills leftovers of an earlier worker process that could still start a
-    // container.
+    // Open the control groups first. That kills the processes left by an earlier worker, which could otherwise still
+    // start a container.
     let runtime = ContainerRuntime::find(config.docker_socket.as_deref(), identity.node);
     match &runtime {
         Ok(runtime) => tracing::info!(?runtime, "this worker runs containers"),
@@ -146,7 +146,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let open_mount = || mount(config, &identity, &cache, &supplier, &gate);
     let mount = config.fuse.then(open_mount).flatten();
     if mount.is_some() {
-        // Only with a mount: a hard link into a storage node's directory would let a program write to the store.
+        // Read the files of local storage nodes in place only if inputs are mounted. Otherwise a program could write to
+        // the store through a hard link.
         cache.store.borrow_from(&config.storage_dirs);
     }
     directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
@@ -254,7 +255,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     }
     tracing::info!("worker stops");
     shell.step(Event::Stop)?;
-    // Chunks whose results have not been confirmed would run again.
+    // Wait briefly for confirmations, because chunks with unconfirmed results would have to run again.
     let deadline = shell.clock.now() + CONFIRMATION_WAIT;
     while shell.core.unconfirmed_count() > 0 && shell.clock.now() < deadline {
         shell.turn()?;
@@ -293,19 +294,19 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
     }
 }
 
-/// The known files and directories of the cluster on this machine. Programs must not see keys or the files of other
-/// jobs.
+/// Returns the cluster's files and directories on this machine, which the sandbox hides. Programs must not see keys or
+/// the files of other jobs.
 fn hidden_paths(config: &Config, directory: &Path, mount: Option<&Mount>) -> Vec<PathBuf> {
     let usual = ["/etc/ziggurat", "/var/lib/ziggurat", "/run/ziggurat"].map(PathBuf::from);
     let own = [Some(directory.to_owned()), Some(config.certificate.clone()), config.certificates_dir.clone()];
     let mount = mount.map(|mount| mount.path().to_owned());
     let listed = config.storage_dirs.iter().chain(&config.hidden).cloned();
     let paths = usual.into_iter().chain(own.into_iter().flatten()).chain(mount).chain(listed);
-    // The kernel would follow a link in the sandbox, where it may lead elsewhere.
+    // Resolve symbolic links now, because inside the sandbox they may point elsewhere.
     paths.filter_map(|path| path.canonicalize().ok()).collect()
 }
 
-/// Sends requests to a helper thread, and keeps those that its channel has no room for.
+/// Sends requests to a helper thread, and buffers them while its channel is full.
 struct OrderQueue<T> {
     orders: Orders<T>,
     /// Bounded by the jobs and unconfirmed runs that the core allows.
@@ -337,7 +338,7 @@ struct LoadBalancerConnection {
     is_connected: bool,
 }
 
-/// An event that an action caused immediately.
+/// An event that resulted directly from an action, and is queued for the core.
 enum Pending {
     ConnectingMaster { peer: PeerId, address: MasterAddress },
     Connecting { peer: PeerId, endpoint: String },
@@ -469,7 +470,7 @@ impl Shell {
             return self.on_run_staged(run, result);
         }
         if !self.jobs.contains_key(&job) {
-            // The job was forgotten while its last files arrived.
+            // The job was removed while its files were being fetched.
             self.release(job);
         }
         match result {
@@ -484,8 +485,8 @@ impl Shell {
         }
     }
 
-    /// Checks the free disk space. If it is too low, kills the run that holds the most, one at a time: the next run
-    /// only after the files of the last one are deleted.
+    /// Checks the free disk space. If it is too low, kills the run that uses the most. No further run is killed until
+    /// the files of that run are deleted.
     fn check_disk(&mut self) -> Result<(), ShellError> {
         let was_low = self.disk.is_low();
         self.disk.measure(self.now);

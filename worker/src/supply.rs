@@ -1,8 +1,9 @@
 //! Fetches files from storage into the cache, block by block. One thread owns the connections and the state machine
 //! `content::Supply`; other threads verify and write blocks.
 //!
-//! Requests never block: they carry a callback, which this thread calls when the answer arrives, with the newest block
-//! if it is in memory. This lets a few threads serve a thousand programs. Callers that can wait use `fetch`.
+//! Requests never block. Each has a callback, which the supply thread calls when the data has arrived, passing the
+//! newest block if it is in memory. This lets a few threads serve a thousand programs. Callers that can wait use
+//! `fetch`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -134,8 +135,8 @@ impl Supplier {
         Ok(Self(Arc::new(inner)))
     }
 
-    /// Requests data, and calls `then` once the cache has it, or with an error after `timeout` without data. `then` runs
-    /// on the supply thread and must not block. If too many requests are waiting, it is called immediately.
+    /// Requests data, and calls `then` once the cache has it, or with an error after `timeout` without data. `then`
+    /// runs on the supply thread and must not block. If too many requests are waiting, it is called immediately.
     pub fn request(
         &self,
         wanted: Wanted,
@@ -150,7 +151,7 @@ impl Supplier {
     }
 
     /// Sends a request, waits for the answer, and returns the length of the file. Must not be called on a thread that
-    /// serves others.
+    /// other requests depend on.
     pub fn fetch(&self, wanted: Wanted, need: NeededData, timeout: Duration) -> Result<u64, FetchError> {
         let (tx, rx) = mpsc::sync_channel(1);
         self.request(wanted, need, timeout, move |answer| {
@@ -161,7 +162,7 @@ impl Supplier {
         loop {
             match rx.recv_timeout(wait) {
                 Ok(answer) => return answer,
-                // The data is arriving slowly.
+                // The supply thread still responds and has not failed the request, so data is arriving slowly.
                 Err(mpsc::RecvTimeoutError::Timeout) if self.send_heartbeat() < UNANSWERED_MAX => {
                     wait = HEARTBEAT_INTERVAL
                 }
@@ -170,7 +171,8 @@ impl Supplier {
         }
     }
 
-    /// Reports a read that the cache answered from an incomplete file, since its reader is likely to continue.
+    /// Reports that a read from an incomplete file was served from the cache, so that the following blocks can be
+    /// fetched ahead.
     pub fn touched(&self, file: FileId, offset: u64, length: u64) {
         self.send(Request::Step(SupplyEvent::Touched { file, offset, length }));
     }
@@ -207,13 +209,13 @@ impl Supplier {
         self.0.recent.find(file, offset)
     }
 
-    /// Frees a block that was read to its end, so that the next block reuses its memory while it is in the
-    /// processor's cache.
+    /// Frees a block that was read to its end, so that the next block reuses the memory while it is still in the CPU
+    /// cache.
     pub fn free_block(&self, block: &Arc<Block>) {
         self.0.recent.remove(block);
     }
 
-    /// Returns the request if the queue is full.
+    /// Queues a request for the supply thread. Returns the request if the queue is full.
     fn send(&self, request: Request) -> Option<Request> {
         let requests = self.0.requests.as_ref().expect("it is there until the last handle is dropped");
         requests.try_send(request).err().map(TrySendError::into_inner)
@@ -255,7 +257,7 @@ struct SupplyThread {
     backlog: VecDeque<FillerOrder>,
     holders: Vec<(HolderAddress, PeerId)>,
     open: BTreeMap<FileId, Arc<Cached>>,
-    /// Received parts of outlines.
+    /// The parts of each file's outline (its block hashes) received so far.
     outlines: BTreeMap<FileId, Vec<u8>>,
     waiting: BTreeMap<SupplyTicket, PendingRequest>,
     next_ticket: u64,
@@ -266,7 +268,7 @@ struct SupplyThread {
 
 /// An event that an action caused.
 enum FollowUp {
-    /// The cache has less of the file than the state machine assumes.
+    /// Blocks that the state machine considers cached are missing from this file.
     Doubt(FileId),
     AskAgain(SupplyTicket, PendingRequest),
 }
@@ -418,7 +420,7 @@ impl SupplyThread {
         let file = waiting.wanted.file;
         let is_here = match waiting.need {
             NeededData::Range { offset, length } => self.open.get(&file).is_some_and(|cached| {
-                // Checks the file itself, which may have been removed or changed meanwhile.
+                // Called for its side effect: it detects whether the file was removed or changed meanwhile.
                 let _ = cached.is_sealed();
                 cached.holds(offset, length)
             }),

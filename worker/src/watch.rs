@@ -85,7 +85,7 @@ fn has_waiting_requests(path: &Path, source: &str) -> bool {
     public.or_else(|_| in_private_control(path, waiting)).unwrap_or(true)
 }
 
-/// Mounts the kernel's FUSE control file system next to the mount while `look` reads it.
+/// Mounts the kernel's FUSE control file system in a directory next to `path`, calls `look` on it, and unmounts it.
 fn in_private_control(path: &Path, look: impl Fn(&Path) -> io::Result<bool>) -> io::Result<bool> {
     let directory = path.with_file_name("control");
     fs::create_dir_all(&directory)?;

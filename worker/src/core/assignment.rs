@@ -1,10 +1,13 @@
-//! Commands of load balancers: assign, retract, kill, and send an inventory.
+//! Handles commands from load balancers: assign chunks, retract (take back) queued chunks, kill chunks, and send an
+//! inventory (the list of all chunks that this worker holds).
 //!
-//! Commands with an older epoch than the newest seen are refused, because their sender is no longer primary.
-//! Assignments and retracts are numbered without gaps within an epoch. The next number is executed, an earlier one is
-//! acknowledged again but not executed, and a later one is ignored until the missing ones have arrived. A chunk that
-//! the worker already holds is not queued again. If it arrives with a higher attempt, the masters have settled the
-//! lower one.
+//! The epoch increases whenever another load balancer becomes primary. Commands from an older epoch are refused. Within
+//! an epoch, assignments and retracts are numbered without gaps. The command with the next number is executed. A
+//! repeated command is acknowledged again but not executed, and one that arrives early is ignored until the missing
+//! ones have arrived.
+//!
+//! A chunk that the worker already holds is not queued again. If it is assigned with a higher attempt number, the
+//! masters have already recorded the end of the earlier attempt.
 
 use wire::record::{ChunkItem, Seal, holding, records_bytes};
 use wire::running::encode_running;
@@ -20,7 +23,7 @@ use super::result::EndedChunk;
 use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
 use super::slots::{SlotRun, StopReason};
 
-/// An inventory fits into one frame even if each chunk within the credit is an item of its own.
+/// An inventory fits into one frame even if every chunk that the credit allows needs a separate item.
 const _: () = assert!(
     (UNCONFIRMED_MAX + QUEUED_CHUNKS_MAX as usize) * size_of::<ChunkItem>() + size_of::<Inventory>()
         <= wire::limit::FRAME_SIZE_MAX
@@ -33,7 +36,7 @@ pub(super) struct Assignment {
     pub(super) epoch: u64,
     /// The number of the last command that was executed in this epoch.
     pub(super) seen: u64,
-    /// The highest log index that confirmed results or canceled chunks.
+    /// The highest log index at which the masters confirmed results or canceled chunks of this worker.
     pub(super) confirmed_index: u64,
     kills: Vec<PendingKill>,
 }
@@ -50,9 +53,9 @@ struct PendingKill {
 /// The position of a command's number relative to the last one executed.
 enum Sequence {
     Next,
-    /// Executed before.
+    /// The command was already executed.
     Again,
-    /// An earlier one is missing.
+    /// An earlier command has not arrived yet.
     Later,
 }
 
@@ -121,7 +124,7 @@ impl Worker {
             return Err((ErrorCode::Busy, format!("the queue is full: it has {QUEUED_RANGES_MAX} ranges")));
         }
         if self.jobs.is_seed(id) {
-            return Err((ErrorCode::Busy, format!("job {id} was also sent in the seed's form and has not ended")));
+            return Err((ErrorCode::Busy, format!("job {id} is still active from a request in the original protocol")));
         }
         if self.jobs.at(id).is_none() {
             if request.flags & wire::REQUEST_KNOWN != 0 {
@@ -141,7 +144,8 @@ impl Worker {
         Err((ErrorCode::InvalidRequest, detail))
     }
 
-    /// Applies the memory and the time limit of a request to its job. The time limit holds for running chunks too.
+    /// Applies the memory limit and the time limit of a request to its job. The time limit also applies to chunks that
+    /// are already running.
     fn set_limits(&mut self, request: &WorkerRequest, now: Instant) {
         let Some(job) = self.jobs.at_mut(request.job_uuid) else { return };
         if request.memory > 0 {
@@ -163,7 +167,8 @@ impl Worker {
         }
     }
 
-    /// Queues the chunks of a range that are not here yet, and raises the attempts of the others.
+    /// Queues the chunks of a range that this worker does not hold yet. Chunks that it already holds get the new
+    /// attempt number if it is higher.
     pub(super) fn accept(&mut self, queued: Queued, now: Instant, actions: &mut Vec<Action>) {
         let Queued { job: id, range, attempt, origin } = queued;
         let job = self.jobs.at(id).expect("the caller has added the job");
@@ -248,12 +253,12 @@ impl Worker {
         if self.slots.within(job, range).next().is_none() {
             self.slots.stop_keeping(job);
         }
-        // Outputs of killed chunks are still uploaded and reported: the masters keep them as the chunk's remains.
+        // Outputs of killed chunks are still uploaded and reported, because the masters record them too.
         self.results.drop_range(job, range, |ended| ended.kept.is_none(), &mut self.jobs, now, actions);
         self.end_runs(|run| run.job == job && range.contains(run.chunk), StopReason::Canceled, now, actions);
         self.assignment.confirmed_index = self.assignment.confirmed_index.max(kill.index);
         let pending = PendingKill { from, request, job, range };
-        // The load balancer repeats a kill that is dropped here, until it is answered.
+        // If the list is full, the kill is not recorded. The load balancer repeats it until it is answered.
         if !self.assignment.kills.contains(&pending) && self.assignment.kills.len() < KILLS_MAX {
             self.assignment.kills.push(pending);
         }
@@ -275,13 +280,14 @@ impl Worker {
     }
 
     pub(super) fn on_inventory_request(&mut self, from: PeerId, epoch: u64, actions: &mut Vec<Action>) {
-        // The epoch is adopted first, so that the inventory is valid for the numbers of the new epoch.
+        // Adopt the epoch first, so that the inventory reports the sequence number of the new epoch.
         if self.accepts_epoch(from, Kind::InventoryRequest, 0, JobId::NIL, epoch, actions) {
             self.send_inventory(from, actions);
         }
     }
 
-    /// Sends a list of all chunks that this worker holds. If it is not registered yet, the list is sent once it is.
+    /// Sends a list of all chunks that this worker holds. If the worker has not registered with the masters yet, the
+    /// list is sent after registration.
     pub(super) fn send_inventory(&mut self, to: PeerId, actions: &mut Vec<Action>) {
         if !self.may_send_inventory(to) {
             return;
@@ -305,12 +311,13 @@ impl Worker {
         self.send(to, inventory, records_bytes(&items), actions);
     }
 
-    /// False for a command to an earlier boot of this worker. Its sender learns of this boot from the inventory.
+    /// Returns false if a command is addressed to an earlier boot of this worker. The sender gets the current boot
+    /// nonce from the inventory.
     fn is_this_boot(&self, boot: BootNonce) -> bool {
         boot == BootNonce::NONE || boot == self.settings.boot
     }
 
-    /// Refuses a command of an older epoch and returns false; adopts a newer epoch.
+    /// Returns whether a command from `epoch` may be executed. Refuses an older epoch and adopts a newer one.
     fn accepts_epoch(
         &mut self,
         from: PeerId,
@@ -340,7 +347,8 @@ impl Worker {
         }
     }
 
-    /// All chunks that are queued, run, or have an unconfirmed result, except those of seed jobs.
+    /// Returns all chunks that are queued, running, or have an unconfirmed result. Skips seed jobs (see
+    /// `WorkerJobs::is_seed`).
     pub(super) fn held_items(&self) -> impl Iterator<Item = ChunkItem> {
         let queued = self.queue.entries();
         let queued = queued.map(|queued| ChunkItem::new(queued.job, queued.range, queued.attempt, holding::QUEUED));
@@ -348,7 +356,7 @@ impl Worker {
         queued.chain(running).chain(self.results.items()).filter(|item| !self.jobs.is_seed(item.job()))
     }
 
-    /// The running chunks as the body of a heartbeat, with the number of its items.
+    /// Encodes the running chunks for a heartbeat. Returns the number of items and the body.
     pub(super) fn running_body(&self, now: Instant) -> (u32, Vec<u8>) {
         let runs = || self.slots.runs().map(|(_, run)| run).filter(|run| !self.jobs.is_seed(run.job));
         let items = merged(runs().map(running_item));

@@ -1,19 +1,19 @@
 //! Credit: how many more chunks load balancers may assign to this worker.
 //!
-//! The queue is sized to hold about 100 ms of work, estimated from the durations of earlier chunks. With a shorter queue,
-//! slots would be idle during a round trip to the load balancer. With a longer one, the last chunks of a job would wait
-//! here while other workers are idle.
+//! The queue is sized to hold about 100 ms of work, estimated from the durations of earlier chunks. With a shorter
+//! queue, slots would be idle during a round trip to the load balancer. With a longer one, the last chunks of a job
+//! would wait here while other workers are idle.
 
 use wire::Duration;
 
 use super::settings::{QUEUED_CHUNKS_MAX, UNCONFIRMED_MAX};
 
-/// Duration of the work that is queued for each slot.
+/// Target length of the queue, as run time per slot.
 const QUEUED_TIME: Duration = Duration::from_millis(100);
 /// Minimum number of queued chunks per slot, however long they take.
 const QUEUED_PER_SLOT_MIN: u32 = 2;
-/// Smoothing divisors of the moving average. The mean rises fast and falls slowly: if it is too high, a slot may idle
-/// for a round trip; if it is too low, hundreds of long chunks are queued here.
+/// Smoothing divisors of the moving average. The average rises fast and falls slowly, because an estimate that is too
+/// high only idles a slot for one round trip, while one that is too low queues hundreds of long chunks here.
 const SLOWER_WEIGHT: u64 = 2;
 const FASTER_WEIGHT: u64 = 32;
 

@@ -51,17 +51,18 @@ pub struct Parcel {
 #[derive(Clone, PartialEq, Debug)]
 pub struct JobDetails {
     pub id: JobId,
-    /// The job's number for users; 0 from a peer that knows only the seed's struct.
+    /// The job number shown to users; 0 if the sender implements only the original protocol.
     pub number: u64,
     pub chunk_count: u32,
     /// The program's bytes; empty if the spec names it.
     pub program: Vec<u8>,
-    /// In the order of the spec's inputs. If the spec has none, each input is named by its uuid.
+    /// The input files, in the order of `spec.inputs`. If the spec lists no inputs, programs see each file under its
+    /// uuid.
     pub inputs: Vec<FileId>,
     pub spec: JobSpec,
-    /// Unix user id of the programs, if this worker runs as root; 0 = that of the worker.
+    /// Unix user id that programs run as if this worker runs as root; 0 = the worker's own user.
     pub user_id: u32,
-    /// Name of this Unix user. Empty = the id belongs to the job's account only.
+    /// Name of this Unix user. Empty if the id was assigned to the job's account and is not a user of the machine.
     pub user_name: Vec<u8>,
 }
 
@@ -81,12 +82,13 @@ impl JobDetails {
         self.spec.results.iter().any(|result| result.is_same_chunk)
     }
 
-    /// Decodes and checks the body of a request. The masters have checked it too, but its names become paths here.
+    /// Decodes and checks the body of a request. The masters have already checked it, but the check is repeated because
+    /// the names in it become paths on this machine.
     pub(super) fn decode(request: &WorkerRequest, body: &[u8]) -> Result<Self, String> {
         let parts = JobBody::decode(body, request.program_length, request.num_input_files)
             .map_err(|error| error.to_string())?;
         let spec = JobSpec::decode(parts.spec).map_err(|error| error.to_string())?;
-        // A peer that knows only the seed's struct sends no spec.
+        // A peer that implements only the original protocol sends no spec.
         if !parts.spec.is_empty() {
             spec.check(&parts, request.chunk_count).map_err(|error| error.to_string())?;
         }
@@ -106,17 +108,17 @@ impl JobDetails {
 /// An event for a worker's core.
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
-    /// The connection requested by `ConnectMaster` has an id.
+    /// Reports the peer id of the connection that `ConnectMaster` requested.
     ConnectingMaster {
         peer: PeerId,
         address: &'a MasterAddress,
     },
-    /// The connection requested by `Connect` has an id.
+    /// Reports the peer id of the connection that `Connect` requested.
     Connecting {
         peer: PeerId,
         endpoint: &'a str,
     },
-    /// A connection to a load balancer is established, perhaps again.
+    /// A connection to a load balancer was established or reestablished.
     Connected {
         peer: PeerId,
         endpoint: &'a str,
@@ -158,7 +160,7 @@ pub enum Event<'a> {
         run: u64,
         is_kept: bool,
     },
-    /// Outputs are durable on storage, all in `file`. `None` = no parcel has a bundle.
+    /// The outputs in `parcels` are durably stored in `file`, which is `None` if none of the runs had outputs.
     Uploaded {
         file: Option<&'a StoredFile>,
         parcels: &'a [Parcel],
@@ -175,9 +177,9 @@ pub enum Event<'a> {
     Ask {
         query: Query,
     },
-    /// The process ends soon: no further chunk starts.
+    /// The worker is shutting down and must not start any more chunks.
     Stop,
-    /// `at` is the end time of chunks that end without a run.
+    /// Handles due timers. The wall time `at` is recorded as the end time of chunks that have no program.
     Tick {
         at: WallTime,
     },
@@ -188,7 +190,7 @@ pub enum Event<'a> {
 pub enum Take {
     /// Standard output and error, and the output files. A declared output that is missing is an error.
     Everything,
-    /// Everything that a failed or canceled run has written.
+    /// Like `Everything`, for a failed or canceled run: declared outputs may be missing.
     Remains,
     /// Standard output and error.
     Streams,
@@ -208,7 +210,7 @@ impl Take {
     }
 }
 
-/// An answer of the masters: the records, and the key of the next page.
+/// One page of the masters' answer to a query. `next` is the key of the next page.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MasterAnswer {
     pub next: u64,
@@ -269,8 +271,8 @@ pub enum Action {
         /// Memory limit in bytes; 0 = none.
         memory: u64,
     },
-    /// Upload a running program's outputs so far under the number `save`. Answered by `Uploaded`, without a bundle if
-    /// nothing has changed.
+    /// Upload the outputs that a running program has written so far. Answered by `Uploaded` with `save` as the run
+    /// number, and without a bundle if nothing has changed.
     Save {
         slot: SlotIndex,
         run: u64,
@@ -278,7 +280,7 @@ pub enum Action {
         /// Include the output directory.
         has_files: bool,
     },
-    /// Send the signal that precedes the run's time limit.
+    /// Send the warning signal that the job requested before its time limit.
     Signal {
         slot: SlotIndex,
         run: u64,

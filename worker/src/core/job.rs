@@ -26,9 +26,9 @@ pub(super) struct WorkerJob {
     pub(super) signal: Option<EarlySignal>,
     pub(super) chunk_count: u32,
     pub(super) staging: StagingState,
-    /// Chunks that are queued, run, or have an unconfirmed result.
+    /// Chunks that are queued, running, or have an unconfirmed result.
     pub(super) held: ChunkSet,
-    /// The peer to send statuses to, if it sent the job in the seed's form.
+    /// For a seed job, the peer that sent it and that receives its statuses. See `WorkerJobs::is_seed`.
     pub(super) seed_peer: Option<PeerId>,
     pub(super) executor: Executor,
     pub(super) sandbox: SandboxLevel,
@@ -61,12 +61,13 @@ impl WorkerJobs {
         self.jobs.iter().map(|(id, job)| (*id, job))
     }
 
-    /// True if a job can be added, perhaps in the place of an idle one.
+    /// True if a job can be added, if necessary by removing an idle job.
     pub(super) fn has_room(&self) -> bool {
         self.jobs.len() < JOBS_MAX || self.longest_idle().is_some()
     }
 
-    /// True if a peer sent the job in the seed's form. Masters and load balancers do not know such a job.
+    /// True for a seed job: one that a peer sent directly, using the original protocol (the "seed"). It has one chunk,
+    /// and the masters have no record of it.
     pub(super) fn is_seed(&self, job: JobId) -> bool {
         self.jobs.get(&job).is_some_and(|job| job.seed_peer.is_some())
     }
@@ -75,7 +76,7 @@ impl WorkerJobs {
         self.jobs.values().any(|job| job.is_noop && !job.held.is_empty())
     }
 
-    /// Removes chunks from those that are held.
+    /// Removes a range from the job's held chunks.
     pub(super) fn release(&mut self, id: JobId, range: ChunkRange, now: Instant) {
         let job = self.jobs.get_mut(&id).expect("a job with chunks is known");
         job.held.remove(range);

@@ -22,7 +22,8 @@ const SIGKILL: u8 = 9;
 const ALL_CHUNKS: ChunkRange = ChunkRange { first: 0, count: u32::MAX };
 
 impl Worker {
-    /// Handles a request in the seed's form: chunk 0 of a job with one chunk. The result goes only to the sender.
+    /// Handles a request in the original protocol. It creates a seed job: a job with one chunk, whose result is sent
+    /// only to the peer that made the request.
     pub(super) fn on_seed_request(
         &mut self,
         from: PeerId,
@@ -63,8 +64,8 @@ impl Worker {
         actions.push(Action::Send { to, frame: status.seed_frame(self.settings.node, &[]) });
     }
 
-    /// Sends output of a running chunk or of one of its session commands, or requeues the chunk. The answer is empty if
-    /// the requested attempt does not run here.
+    /// Handles a request about a running chunk: sends its output, passes data to and from a session command (`zg job
+    /// shell`), or requeues the chunk. The answer is empty if the requested attempt is not running here.
     pub(super) fn on_read_output(
         &mut self,
         from: PeerId,
@@ -84,7 +85,8 @@ impl Worker {
         let answer = OutputRead {
             attempt: request.attempt,
             worker_uuid: self.settings.node,
-            // Unique in the cluster: boot nonces of one worker differ in the upper half, those of two workers in the lower.
+            // Mixing in the boot nonce makes the run id unique in the cluster. The upper half of the nonce differs
+            // between boots of one worker, and the lower half between workers.
             run: self.settings.boot.0 ^ run.run,
             ..empty
         };
@@ -121,7 +123,7 @@ impl Worker {
         }
     }
 
-    /// Fetches the files of queued chunks that could not be fetched while the disk was full.
+    /// Starts fetching the missing files of all queued chunks, unless the disk is almost full.
     pub(super) fn stage_queued(&mut self, actions: &mut Vec<Action>) {
         if !self.is_disk_low {
             let jobs: BTreeSet<JobId> = self.queue.entries().map(|queued| queued.job).collect();
@@ -143,7 +145,7 @@ impl Worker {
 
     /// Starts queued chunks in order while they fit. Jobs whose files are not here are skipped.
     pub(super) fn start_chunks(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        // The credit is 0 at this limit, but a load balancer may ignore it.
+        // At `UNCONFIRMED_MAX` the credit is 0, but check the limit anyway: a load balancer may ignore the credit.
         while !self.is_disk_low && !self.is_stopping && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
             let Some(index) = self.first_ready(false) else { return };
             let job = self.jobs.at(self.queue.at(index).job).expect("a job with chunks is known");
@@ -176,7 +178,7 @@ impl Worker {
         }
     }
 
-    /// Sets the timers of a run's time limit, and of the signal before it.
+    /// Sets the timers for a run's time limit and for the warning signal that precedes it.
     pub(super) fn set_time_limit(&mut self, slot: SlotIndex, now: Instant) {
         let SlotRun { job, started_at, is_warned, .. } = *self.slots.at(slot).expect("the slot has a run");
         let job = self.jobs.at(job).expect("a job with chunks is known");
@@ -184,7 +186,7 @@ impl Worker {
         self.timers.set(Timer::TimeLimit(slot), started_at + limit);
         // A signal sent right at the start would kill the program before it can install a handler.
         let before = job.signal.map(|signal| Duration::from_millis(signal.before_ms)).filter(|before| *before < limit);
-        // After the limit changes, the signal is sent again only if its new time is later.
+        // If the signal was already sent and the limit has changed, send it again only if its new time is still ahead.
         match before.map(|before| started_at + (limit - before)).filter(|at| !is_warned || now < *at) {
             Some(at) => self.timers.set(Timer::Signal(slot), at),
             None => self.timers.stop(Timer::Signal(slot)),
@@ -203,7 +205,8 @@ impl Worker {
         actions.extend(signal.map(|signal| Action::Signal { slot, run: run.run, signal }));
     }
 
-    /// The position in the queue of the first chunks whose files are here, from jobs with or without a program.
+    /// Returns the position of the first queue entry whose job has all its files. `is_noop` selects jobs without a
+    /// program; otherwise only jobs with a program are considered.
     fn first_ready(&self, is_noop: bool) -> Option<usize> {
         self.queue.entries().position(|entry| {
             let job = self.jobs.at(entry.job).expect("a job with chunks is known");
@@ -258,7 +261,7 @@ impl Worker {
     pub(super) fn end_run(&mut self, slot: SlotIndex, stop: StopReason, now: Instant, actions: &mut Vec<Action>) {
         let Some(run) = self.slots.at(slot) else { return };
         let was_stopped = run.stop != StopReason::No;
-        // A canceled run stays canceled, and one that fills the disk cannot be requeued.
+        // Never overwrite `Canceled`, and never requeue a run that was killed for filling the disk.
         if run.stop != StopReason::Canceled && (run.stop, stop) != (StopReason::Overfull, StopReason::Requeued) {
             run.stop = stop;
         }
@@ -300,7 +303,7 @@ impl Worker {
         let job = self.jobs.at(held.job).expect("a job with chunks is known");
         let result = result(end, usage, at, held, job);
         held.result = Some(result);
-        // A status in the seed's form has no field for outputs.
+        // The status message of the original protocol has no field for outputs.
         let take = if job.seed_peer.is_some() {
             Take::Nothing
         } else if held.stop == StopReason::Overfull {
@@ -334,7 +337,7 @@ impl Worker {
         self.answer_kills(actions);
     }
 
-    /// Keeps the result of a chunk, or sends it at once if the job is a seed job.
+    /// Keeps the result of a chunk until the masters confirm it. The result of a seed job is sent at once instead.
     fn end_chunk(&mut self, job: JobId, chunk: u32, ended: EndedChunk, now: Instant, actions: &mut Vec<Action>) {
         let (count, state) = if ended.is_success() {
             (&mut self.ended.finished, StatusState::Succeeded)

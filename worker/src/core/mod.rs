@@ -1,8 +1,9 @@
 //! The decisions of a worker: which chunks it accepts, when each starts, and when its result is sent.
 //!
-//! Load balancers assign ranges of chunks as long as the worker has credit. Chunks wait in a queue until a slot is free.
-//! Results and outputs of ended chunks are kept until the masters confirm that the results are in the log. A load
-//! balancer can take back queued chunks, but not started ones.
+//! Load balancers assign ranges of chunks as long as the worker has credit, that is, room for more chunks. Chunks wait
+//! in a queue until a slot is free. One execution of a chunk in a slot is called a run. Results and outputs of ended
+//! chunks are kept until the masters confirm that the results are in the log. A load balancer can take back queued
+//! chunks, but not started ones.
 
 #![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
@@ -57,9 +58,9 @@ enum Timer {
     Noops,
     /// The time limit of the run in this slot.
     TimeLimit(SlotIndex),
-    /// The signal that the run in this slot gets before its time limit.
+    /// Sends the warning signal before the time limit to the run in this slot.
     Signal(SlotIndex),
-    /// The time between SIGTERM and SIGKILL for the run in this slot.
+    /// Sends SIGKILL to the run in this slot if it has not ended after SIGTERM.
     Grace(SlotIndex),
     /// The next save of the outputs of the run in this slot.
     Save(SlotIndex),
@@ -162,7 +163,7 @@ impl Worker {
         self.expect_noops(now);
     }
 
-    /// The time of the next `Tick`, unless another event comes first.
+    /// Returns the time at which the core needs its next `Tick`. Any event may change it.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers.next_deadline().into_iter().chain(self.masters.next_deadline()).min()
     }
@@ -190,7 +191,7 @@ impl Worker {
         self.results.len()
     }
 
-    /// The state and the attempt of a chunk if this worker holds it; for the simulator's checkers.
+    /// Returns the state and attempt number of a chunk if this worker holds it. Used by the simulator's checkers.
     pub fn holding_of(&self, job: JobId, chunk: u32) -> Option<(u8, u32)> {
         let is_held = self.jobs.at(job).is_some_and(|job| job.held.contains(chunk));
         let mut items = self.held_items().filter(|_| is_held);
@@ -270,7 +271,7 @@ impl Worker {
         self.send_credit_if_due(now, actions);
     }
 
-    /// A status with only the worker's own fields set. The caller fills in the rest.
+    /// Returns a status with only the fields that describe the worker itself. The caller fills in the rest.
     fn status(&self) -> WorkerStatus {
         WorkerStatus {
             boot: self.settings.boot,

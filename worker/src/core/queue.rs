@@ -9,7 +9,7 @@ use wire::{ChunkRange, JobId};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Origin {
     pub(super) epoch: u64,
-    /// Proves to the masters that this worker got the chunk.
+    /// Proves to the masters that the chunk was assigned to this worker.
     pub(super) seal: Seal,
 }
 
@@ -47,7 +47,7 @@ impl Queue {
         &self.entries[index]
     }
 
-    /// Appends a range. One that continues the last entry is merged into it.
+    /// Appends a range, or merges it into the last entry if it continues that entry.
     pub(super) fn push(&mut self, queued: Queued) {
         if queued.range.count == 0 {
             return;
@@ -106,7 +106,7 @@ impl Queue {
         removed
     }
 
-    /// Raises lower attempts in `range` to `attempt`. The chunks keep their places.
+    /// Raises the attempt number of the chunks in `range` to at least `attempt`. They keep their places in the queue.
     pub(super) fn raise_attempt(&mut self, job: JobId, range: ChunkRange, attempt: u32, origin: Origin) {
         if self.within(job, range).any(|queued| queued.attempt < attempt) {
             let raise = |part: Queued| if part.attempt < attempt { Queued { attempt, origin, ..part } } else { part };

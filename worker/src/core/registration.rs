@@ -16,12 +16,12 @@ struct Link {
     server: ServerAddress,
     /// `None` until the connection is established.
     peer: Option<PeerId>,
-    /// The connection that was requested for it, established or not.
+    /// The connection that was requested, whether or not it is established yet.
     attempt: Option<PeerId>,
     is_requested: bool,
     /// True if it is listed in the settings. It is then kept even if the masters do not list it.
     is_fixed: bool,
-    /// True if an inventory must be sent to it once this worker is registered.
+    /// True if this load balancer is waiting for an inventory, which is sent once the worker has registered.
     wants_inventory: bool,
 }
 
@@ -125,8 +125,9 @@ impl Worker {
         self.load_balancers.contains(peer).then_some(Role::LoadBalancer)
     }
 
-    /// True if an inventory may be sent to this load balancer now. Otherwise it is sent after registration, which
-    /// provides the log index up to which the results of earlier boots are settled.
+    /// Returns true if an inventory may be sent to this load balancer now. Otherwise it is sent after registration. The
+    /// inventory must wait because it includes a log index that the masters provide at registration: any results that
+    /// they accepted from earlier boots of this worker are at or before that index.
     pub(super) fn may_send_inventory(&mut self, to: PeerId) -> bool {
         let is_settled = self.masters.is_registered() || self.settings.masters.is_empty();
         if let Some(link) = self.load_balancers.links.iter_mut().find(|link| link.peer == Some(to)) {
@@ -142,7 +143,7 @@ impl Worker {
         }
     }
 
-    /// A connection to a load balancer was requested; it may never be established.
+    /// Records the peer id of a requested connection to a load balancer. The connection may never be established.
     pub(super) fn on_connecting(&mut self, peer: PeerId, endpoint: &str, actions: &mut Vec<Action>) {
         let is_it = |link: &&mut Link| link.server.endpoint == endpoint && link.attempt.is_none();
         match self.load_balancers.links.iter_mut().find(is_it) {
@@ -152,7 +153,7 @@ impl Worker {
         }
     }
 
-    /// A connection to a load balancer is established: this worker sends the first message.
+    /// Sends the first messages on a newly established connection to a load balancer.
     pub(super) fn on_connected(&mut self, peer: PeerId, endpoint: &str, actions: &mut Vec<Action>) {
         let is_it =
             |link: &&mut Link| link.server.endpoint == endpoint && link.attempt.is_none_or(|attempt| attempt == peer);
@@ -161,7 +162,7 @@ impl Worker {
         };
         link.peer = Some(peer);
         self.send(peer, self.idle_status(0), &[], actions);
-        // Without masters, the load balancer may know only the seed's messages: the worker waits for a request.
+        // Without masters, the load balancer may implement only the original protocol, which has no inventory.
         if !self.settings.masters.is_empty() {
             self.send_inventory(peer, actions);
         }
@@ -178,7 +179,7 @@ impl Worker {
         let was_registered = self.masters.is_registered();
         let Some(nodes) = self.masters.on_welcome(from, welcome, body, now, actions) else { return };
         if !was_registered {
-            // Results that an earlier boot of this node left unconfirmed are settled at or before this index.
+            // Any results that the masters accepted from an earlier boot of this node are at or before this index.
             self.assignment.confirmed_index = self.assignment.confirmed_index.max(welcome.index);
         }
         let left = self.load_balancers.follow(&nodes);

@@ -6,7 +6,7 @@ use super::event::Action;
 use super::result::Batch;
 use super::{Timer, Worker};
 
-/// This many ready results are sent without waiting for more.
+/// Number of ready results at which they are sent without waiting for more.
 const READY_COUNT_MIN: u64 = 64;
 /// Maximum number of unconfirmed batches. Further results wait, and are then sent in larger batches.
 const BATCHES_MAX: usize = 64;
@@ -74,13 +74,13 @@ impl Worker {
         }
     }
 
-    /// True if the receipts are so old that storage may soon delete the unrecorded files, which must then be uploaded
-    /// again.
+    /// True if the storage receipts are so old that storage may soon delete the files, which the masters have not
+    /// recorded yet. The outputs must then be uploaded again.
     fn is_stale(&self, receipts_at: Option<Instant>, now: Instant) -> bool {
         receipts_at.is_some_and(|at| now.since(at) >= self.settings.receipt_age_max)
     }
 
-    /// Sends batches again that were not confirmed in time.
+    /// Resends batches that were not confirmed in time.
     pub(super) fn resend_results(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let due: Vec<u64> = self.results.due().filter(|(_, due)| *due <= now).map(|(id, _)| id).collect();
         for id in due {
@@ -119,7 +119,8 @@ impl Worker {
         }
     }
 
-    /// Sends the next two postponed batches after the leader has accepted one, so that its load grows gradually.
+    /// Sends the next two postponed batches after the leader has accepted one. Sending only two raises the leader's
+    /// load gradually.
     fn resume_postponed(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.results.first_postponed().is_none() {
             return;
@@ -132,7 +133,8 @@ impl Worker {
         self.resend_results(now, actions);
     }
 
-    /// Handles an error about a batch or a heartbeat. A refused hello is repeated by its own timer.
+    /// Handles an error from a master about a query, a batch or a heartbeat. A refused registration needs no handling
+    /// here, because a timer repeats it.
     pub(super) fn on_master_error(
         &mut self,
         from: PeerId,

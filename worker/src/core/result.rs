@@ -1,7 +1,8 @@
 //! The results of ended chunks, kept until the masters confirm them.
 //!
 //! Results are sent in batches. The chunks of a batch have the same job, attempt and epoch, and have all succeeded, all
-//! failed or all been canceled. A batch never changes once it was sent, so that the leader can recognize a repetition by its number.
+//! failed or all been canceled. A batch never changes after it is sent, so the leader can recognize a duplicate by its
+//! batch number.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -15,7 +16,8 @@ use super::event::{Action, Parcel};
 use super::job::WorkerJobs;
 use super::queue::Origin;
 
-/// Maximum number of chunks in a batch. Each takes less than 256 bytes, even with a file, a seal and a digest of its own.
+/// Maximum number of chunks in a batch. One chunk takes less than 256 bytes, even if it has its own file, seal and
+/// digest.
 const BATCH_CHUNKS_MAX: u32 = 1024;
 const _: () = assert!(BATCH_CHUNKS_MAX as usize * 256 <= wire::limit::RESULT_BATCH_SIZE_MAX);
 const _: () = assert!(BATCH_CHUNKS_MAX as usize <= wire::limit::RESULT_RUNS_MAX);
@@ -92,9 +94,10 @@ pub(super) struct Batch {
     /// Time of the next resend.
     pub(super) due: Instant,
     pub(super) interval: Duration,
-    /// True if its receipts were refused. When it is due, its outputs are uploaded again instead.
+    /// True if its storage receipts were refused or are too old. When the batch is due, its outputs are uploaded again
+    /// and the batch itself is not resent.
     pub(super) is_refused: bool,
-    /// True if the leader was too busy for it.
+    /// True if the leader refused the batch because it was busy or its disk was full.
     pub(super) is_postponed: bool,
     /// Time of its oldest receipt.
     pub(super) receipts_at: Option<Instant>,
@@ -136,8 +139,8 @@ impl Results {
         })
     }
 
-    /// Adds the same result for all chunks of a range. If outputs are kept, the range is one chunk, and its result is ready
-    /// once they are stored.
+    /// Adds the same result for all chunks of a range. If the result has outputs, the range must be a single chunk, and
+    /// the result becomes ready once the outputs are stored.
     pub(super) fn add(&mut self, job: JobId, range: ChunkRange, ended: EndedChunk) {
         for chunk in range.chunks() {
             assert!(self.ended.insert((job, chunk), ended).is_none(), "chunk {chunk} of job {job} ended twice");
@@ -278,14 +281,14 @@ impl Results {
         Some((key, taken))
     }
 
-    /// Records that chunks from `take_ready` are in a batch.
+    /// Records that chunks returned by `take_ready` were sent in this batch.
     pub(super) fn mark_sent(&mut self, job: JobId, chunks: &ChunkSet, batch: u64) {
         for range in chunks.ranges() {
             self.ended.range_mut(keys(job, range)).for_each(|(_, ended)| ended.state = ResultState::Sent { batch });
         }
     }
 
-    /// The results of a range of ended chunks, with one search for all of them.
+    /// Returns the results of a range of ended chunks, using a single lookup.
     fn of(&self, job: JobId, range: ChunkRange) -> impl Iterator<Item = &EndedChunk> {
         self.ended.range(keys(job, range)).map(|(_, ended)| ended)
     }
@@ -296,7 +299,7 @@ impl Results {
         bundles.map(|bundle| self.files[&bundle.file].at).min()
     }
 
-    /// The seals of the assignments that contain these chunks.
+    /// Returns the seals of these chunks, which prove that they were assigned to this worker.
     pub(super) fn seals(&self, job: JobId, chunks: &ChunkSet) -> Vec<Seal> {
         let mut seals: Vec<Seal> =
             chunks.ranges().flat_map(|range| self.of(job, range)).map(|ended| ended.origin.seal).collect();
@@ -304,7 +307,8 @@ impl Results {
         seals
     }
 
-    /// Encodes the rest of the batch body for these chunks. Also returns the number of files and of runs in it.
+    /// Encodes the part of the batch body that follows the seals. Also returns the number of files and the number of
+    /// `Run`s (sequences of consecutive chunks) in it.
     pub(super) fn encode(&self, job: JobId, chunks: &ChunkSet) -> (Vec<u8>, u32, u32) {
         let mut positions: BTreeMap<FileId, u32> = BTreeMap::new();
         let mut files = Vec::new();
@@ -330,7 +334,7 @@ impl Results {
         self.batches.iter().find(|(_, batch)| batch.is_postponed).map(|(id, _)| *id)
     }
 
-    /// The batches that are to be sent again, with their times.
+    /// Returns the number and due time of each batch that may be resent.
     pub(super) fn due(&self) -> impl Iterator<Item = (u64, Instant)> + '_ {
         let first = self.first_postponed();
         let batches = self.batches.iter().filter(move |(id, batch)| !batch.is_postponed || Some(**id) == first);

@@ -129,8 +129,8 @@ impl Worker {
         }
     }
 
-    /// Handles the masters' answer to a save; other batches are ignored. `is_stale` means that storage may have deleted
-    /// the outputs in the meantime.
+    /// Handles the masters' answer to a save. Does nothing if `batch` is not a save. `is_stale` means that the receipts
+    /// were refused, so storage may have deleted the outputs.
     pub(super) fn on_save_answered(&mut self, batch: u64, is_stale: bool, now: Instant, actions: &mut Vec<Action>) {
         let Some(number) = self.saves.in_batch(batch) else { return };
         match self.saves.saves.get_mut(&number).filter(|save| is_stale && save.running.is_none()) {

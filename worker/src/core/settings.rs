@@ -55,18 +55,18 @@ pub struct Settings {
     pub masters: Vec<(PeerId, MasterAddress)>,
     pub load_balancers: Vec<ServerAddress>,
     pub heartbeat_interval: Duration,
-    /// Unconfirmed results are sent again after this interval, which doubles up to the maximum.
+    /// Unconfirmed results are resent after this interval. It doubles each time, up to `resend_interval_max`.
     pub resend_interval_min: Duration,
     pub resend_interval_max: Duration,
     /// Time between SIGTERM and SIGKILL.
     pub kill_grace: Duration,
-    /// Small increases of credit are sent to load balancers after this delay, many at once.
+    /// Delay before a small increase of credit is sent to load balancers, so that several increases share a message.
     pub room_delay: Duration,
     /// Minimum time between batches of results, unless no more results are expected.
     pub result_delay: Duration,
     /// Details and inputs of a job without chunks on this worker are kept this long.
     pub job_idle_max: Duration,
-    /// Age at which receipts are no longer used. Storage nodes keep the files twice as long.
+    /// Age at which storage receipts are no longer used. Storage nodes keep unrecorded uploads twice as long.
     pub receipt_age_max: Duration,
     /// Interval at which the standard output and error of running programs are saved.
     pub save_interval: Duration,

@@ -113,8 +113,8 @@ impl Slots {
         self.used.memory -= need.memory;
     }
 
-    /// Reserves resources for a job's runs, even if other runs still use them. Other chunks start only if they fit
-    /// beside the reservation.
+    /// Reserves resources for a job's runs, even if other runs are still using them. Chunks of other jobs then start
+    /// only if they fit into the remaining resources.
     pub(super) fn keep(&mut self, job: JobId, need: Need) {
         if !self.kept.contains_key(&job) {
             self.take(need);
@@ -153,7 +153,7 @@ impl Slots {
         }
     }
 
-    /// Raises the attempts of runs in the range that are lower than `attempt`.
+    /// Raises the attempt number of the runs in `range` to at least `attempt`.
     pub(super) fn raise_attempt(&mut self, job: JobId, range: ChunkRange, attempt: u32, origin: Origin) {
         let runs = self.runs.iter_mut().flatten();
         for run in runs.filter(|run| run.job == job && range.contains(run.chunk) && run.attempt < attempt) {

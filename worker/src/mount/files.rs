@@ -27,12 +27,13 @@ use crate::lock;
 use crate::slot::{Ancestry, origin_of};
 use crate::supply::{Answer, Block, FileCache, Supplier};
 
-/// Time limit for opening a file and for looking up a file by id. A process that waits there cannot be killed.
+/// Time limit for opening a file and for looking up a file by id. It is short because a process cannot be killed while
+/// it waits for either.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of closed files that stay registered for passthrough, which makes the next open cheaper.
 const KEPT_MAX: usize = 1024;
 
-/// Counters since the start.
+/// Statistics since the worker started.
 #[derive(Debug, Default)]
 pub(super) struct Counts {
     /// Files opened with kernel passthrough: the kernel reads the cache file directly.
@@ -52,7 +53,7 @@ impl Counts {
     }
 }
 
-/// A process or job that was refused an input, or may have read wrong data.
+/// A process or job that could not read an input, or may have read wrong data.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Missed {
     /// This child process of the worker, or a descendant of it.
@@ -84,14 +85,15 @@ struct OpenFiles<K: Kernel> {
     by_inode: BTreeMap<u64, Arc<Mutex<OpenInode<K>>>>,
     /// Files that are registered for passthrough but not open.
     idle: IdleFiles,
-    /// Files of which the kernel may have wrong pages. It drops them at the next open.
+    /// Inodes whose pages in the kernel's cache may be wrong. The next open makes the kernel drop them.
     changed: BTreeSet<u64>,
 }
 
 /// A file that can use passthrough.
 struct OpenInode<K: Kernel> {
     counts: OpenCounts,
-    /// The registered cache file, shared by all opens since the kernel accepts only one, with its file number.
+    /// The cache file that is registered for passthrough, and its device and inode. All opens share it, because the
+    /// kernel accepts only one backing file per inode.
     backing: Option<(K::Backing, FileNumber)>,
 }
 
@@ -190,13 +192,14 @@ impl<K: Kernel> FileServer<K> {
         InputCounts { opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served, bytes_fetched }
     }
 
-    /// Checks all open files whose reads are not checked individually.
+    /// Calls `check_for_change` for every open file.
     pub(super) fn check_open_files(&self) {
         let open: Vec<Arc<OpenFile>> = lock(&self.open).files.values().cloned().collect();
         open.iter().for_each(|open_file| self.check_for_change(open_file));
     }
 
-    /// Checks whether the file was changed since it was opened, unless each read checks that.
+    /// Fails the jobs that use a file if it has changed since it was opened. Skips verified files that are read through
+    /// the worker, because each of their reads makes this check.
     fn check_for_change(&self, open_file: &OpenFile) {
         let Some((cached, observation)) = &open_file.cached else { return };
         let is_checked_by_reads = observation.was_sealed() && open_file.mode() != OpenMode::Passthrough;
@@ -206,7 +209,7 @@ impl<K: Kernel> FileServer<K> {
         let file = open_file.content.file;
         let jobs: Vec<Missed> = self.inodes().jobs_with(file).map(Missed::Job).collect();
         {
-            // Hold one lock for both: a thread that sees the change as detected must also see the affected runs.
+            // Set the flag and record the jobs under one lock: a thread that sees the flag must also see the jobs.
             let mut missed = lock(&self.missed);
             if open_file.is_changed.swap(true, Ordering::Relaxed) {
                 return;
@@ -287,7 +290,7 @@ impl<K: Kernel> FileServer<K> {
             self.supplier.want(wanted(&content), Fetching::Whole);
         }
         let open_file = OpenFile::new(inode, content, Some(pin), Some((cached, observation)), Some(mode));
-        // Still holding the lock, so that no concurrent open uses the other mode.
+        // Reply while still holding the lock, so that no concurrent open uses the other mode.
         self.opened(reply, open_file, open_inode.backing.as_ref().map(|(backing, _)| backing));
     }
 
@@ -300,7 +303,7 @@ impl<K: Kernel> FileServer<K> {
         self.supplier.request(wanted(content), NeededData::Whole, OPEN_TIMEOUT, then);
     }
 
-    /// Opens a result with holes after putting it into the cache.
+    /// Rebuilds a sparse result in the cache, then opens it.
     fn open_restored(
         self: &Arc<Self>,
         inode: u64,
@@ -309,7 +312,8 @@ impl<K: Kernel> FileServer<K> {
         reply: K::OpenReply,
     ) {
         let server = self.clone();
-        // This thread answers other programs meanwhile. If no thread starts, the program gets an error.
+        // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
+        // program gets an error.
         let started = thread::Builder::new().name("restoring".into()).spawn(move || {
             let from = server.stored_reader();
             match listing.restore(pin.file, &from) {
@@ -389,8 +393,8 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(super) fn release(&self, number: u64) {
-        // Check the file before removing it: a concurrent check of all open files must find either the file or its
-        // result.
+        // Check the file before removing it from the list. A concurrent `check_open_files` must either still find the
+        // file or see the outcome of this check.
         let open_file = lock(&self.open).files.get(&number).cloned();
         open_file.iter().for_each(|open_file| self.check_for_change(open_file));
         let Some(open_file) = lock(&self.open).files.remove(&number) else { return };
@@ -483,10 +487,10 @@ impl<K: Kernel> FileServer<K> {
             }
         } else {
             let mut buffer = BUFFER.take();
-            // It grows up to the kernel's largest request, 1 MiB, and is reused.
+            // The buffer is reused, and grows to at most 1 MiB, the kernel's largest request.
             buffer.resize(buffer.len().max(size), 0);
             let read = cached.read_at(&mut buffer[..size], offset);
-            // Checked after reading, because the kernel caches the answer.
+            // Check for changes after reading, because the kernel would cache a wrong answer.
             let is_changed = observation.was_sealed() && cached.was_touched_since(observation);
             let read = if is_changed { Err(io::Error::other("the file was changed")) } else { read };
             if let Err(error) = read {
@@ -516,7 +520,8 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    /// Calls `then` when the contents of a directory are known, at once for most directories. The error is for the program.
+    /// Calls `then` once the entries of a directory are known, which is immediately for most directories. On failure,
+    /// `then` gets the error number to return to the program.
     pub(super) fn when_listed(
         self: &Arc<Self>,
         inode: u64,
@@ -527,14 +532,15 @@ impl<K: Kernel> FileServer<K> {
             return then(Ok(()));
         }
         let server = self.clone();
-        // This thread answers other programs meanwhile. If no thread starts, the program gets an error.
+        // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
+        // program gets an error.
         let started = thread::Builder::new().name("listing".into()).spawn(move || then(server.list(inode, reader)));
         if let Err(error) = started {
             tracing::error!(%error, "cannot list results");
         }
     }
 
-    /// Lists the page of results that contains the chunk with this directory.
+    /// Lists the page of results that contains the chunk directory `inode`.
     fn list(&self, inode: u64, reader: u32) -> Result<(), i32> {
         // Other programs may be waiting for the same page.
         let _one_at_a_time = lock(&self.listing);
@@ -558,7 +564,7 @@ impl<K: Kernel> FileServer<K> {
         }
     }
 
-    /// Shows a file by its id once its length is known.
+    /// Answers a lookup in `by-id` once the file's length is known.
     fn lookup_by_id(self: &Arc<Self>, file: FileId, reader: u32, reply: K::LookupReply) {
         let server = self.clone();
         let then = move |answer: Result<Answer<'_>, &FetchError>| match answer {
@@ -634,7 +640,7 @@ impl<K: Kernel> OpenFiles<K> {
 
     /// Forgets a file that is not open.
     fn remove_unused(&mut self, inode: u64) {
-        // Another thread with a reference is about to open or close the file, and calls this again.
+        // If another thread holds a reference, it is about to open or close the file and will call this again.
         let open_inode = self.by_inode.get_mut(&inode).and_then(Arc::get_mut);
         let open_inode = open_inode.map(|open_inode| open_inode.get_mut().unwrap_or_else(PoisonError::into_inner));
         if open_inode.is_some_and(|open_inode| open_inode.counts.is_idle()) {

@@ -4,17 +4,18 @@
 //! 1 /                    2 by-id/<file uuid>          3 job/<job uuid>/<path of an input>
 //! ```
 //!
-//! Inputs that programs find in their working directory have paths that begin with `zg/work/`: the directory `zg` is the
-//! lower layer of an overlay at `/zg`.
+//! Inputs that programs find in their working directory have paths that begin with `zg/work/`: the directory `zg` is
+//! the lower layer of an overlay at `/zg`.
 //!
-//! The kernel caches names and pages for years, so an inode number refers to the same content for the lifetime of the
-//! process. A file has one number for each way of showing it (whole or a piece, executable or not). Jobs that share a
-//! file share its number, and with it the kernel's cached pages. A tree has a range of consecutive numbers, one for
-//! each entry; only its large files have numbers of their own, like plain files. Directories of jobs always get new
-//! numbers.
+//! The kernel may cache names and pages indefinitely, so an inode number refers to the same content for the lifetime of
+//! the process. A file has one number for each way of showing it (whole or a piece, executable or not). Jobs that share
+//! a file share its number, and with it the kernel's cached pages. A tree (an input directory) has a range of
+//! consecutive numbers, one for each entry. Only its large files are numbered separately, like plain files. Directories
+//! of jobs always get new numbers.
 //!
-//! Programs own their inputs, and run as the users of their accounts. The kernel keeps one owner for each inode, so the
-//! upper bits of each inode number passed to the kernel hold an index into the list of owners.
+//! Programs run as the Unix user of their account, and this user must own the inputs. The kernel keeps only one owner
+//! per inode, so each owner needs different inode numbers: the upper bits of the numbers passed to the kernel hold an
+//! index into the list of owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -77,11 +78,11 @@ enum Inode {
     },
     Tree {
         count: u64,
-        /// `None` if no job has the tree now.
+        /// `None` if no job currently uses the tree.
         shown: Option<TreeInodes>,
     },
-    /// The results of an array, followed by an inode for the directory of each chunk. The contents of these directories are
-    /// in trees, one for each page of the listing, which are added when a program looks for them.
+    /// The results of an array job. The inode numbers that follow belong to the directories of its chunks. Their
+    /// contents are in trees, one per page of the listing, and a page is added when a program first accesses it.
     Listing {
         listing: Arc<Listing>,
         pages: BTreeMap<u32, u64>,
@@ -122,7 +123,7 @@ struct JobInodes {
     files: BTreeSet<FileId>,
 }
 
-/// All visible inodes, and the numbers of all earlier ones.
+/// All visible inodes. The numbers of files and trees that are no longer visible are kept for reuse.
 #[derive(Debug)]
 pub struct InodeTable {
     next: u64,
@@ -207,7 +208,7 @@ impl InodeTable {
         inodes.files
     }
 
-    /// The listing and page that contain the directory of a chunk, unless the page was added.
+    /// Returns the listing and the page that contain this chunk directory, or `None` if there is nothing left to list.
     pub fn unlisted(&self, inode: u64) -> Option<(Arc<Listing>, u32)> {
         let (_, inode) = split(inode);
         let (base, Inode::Listing { listing, pages }) = self.inodes.range(..=inode).next_back()? else { return None };
@@ -215,7 +216,7 @@ impl InodeTable {
         (!pages.contains_key(&page)).then(|| (listing.clone(), page))
     }
 
-    /// The listing that has this result with holes.
+    /// Returns the listing that contains this sparse result.
     pub fn listing_with(&self, file: FileId) -> Option<Arc<Listing>> {
         let directories = self.jobs.values().flat_map(|job| &job.directories);
         let listings = directories.filter_map(|directory| match self.inodes.get(directory) {
@@ -225,7 +226,7 @@ impl InodeTable {
         listings.into_iter().find(|listing| listing.is_sparse(file)).cloned()
     }
 
-    /// Adds the page with the directory of a chunk. Does nothing if the job was removed meanwhile.
+    /// Adds the page that contains the chunk directory `inode`. Does nothing if the job was removed meanwhile.
     pub fn add_page(&mut self, inode: u64, page: u32, tree: Arc<InputTree>) {
         let (_, inode) = split(inode);
         let Some((base, Inode::Listing { .. })) = self.inodes.range(..=inode).next_back() else { return };
@@ -329,13 +330,13 @@ impl InodeTable {
         }
     }
 
-    /// Passes the entries of a directory from position `from` on to `add`, until that returns true because it is
-    /// full. Returns false if the inode is not a directory.
+    /// Calls `add` for each entry of a directory, starting at position `from`, until `add` returns true to indicate
+    /// that its buffer is full. Returns false if the inode is not a directory.
     pub fn entries(&self, inode: u64, from: u64, add: &mut dyn FnMut(u64, &[u8], &Attr) -> bool) -> bool {
         let from = usize::try_from(from).unwrap_or(usize::MAX);
         let (owner, inode) = split(inode);
         let mut add = |at: usize, name: &[u8], child: u64| {
-            // The directories of jobs have owners of their own.
+            // A child inherits the owner bits of its parent. The numbers of job directories already include theirs.
             let Some(attr) = self.attr(owner | child) else { return false };
             add(at as u64 + 1, name, &attr)
         };
@@ -423,7 +424,7 @@ impl InodeTable {
         inode
     }
 
-    /// Returns the inode number of a file that is shown in this way.
+    /// Returns the inode number for this combination of content, mode and time, allocating it if it is new.
     fn file_inode(&mut self, content: Content, mode: u32, modified: EntryTime) -> u64 {
         let key = (content.file, content.offset, content.length, mode, modified);
         let Some(inode) = self.files.get(&key).copied() else {

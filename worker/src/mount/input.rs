@@ -100,7 +100,7 @@ impl InputTree {
         Ok(Self { file, tree, large })
     }
 
-    /// Returns the stored files with the contents of the tree, with their hashes and lengths.
+    /// Returns the id, hash and length of each stored file that holds contents of the tree.
     pub fn files(&self) -> impl Iterator<Item = (FileId, Hash, u64)> {
         self.tree.files().iter().map(|file| (file.file(), file.hash, file.length.get()))
     }
@@ -124,7 +124,8 @@ impl InputTree {
             inode,
             kind: entry.kind(),
             length: if entry.kind() == EntryKind::Directory { 0 } else { entry.length() },
-            // The mount is read-only, but an overlay above it shows these permissions, and its user owns the files.
+            // Always give the owner write access. The mount is read-only, but programs see these permissions through a
+            // writable overlay.
             mode: entry.mode() | if entry.kind() == EntryKind::Directory { 0o700 } else { 0o600 },
             user: 0,
             modified: entry.modified(),

@@ -23,9 +23,9 @@ use crate::slot::WORKER_EXECUTABLE;
 const READ_AHEAD_KIB: u32 = 1024;
 /// Interval of heartbeats to the watchdog.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Unanswered heartbeats of the supply thread after which the worker counts as stopped.
+/// Number of heartbeats that the supply thread may leave unanswered before the worker counts as stopped.
 const HEARTBEATS_MISSED_MAX: u64 = 3;
-/// How often mounting is retried if its directory was just removed.
+/// Number of times that mounting is retried if the mount point was just removed.
 const TRIES_MAX: u32 = 8;
 
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ pub enum MountError {
 pub(super) struct CurrentMount {
     /// Counted from 1.
     pub(super) number: u64,
-    /// Polls with an error once the kernel has closed the connection.
+    /// `poll` reports an error on this descriptor once the kernel has closed the connection.
     pub(super) device: OwnedFd,
     names: NameInvalidator,
 }
@@ -127,7 +127,7 @@ impl Keeper {
         };
         set_readahead(&source);
         self.mounts += 1;
-        // Without the descriptor, the state of the mount would be unknown.
+        // If the descriptor cannot be cloned, the mount cannot be monitored, so it is reported as absent.
         *lock(&self.current) = connection.device().ok().map(|device| CurrentMount {
             number: self.mounts,
             device,
@@ -176,7 +176,8 @@ impl Keeper {
             }
             match &mut self.mounted {
                 Some((_, watchdog)) => {
-                    // If the supply thread is stuck, programs wait as they would for a stopped worker.
+                    // If the supply thread is stuck, programs hang as if the worker were stopped. Withhold the
+                    // heartbeat, so that the watchdog unmounts.
                     let is_stuck = self.server.supplier().send_heartbeat() >= HEARTBEATS_MISSED_MAX;
                     if !is_stuck && !watchdog.send_heartbeat() {
                         tracing::error!("the watchdog of the mount has exited: starting another");
@@ -187,7 +188,7 @@ impl Keeper {
                     }
                 }
                 None => {
-                    // Logged once, above.
+                    // The loss of the mount was logged as an error above, so failed retries are only debug messages.
                     if let Err(error) = self.mount_and_watch() {
                         tracing::debug!(%error, "cannot mount yet");
                     }
@@ -257,7 +258,7 @@ impl Watchdog {
 
 impl Drop for Watchdog {
     fn drop(&mut self) {
-        // Nothing is mounted any more, so it has nothing to do.
+        // Nothing is mounted any more, so the watchdog is no longer needed.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

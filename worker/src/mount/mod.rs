@@ -1,9 +1,9 @@
 //! A read-only file system that shows the inputs of jobs under their names, and any stored file under its id.
 //!
 //! While the file system is mounted, every process that accesses it waits for an answer from this worker. If the worker
-//! is killed or stopped, a watchdog process (`crate::watch`) unmounts it. A keeper thread sends the watchdog a heartbeat
-//! each second, and mounts again if another process has unmounted the file system. Threads of the worker never access
-//! paths below the mount, since they could wait for themselves.
+//! is killed or stopped, a watchdog process (`crate::watch`) unmounts it. A keeper thread sends the watchdog a
+//! heartbeat each second, and mounts again if another process has unmounted the file system. Threads of the worker
+//! never access paths below the mount, since they could wait for themselves.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -37,8 +37,8 @@ pub use keeper::{MountError, MountSettings};
 pub use policy::AWAITED_SIZE_MAX;
 use session::Fuser;
 
-/// Withdrawn jobs that may be queued for the keeper. If the queue is full, a job's name stays in the kernel's cache
-/// until the job is published again.
+/// Number of withdrawn jobs that may be queued for the keeper. If the queue is full, a job's name stays in the kernel's
+/// cache until the job is published again.
 const WITHDRAWN_MAX: usize = 4096;
 
 /// The mounted file system. Dropping it unmounts.
@@ -76,7 +76,7 @@ impl Mount {
         (events == Ok(0)).then_some(mount.number)
     }
 
-    /// Checks all open files whose reads are not checked individually. `take_missed` returns the result.
+    /// Checks whether any open file has changed since it was opened. `take_missed` returns the affected jobs.
     pub fn check_open_files(&self) {
         self.server.check_open_files();
     }
@@ -92,8 +92,8 @@ impl Mount {
         self.server.counts()
     }
 
-    /// Shows the inputs of a job as files of the user `owner`, replacing earlier ones. Must not be called on the main loop or on a thread that
-    /// answers the kernel.
+    /// Shows the inputs of a job as files of the user `owner`, replacing earlier ones. Must not be called on the main
+    /// loop or on a thread that answers the kernel.
     pub fn publish(&self, job: JobId, owner: u32, inputs: Vec<PublishedInput>) -> Result<(), PathTaken> {
         self.server.inodes_mut().withdraw(job);
         keeper::invalidate_job(&self.current, job);
@@ -103,7 +103,7 @@ impl Mount {
     /// Removes a job from the mount. Returns immediately.
     pub fn withdraw(&self, job: JobId) {
         let files = self.server.inodes_mut().withdraw(job);
-        // If the queue is full, the kernel keeps a name that leads nowhere.
+        // If the queue is full, the kernel keeps a stale name in its cache.
         if let Some((withdrawn, _)) = &*lock(&self.keeper) {
             let _ = withdrawn.try_send(Withdrawn { job, files });
         }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::mount::UnmountFlags;
 use wire::NodeId;
 
-/// Limit on stacked mounts; more would be a mistake.
+/// Maximum number of stacked mounts to remove. More than this would indicate a bug.
 const STACKED_MAX: usize = 100;
 
 /// A mount of a worker.
@@ -23,7 +23,7 @@ pub struct WorkerMount {
     pub connection: u32,
 }
 
-/// Returns the source of a node's mount in one boot, as listed by the kernel.
+/// Returns the source name under which the kernel lists the mount of this node and boot.
 pub fn source(node: NodeId, boot: impl std::fmt::Display) -> String {
     format!("{}{boot}", prefix(node))
 }
@@ -103,7 +103,7 @@ fn parse(mounts: &[u8]) -> Vec<WorkerMount> {
     mounts.split(|byte| *byte == b'\n').rev().filter_map(line).collect()
 }
 
-/// The kernel writes spaces and some other characters as octal escapes.
+/// Decodes the octal escapes that the kernel writes for spaces and some other characters.
 fn unescape(field: &[u8]) -> Vec<u8> {
     let mut plain = Vec::with_capacity(field.len());
     let mut rest = field;

@@ -11,7 +11,7 @@ use wire::limit::MIB;
 
 /// Files up to this size are opened in cached mode: opening them for passthrough takes longer than reading them.
 pub const SMALL_SIZE_MAX: u64 = 64 * 1024;
-/// Opening a file up to this size waits until it is fetched completely, so that it can use passthrough.
+/// Opening a file up to this size waits until the whole file is fetched, so that passthrough can be used.
 pub const AWAITED_SIZE_MAX: u64 = 8 * MIB as u64;
 
 /// The properties of a file that determine its open mode.
@@ -141,7 +141,7 @@ mod tests {
     }
 
     proptest! {
-        /// Models the kernel's rule, as observed.
+        /// Checks the rule that the kernel was observed to enforce.
         #[test]
         fn a_file_is_never_open_in_both_modes(
             steps in prop::collection::vec((0..4u8, any::<bool>(), 0..2 * AWAITED_SIZE_MAX), 0..200)

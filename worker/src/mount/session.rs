@@ -31,8 +31,8 @@ const TTL: Duration = Duration::from_secs(365 * 86_400);
 const THREADS: usize = 3;
 /// Maximum number of background requests, such as readahead.
 const BACKGROUND_MAX: u16 = 64;
-/// Maximum depth of stacked file systems for passthrough: the cache directory must not be on another stacked file
-/// system.
+/// Maximum stacking depth of file systems for passthrough. With 1, the cache directory must not be on a stacked file
+/// system such as an overlay.
 const STACK_DEPTH: u32 = 1;
 
 /// The `fuser` implementation of the kernel interface.
@@ -132,7 +132,7 @@ impl Filesystem for FuseHandler {
         let is_supported = config.add_capabilities(InitFlags::FUSE_PASSTHROUGH).is_ok()
             && config.set_max_stack_depth(STACK_DEPTH).is_ok();
         self.server.allows_passthrough.store(is_supported, Ordering::Relaxed);
-        // Other limits work too.
+        // If the kernel rejects these limits, its defaults work too.
         let _ = config.set_max_background(BACKGROUND_MAX);
         let _ = config.set_max_write(MIB as u32);
         Ok(())
@@ -225,7 +225,7 @@ impl Filesystem for FuseHandler {
 /// A mounted connection. Its threads run until it is unmounted.
 pub(super) struct FuseConnection {
     session: BackgroundSession,
-    /// Polls with an error once the kernel has closed the connection.
+    /// `poll` reports an error on this descriptor once the kernel has closed the connection.
     device: OwnedFd,
 }
 
@@ -257,12 +257,12 @@ impl FuseConnection {
         self.session.guard.is_finished()
     }
 
-    /// Returns a descriptor that polls with an error once the kernel has closed the connection.
+    /// Returns a descriptor on which `poll` reports an error once the kernel has closed the connection.
     pub(super) fn device(&self) -> io::Result<OwnedFd> {
         self.device.try_clone()
     }
 
-    /// Returns a handle for invalidating names, for use by any thread that does not answer the kernel.
+    /// Returns a handle for invalidating names. Threads that answer the kernel must not use it.
     pub(super) fn name_invalidator(&self) -> NameInvalidator {
         NameInvalidator(self.session.notifier())
     }

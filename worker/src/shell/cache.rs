@@ -17,7 +17,7 @@ use crate::supply::FileCache;
 
 /// Bytes to evict at once when the disk is full.
 const EVICT_SIZE_MIN: u64 = 64 * MIB as u64;
-/// How often opening a file is retried if it was changed meanwhile.
+/// Number of times that opening a file is tried if the file keeps changing.
 const OPEN_TRIES_MAX: u32 = 4;
 
 /// A content store whose files other processes may change.
@@ -69,7 +69,7 @@ impl Cache {
         }
     }
 
-    /// Seals a newly committed file that has no hard links yet.
+    /// Verifies a newly committed file and adds it to the quota, as fetching does.
     #[cfg(test)]
     pub(super) fn seal(&self, file: FileId) -> Result<(), StoreError> {
         let stat = self.store.stat(file)?;
@@ -102,8 +102,8 @@ impl Cache {
         self.evict(&mut needs);
     }
 
-    /// Calls `place` to read the file. Returns false if the file changed during the call: its result must then be
-    /// discarded.
+    /// Calls `place` with the path of the cached file. Returns false if the file is missing or may have changed. The
+    /// caller must then discard whatever `place` read.
     fn place(&self, file: FileId, place: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<bool> {
         let known = self.store.length(file).and_then(|length| self.store.cached(file, None, length));
         let Some(cached) = known.ok().or_else(|| self.store.borrowed(file)) else { return Ok(false) };
@@ -382,7 +382,7 @@ mod tests {
         }
         assert_eq!((cache.holds(whole, None), cache.store.size_on_disk(part.file)), (false, 2 << 20));
         fetch_large(&cache, 2);
-        assert_eq!(cache.store.size_on_disk(part.file), 0, "and it goes like any other");
+        assert_eq!(cache.store.size_on_disk(part.file), 0, "a partial file is evicted like any other");
     }
 
     #[test]

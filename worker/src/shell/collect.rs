@@ -1,7 +1,8 @@
 //! Collects the outputs of a run from its slot.
 //!
-//! Output files are moved to the outbox by renaming, so that the slot's next program can start before they are uploaded.
-//! Small standard output is read into memory instead. A run without output costs a few checks and no change on disk.
+//! Output files are renamed into the outbox, where they wait for their upload, so that the slot's next program can
+//! start at once. Short standard output and error are read into memory instead. A run without output costs a few checks
+//! and no change on disk.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -29,8 +30,8 @@ pub(super) fn collect(
     may_read: bool,
     directory: &Directory,
 ) -> Option<RunOutputs> {
-    // A program may have removed permissions that an ordinary user needs to read the outputs. If they cannot be restored,
-    // reading the outputs fails, and that is reported.
+    // The program may have removed permissions that a worker without root needs to read the outputs. An error is
+    // ignored here, because reading the outputs then fails and reports it.
     if !is_untouched {
         let _ = restore_mode(&slot.join("zg"), 0o755);
     }
@@ -60,8 +61,9 @@ pub(super) fn collect(
     (!outputs.is_empty()).then_some(outputs)
 }
 
-/// Collects a running program's output since its last save, under the number `save`. The files stay in place: if the
-/// run ends before they are read, the save is dropped.
+/// Collects the outputs that a running program has written so far, using `save` as their run number. Unchanged streams
+/// are skipped unless output files are saved too. The files stay in place: if the run ends before they are read, the
+/// save is dropped.
 pub(super) fn collect_so_far(
     slot: &Path,
     current: &mut CurrentRun,
@@ -176,8 +178,8 @@ impl Collector<'_> {
         Ok(!self.is_untouched && directory_state(&self.slot.join("zg").join(name))? == DirState::Filled)
     }
 
-    /// Takes a file of the slot: `None` if it is empty or not a regular file, its bytes if it is small, otherwise the file
-    /// itself.
+    /// Takes a file from the slot. A small file is read into memory, and a larger one is moved to the outbox. Returns
+    /// `None` if the file is empty or not a regular file.
     fn take_file(&mut self, name: &str) -> io::Result<Option<Piece>> {
         let from = self.slot.join(name);
         let length = metadata(&from)?.filter(|file| file.is_file()).map_or(0, |file| file.len());
@@ -198,8 +200,8 @@ impl Collector<'_> {
         Ok(to)
     }
 
-    /// Takes the working directory; an empty one if a program has put a link in its place, which must not be followed
-    /// outside of the sandbox.
+    /// Moves the working directory to the outbox. If the program has replaced it with a link, an empty directory is
+    /// used instead, because the link must not be followed outside the sandbox.
     fn take_work(&mut self) -> io::Result<PathBuf> {
         if matches!(directory_state(&self.slot.join("zg/work"))?, DirState::Empty | DirState::Filled) {
             return self.take_directory("work");
@@ -209,7 +211,8 @@ impl Collector<'_> {
         Ok(to)
     }
 
-    /// Takes the files that a containerized run wrote to `directory`; an empty directory if there are none.
+    /// Moves the files that a container wrote to `directory` to the outbox. Creates an empty directory if there are
+    /// none.
     fn take_container_changes(&mut self, directory: &Path) -> io::Result<PathBuf> {
         let to = self.outbox()?.join("work");
         match container::changes(self.slot, directory) {

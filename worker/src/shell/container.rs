@@ -40,8 +40,8 @@ const OWN: [&str; 4] = ["zg", "zg/out", "zg/work", "zg/tmp"];
 
 /// The runtime that is used without a Docker Engine.
 const RUNTIME: &str = "crun";
-/// Arguments of the runtime. It runs in the container's directory and sees no control groups, since the slot has its
-/// own.
+/// Arguments for crun, which runs in the container's directory. Its control group support is disabled, because the slot
+/// already has a group.
 const RUNTIME_ARGUMENTS: [&CStr; 7] =
     [c"crun", c"--cgroup-manager=disabled", c"--root=state", c"--log=log", c"run", c"--bundle=.", c"chunk"];
 /// The runtime's state of a running container.
@@ -90,10 +90,10 @@ impl Images {
         Self { runtime, directory, free_bytes_min, entries: Mutex::default() }
     }
 
-    /// Unpacks the image unless it is here, and keeps it until the job is released.
+    /// Unpacks the image unless it is already unpacked, and keeps it until the job is released.
     ///
-    /// An unusable image, and any image on a worker without a container runtime, is also recorded: the job's chunks
-    /// then fail with the reason. An error is a problem of this machine, and may be temporary.
+    /// If the image is unusable or this worker has no container runtime, this succeeds and records the reason, with
+    /// which the job's chunks then fail. An error means a problem with this machine, which may be temporary.
     pub(super) fn fetch(
         &self,
         job: JobId,
@@ -134,7 +134,8 @@ impl Images {
             let is_needed = !entry.jobs.is_empty() || Arc::strong_count(&entry.unpacked) > 1;
             if !is_needed && let Ok(ContainerRuntime::Docker(engine)) = &self.runtime {
                 let (engine, file) = (engine.clone(), file.to_string());
-                // In the background, since it takes time. The next start of the worker removes what is left.
+                // Remove it in the background, because that takes time. If it fails, the worker removes the image at
+                // its next start.
                 thread::spawn(move || {
                     engine.forget(&file).inspect_err(|why| tracing::warn!(why, "cannot remove an image"))
                 });
@@ -163,7 +164,7 @@ impl Images {
         let new = path.with_extension("new");
         let in_directory = |error: io::Error| format!("{}: {error}", new.display());
         remove_tree(&new).map_err(in_directory)?;
-        // Both stagers may be unpacking images while programs write files.
+        // Use at most half of the free space: the other stager may be unpacking too, and programs write files.
         let room = free_bytes(&self.directory).saturating_sub(self.free_bytes_min) / 2;
         let limits = UnpackLimits { bytes_max: LIMITS.bytes_max.min(room), ..LIMITS };
         let unpacked = match image::unpack(archive, &new, limits) {
@@ -254,7 +255,7 @@ impl UnpackedImage {
             return Err("the image has no command of its own: specify one".into());
         }
         let working_directory = c_text(&start.directory)?;
-        // The container has the rights of the job's account. The runtime itself needs those of the worker.
+        // The container runs as the user of the job's account, but the runtime itself runs as the worker's user.
         let user = match start.user_id {
             0 => image.user.clone(),
             uid => User { uid, gid: start.group_id, groups: Vec::new(), home: image.user.home.clone() },
@@ -319,7 +320,8 @@ impl UnpackedImage {
         }
     }
 
-    /// Returns the command that runs these words in the container of a slot. `start` has its standard streams.
+    /// Returns the command that runs `words` inside the slot's running container. The standard streams are taken from
+    /// `start`.
     pub(super) fn join(
         &self,
         start: StartProgram,
@@ -369,7 +371,7 @@ impl UnpackedImage {
         matches!(self.runtime, Ok(ContainerRuntime::Docker(_)))
     }
 
-    /// Returns a function that finds the main process of the container in a slot, if it runs.
+    /// Returns a function that finds the main process of the slot's container, if the container is running.
     pub(super) fn process_finder(&self, slot: &Path) -> Box<dyn Fn() -> Option<u32> + Send> {
         match &self.runtime {
             Ok(ContainerRuntime::Docker(engine)) => {
@@ -386,7 +388,7 @@ impl UnpackedImage {
         }
     }
 
-    /// Removes a container that the engine may still run for this slot, whose process has died.
+    /// Removes the slot's container from the Docker Engine, where it may still run after the slot process has died.
     pub(super) fn remove_container(&self, slot: &Path) -> Result<(), String> {
         match &self.runtime {
             Ok(ContainerRuntime::Docker(engine)) => engine::remove(&engine.socket, &engine.container(&slot_name(slot))),
@@ -411,8 +413,8 @@ impl UnpackedImage {
     }
 }
 
-/// The settings for an additional process in the container at `at`: those of the main program, with these arguments and
-/// one more variable.
+/// Returns crun's settings for an additional process in the container at `at`. They are copied from the main program,
+/// with `words` as the arguments and one more environment variable.
 fn beside(at: &Path, words: &[CString], variable: &CStr, has_terminal: bool) -> io::Result<Vec<u8>> {
     let mut settings: Value = serde_json::from_slice(&fs::read(at.join(SETTINGS))?)?;
     let mut process = settings["process"].take();
@@ -424,7 +426,7 @@ fn beside(at: &Path, words: &[CString], variable: &CStr, has_terminal: bool) -> 
     Ok(serde_json::to_vec(&process)?)
 }
 
-/// Name of the slot for a container of the engine.
+/// Returns the slot's number as text, for naming its container in the Docker Engine.
 fn slot_name(slot: &Path) -> String {
     slot.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
@@ -454,11 +456,11 @@ fn reset(at: &Path) -> io::Result<()> {
     // A killed runtime leaves its state, and the next run would find the container's name in use.
     remove_tree(&at.join(STATE))?;
     let upper = at.join("upper");
-    // An empty directory may still have a changed owner or attributes.
+    // Recreate the directory even though it is empty: the run may have changed its owner or attributes.
     fs::remove_dir(&upper)?;
     fs::create_dir(&upper)?;
-    // The kernel marks volatile overlays as possibly incomplete and refuses to mount them again. Nothing was written
-    // to this one.
+    // The kernel marks a volatile overlay as possibly incomplete and refuses to mount it again. Nothing was written to
+    // this overlay, so the mark can be removed.
     let mark = at.join("work/work/incompat/volatile");
     fs::remove_file(mark.join("dirty"))?;
     fs::remove_dir(mark)?;
@@ -469,7 +471,7 @@ fn reset(at: &Path) -> io::Result<()> {
 impl ContainerRuntime {
     /// Finds the container runtime. The error says why jobs with an image cannot run here.
     pub(super) fn find(docker_socket: Option<&Path>, node: NodeId) -> Result<Self, String> {
-        // The slot's directories must be given to the container's user.
+        // Only root can make the container's user the owner of the slot's directories.
         if !rustix::process::geteuid().is_root() {
             return Err("this worker runs no containers: it must run as root".into());
         }

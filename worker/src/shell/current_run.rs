@@ -21,7 +21,7 @@ pub(super) struct CurrentRun {
     pub(super) port: Option<Port>,
     /// The reason why the program could not be started.
     pub(super) not_started: Option<String>,
-    /// Appended to its standard error.
+    /// A message to append to the program's standard error.
     pub(super) note: Option<String>,
     /// Failed attempts to start it because the machine lacked resources.
     pub(super) tries: u32,
@@ -29,17 +29,17 @@ pub(super) struct CurrentRun {
     pub(super) overfull: Option<String>,
     /// True once its program has started: from then on the spool files contain its output.
     pub(super) has_started: bool,
-    /// Number of the mount that its inputs are in.
+    /// Which mount has its inputs; see `Mount::current`.
     pub(super) mount: Option<u64>,
     /// Number of times that the start was postponed because there was no mount.
     pub(super) mount_tries: u32,
     /// The sandbox level of the program.
     pub(super) level: SandboxLevel,
-    /// The CPUs that it may use; none = all.
+    /// The CPUs that it may use; empty = all.
     pub(super) cpus: Vec<u32>,
     /// Lengths of the standard output and error that were last saved, in bytes.
     pub(super) saved: (u64, u64),
-    /// The number of the save that is being uploaded, with these lengths.
+    /// The number of the save that is being uploaded, and the stream lengths that it covers.
     pub(super) saving: Option<(u64, (u64, u64))>,
     /// True once the run is written to the slot's `RunRecord`.
     pub(super) is_recorded: bool,

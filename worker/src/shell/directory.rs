@@ -4,23 +4,24 @@
 //! NODE  BOOT  LOCK            identity of the worker
 //! cache/                      input files (a content store)
 //! jobs/<uuid>/bin/            a job's program
-//! jobs/<uuid>/files/          its inputs where they are not mounted; laid out as in the mount (`mount/inodes.rs`)
+//! jobs/<uuid>/files/          its inputs, if they are not mounted; laid out as in the mount (`mount/inodes.rs`)
 //! images/<file>/rootfs        an unpacked container image, shared by all jobs that use it
 //! points/                     empty mount points for containers
-//! slot/<n>/zg/                what the current run sees as /zg: work, out, tmp, the empty directories in and bin, and
-//!                             its error file; reused
+//! slot/<n>/zg/                the current run's /zg: work/, out/, tmp/, the mount points in/, bin/ and prev/, and
+//!                             the error file; reused by the next run
 //! slot/<n>/overlay/           used by the kernel while inputs are shown there
 //! slot/<n>/container/         changes that a containerized run makes to its image, and the runtime's settings
 //! slot/<n>/spool/             standard output and error of the run
 //! slot/<n>/run                the run in the slot; see `left.rs`
 //! volumes/<id>/               a volume of a reservation; see `volumes.rs`
 //! outbox/<run>/               outputs that are not confirmed yet
+//! previous/<run>/             files left by earlier attempts of the run's chunk
 //! left/                       the directory `slot` of the worker's earlier process, until its outputs are collected
 //! trash/<n>                   files to be deleted
 //! ```
 //!
-//! Only the identity, the cache, the volumes and the outputs of interrupted runs survive a restart. Everything else is deleted at the
-//! next start.
+//! Only the identity, the cache, the volumes and the outputs of interrupted runs survive a restart. Everything else is
+//! deleted at the next start.
 
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
@@ -63,7 +64,7 @@ impl Directory {
             fs::create_dir(directory.mount_points().join(name))?;
         }
         fs::create_dir_all(directory.volumes())?;
-        // Root in a container could leave setuid programs there.
+        // Keep other users out: a program that runs as root in a container could leave setuid programs there.
         for private in ["volumes", "slot", "outbox", "previous", "trash"] {
             fs::set_permissions(directory.root.join(private), Permissions::from_mode(0o700))?;
         }
@@ -82,7 +83,8 @@ impl Directory {
         self.root.join("jobs").join(job.to_string())
     }
 
-    /// Directory with the job's input files. The worker itself never accesses it, since it may be on its own mount.
+    /// Directory with the job's input files. The worker must not access it, because it may be on the worker's own
+    /// mount.
     pub(super) fn files(&self, job: JobId) -> PathBuf {
         let mounted = self.mount.as_ref().map(|mount| mount.join("job").join(job.to_string()));
         mounted.unwrap_or_else(|| self.staged_files(job))
@@ -141,16 +143,16 @@ impl Directory {
     }
 }
 
-/// Returns the place of an input below `Directory::files`. Inputs appear in the working directory, except for those that
-/// a client has put below `.zg`: the program, standard input and the image.
+/// Returns the path of an input relative to `Directory::files`. Inputs appear in the working directory, except for
+/// those that the client has put below `.zg`: the program, standard input and the image.
 pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
     if path.starts_with(b".zg/") { path.to_vec() } else { [b"zg/work/", path].concat() }
 }
 
-/// Directory entries visited to estimate the size of a tree. A tree with more entries is large in any case.
+/// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is large anyway.
 const HELD_ENTRIES_MAX: usize = 100_000;
 
-/// Estimates the disk space of a directory tree, in bytes. Each hard link of a file counts for its share.
+/// Estimates the disk space of a directory tree, in bytes. The size of a file is divided among its hard links.
 pub(super) fn held_by_tree(path: &Path) -> u64 {
     let mut held = 0;
     let mut waiting = vec![path.to_owned()];

@@ -15,8 +15,8 @@ use globset::{GlobBuilder, GlobMatcher};
 const DEPTH_MAX: usize = 256;
 
 /// Returns the relative paths under `directory` that match `pattern`, sorted. If a directory matches, its contents are
-/// not listed. A pattern that leaves `directory` matches nothing. Links in `directory` are ignored if `inputs` returns
-/// true for their name: they show inputs.
+/// not listed. A pattern that leaves `directory` matches nothing. Symbolic links directly in `directory` are skipped if
+/// `inputs` returns true for their name, because they point to inputs.
 pub(super) fn find(
     directory: &Path,
     pattern: &[u8],
@@ -87,7 +87,7 @@ impl Search<'_> {
     }
 }
 
-/// True if this is how an overlay records that an input was deleted.
+/// True for a whiteout: the special file with which an overlay records that an input was deleted.
 pub(super) fn is_deleted_input(metadata: &fs::Metadata) -> bool {
     metadata.file_type().is_char_device() && metadata.rdev() == 0
 }

@@ -1,4 +1,4 @@
-//! Writes input trees to disk from the cache, where inputs are not mounted.
+//! Copies input trees from the cache to a directory. Used when inputs are not mounted.
 //!
 //! Files get the modification times stored in the tree, because programs compare them: Python recompiles a module if
 //! its source does not have the recorded time.
@@ -48,7 +48,7 @@ impl<B: FnMut(FileId, Option<Hash>) -> Result<(), String>> CacheReader<'_, B> {
         let read = self.open(file, hash)?.take(size_max + 1).read_to_end(&mut bytes);
         read.map_err(|error| format!("{file}: {error}"))?;
         if bytes.len() as u64 > size_max {
-            return Err(format!("{file}: it has more than {size_max} bytes"));
+            return Err(format!("{file}: the file is larger than {size_max} bytes"));
         }
         Ok(bytes)
     }
@@ -75,8 +75,8 @@ impl<B: FnMut(FileId, Option<Hash>) -> Result<(), String>> WriteTree for CacheRe
     }
 
     fn write_piece(&mut self, bytes: &[u8], entry: &Entry, path: &Path) -> Result<(), String> {
-        // A program that is being started inherits a copy of the open descriptor, which would prevent execution of
-        // this file.
+        // A process forked meanwhile would inherit the open file, and a file that is open for writing cannot be
+        // executed.
         let _gate = entry.is_executable().then(|| lock(self.gate));
         write_entry(bytes, entry, path).map_err(|error| self.failed(path, error))
     }

@@ -1,8 +1,8 @@
 //! Mounts inputs, and detects runs that may have read wrong data.
 //!
-//! The mount may refuse a read or be unmounted while programs run, and the kernel reads some files without asking the
-//! worker. Therefore, when a run ends, the shell first checks whether the run may have missed an input or read wrong
-//! data.
+//! A read from the mount can fail, the mount can disappear while programs run, and the kernel reads some files
+//! directly, without the worker's checks. Therefore, when a run ends, the shell first checks whether the run may have
+//! missed an input or read wrong data.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,8 @@
 //! Runs interrupted by the death of the worker. After a restart, the worker collects their outputs from the slots.
 //!
-//! `slot/<n>/run` names the run of a slot. It is written about once a second, so that short runs cost nothing. The file
-//! is read only after a restart. A power failure may lose it, along with the program's latest output.
+//! `slot/<n>/run` identifies the run in a slot. New runs are recorded only about once a second, so most short runs
+//! cause no write. The file is read only after a restart. A power failure may lose it, along with the program's latest
+//! output.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,7 +32,7 @@ impl RunRecord {
 
     pub(super) fn set(&self, run: &ChunkRun, started_at: WallTime) -> io::Result<()> {
         let JobSpec { outputs, output_size_max, keep, cwd, .. } = &run.job.spec;
-        // Outputs in a directory of the machine are still there.
+        // If the job has its own working directory on the machine, its outputs stay there and need not be collected.
         let outputs = if cwd.is_empty() { outputs.clone() } else { Vec::new() };
         let spec = JobSpec { outputs, output_size_max: *output_size_max, keep: *keep, ..JobSpec::default() };
         let mut to = Writer::new();
@@ -40,13 +41,13 @@ impl RunRecord {
         self.0.write_all_at(&to.bytes, 0)
     }
 
-    /// To be called when the outputs of the run are collected.
+    /// Marks the slot as having no run. Called when the run's outputs are collected.
     pub(super) fn clear(&self) -> io::Result<()> {
         self.0.write_all_at(&[0], 0)
     }
 }
 
-/// Reads the file of a slot. `None` = it had no run.
+/// Reads the run record of a slot. Returns `None` if the slot had no run.
 fn read(slot: &Path, number: u64) -> Result<Option<(ChunkRun, WallTime)>, DecodeError> {
     let bytes = fs::read(slot.join("run")).unwrap_or_default();
     let from = &mut Reader::new(&bytes);
@@ -72,7 +73,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(ChunkRun, WallTime)>, Decode
     Ok(Some((ChunkRun { id: number, job, chunk, attempt, memory, inputs, has_previous, user, node }, started_at)))
 }
 
-/// Collects the outputs of all runs that the earlier process of this worker left. They are numbered from 1 on.
+/// Collects the outputs of all runs that the earlier process of this worker left. The runs are numbered from 1.
 pub(super) fn collect_left(directory: &Directory, now: WallTime) -> Vec<(LeftRun, RunOutputs)> {
     let mut found = Vec::new();
     for slot in fs::read_dir(directory.left()).into_iter().flatten().flatten().map(|entry| entry.path()) {

@@ -28,7 +28,7 @@ pub(super) struct MasterQuestion {
 /// Unanswered queries, by number.
 pub(super) type OpenQuestions = BTreeMap<u64, AnswerSender>;
 
-/// The sending end of a helper thread. Its methods wait until the masters have answered.
+/// The handle through which a helper thread sends queries. Its methods wait until the masters have answered.
 #[derive(Clone)]
 pub(super) struct MasterQueries {
     questions: Outbox<MasterQuestion>,
@@ -65,15 +65,15 @@ impl MasterQueries {
         records.pop().ok_or_else(|| format!("no job {job}"))
     }
 
-    /// `None` if the record of the chunk is in a segment.
+    /// Returns the record of a chunk, or `None` if it has been archived to a segment on storage.
     pub(super) fn chunk(&self, job: JobId, chunk: u32) -> Result<Option<ChunkRecord>, String> {
         let query = Query { after: chunk.into(), limit: 1, ..Self::about(Subject::Chunks, job) };
         let (mut records, _) = self.ask(query, ChunkRecord::decode)?;
         Ok(records.pop().filter(|record| record.chunk == chunk))
     }
 
-    /// The segments of a job, starting with the one that contains this chunk. The query also makes the masters store
-    /// missing segments.
+    /// Returns the segments (archived chunk records) of a job, starting with the one that contains chunk `first`. The
+    /// query also makes the masters write any segments that are still missing.
     pub(super) fn segments(&self, job: JobId, first: u32) -> Result<Vec<SegmentRecord>, String> {
         let mut segments = Vec::new();
         let mut query = Query { flags: QUERY_SEAL, after: first.into(), ..Self::about(Subject::Segments, job) };
@@ -115,5 +115,5 @@ impl Shell {
     }
 }
 
-/// The receiving end of the main loop.
+/// The channel on which the main loop receives queries.
 pub(super) type QuestionInbox = Inbox<MasterQuestion>;

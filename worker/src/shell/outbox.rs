@@ -51,19 +51,19 @@ pub(super) struct RunOutputs {
     pub(super) run: ChunkRun,
     pub(super) stdout: Vec<Piece>,
     pub(super) stderr: Vec<Piece>,
-    /// The former output directory.
+    /// The run's output directory, normally after it was moved to the outbox.
     pub(super) out: Option<PathBuf>,
-    /// The former working directory, or another directory that contains the declared outputs.
+    /// The moved working directory, or another directory that contains the declared outputs.
     pub(super) work: Option<PathBuf>,
     /// Directory of the job's inputs. Links among the outputs may point there.
     pub(super) inputs: PathBuf,
     /// True if the program succeeded. Otherwise, declared outputs may be missing.
     pub(super) is_success: bool,
-    /// Paths hidden from the program, which `work` may contain.
+    /// Paths below `work` that were hidden from the program and must not be collected.
     pub(super) hidden: Vec<PathBuf>,
     /// The run's outbox directory, if it exists.
     pub(super) directory: PathBuf,
-    /// The path of `/zg` for a program without a sandbox.
+    /// The directory that a program without a sandbox uses in place of `/zg`.
     pub(super) slot: PathBuf,
     /// Set if not all outputs could be collected.
     pub(super) failure: Option<String>,
@@ -306,7 +306,7 @@ impl RunOutputs {
         Ok(())
     }
 
-    /// Copies a file that may still change to the outbox, without its holes. The copy has the name `number`.
+    /// Copies a file that may still change to the outbox, skipping its holes. The copy is named after `number`.
     fn copy(&self, output: &mut FoundOutput, number: usize) -> io::Result<()> {
         let copies = self.directory.join("copies");
         fs::create_dir_all(&copies)?;
@@ -351,8 +351,8 @@ impl RunOutputs {
         Ok(())
     }
 
-    /// Returns the current path of a link's target, since the run's directories were moved after it ended. `None` if
-    /// the target is outside them.
+    /// Returns where a link's target is now that the run's directories have been moved to the outbox. Returns `None`
+    /// for an absolute target outside these directories and the inputs.
     fn target(&self, link: &Path, target: &[u8]) -> Option<PathBuf> {
         let target = Path::new(OsStr::from_bytes(target));
         // Without a sandbox, programs see the slot's real path.
@@ -368,7 +368,7 @@ impl RunOutputs {
         }
     }
 
-    /// Follows a chain of links to its end. Returns only inputs and files that the program may have written.
+    /// Follows a chain of links. Returns `None` unless it ends at an input or at a file of the run.
     fn follow(&self, mut path: PathBuf) -> Option<PathBuf> {
         for _ in 0..LINKS_MAX {
             if fs::symlink_metadata(&path).is_err()
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_stays_if_its_target_is_kept_and_becomes_the_file_otherwise() {
+    fn a_link_is_replaced_by_its_target_unless_the_target_is_kept_too() {
         let dir = tempfile::tempdir().expect("a directory");
         let (work, inputs) = (dir.path().join("work"), dir.path().join("inputs"));
         fs::create_dir_all(work.join("sub")).expect("created");
@@ -619,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_declared_output_the_others_are_kept_and_the_chunk_fails() {
+    fn a_missing_declared_output_fails_the_chunk_but_the_others_are_kept() {
         let dir = tempfile::tempdir().expect("a directory");
         fs::write(dir.path().join("x.bam"), "made").expect("written");
         let mut outputs = run_outputs(dir.path(), &["x.bai", "x.bam"]);
@@ -651,7 +651,7 @@ mod tests {
         fs::write(deepest.join("file"), "kept").expect("written");
         outputs.out = Some(out);
         assert!(pack(&outputs, 10_000).1.ends_with(b"outkept"));
-        // Even an empty directory counts, since it is not read.
+        // One more level is refused even if it is empty, because it is never read.
         fs::create_dir(deepest.join("d")).expect("created");
         let refusal = format!("outzg: the outputs are nested more than {DEPTH_MAX} directories deep\n");
         let (bundle, bytes, is_refused) = pack(&outputs, 10_000);

@@ -22,7 +22,8 @@ const PATH_SIZE_MAX: usize = libc::PATH_MAX as usize;
 /// Maximum nesting of output directories. A program may nest thousands, which would overflow the stack.
 pub(super) const DEPTH_MAX: usize = 256;
 
-/// Files with fewer bytes of holes, or with more holes, are stored with their zeros.
+/// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes and there are at most `HOLES_MAX` of them.
+/// Other files are stored with their zeros.
 const HOLES_SIZE_MIN: u64 = 1 << 20;
 const HOLES_MAX: usize = 1000;
 
@@ -59,8 +60,9 @@ impl Outputs {
                 None if output.entry.kind == EntryKind::Directory => {}
                 _ => {
                     let name = bytes_text(name);
-                    self.notes
-                        .push(format!("'{name}' in the working directory is not kept: $ZG_OUTPUT_DIR has one too"));
+                    self.notes.push(format!(
+                        "'{name}' in the working directory is not kept: $ZG_OUTPUT_DIR has the same name"
+                    ));
                 }
             }
         }
@@ -76,7 +78,7 @@ impl Outputs {
     }
 
     pub(super) fn add(&mut self, path: &Path, name: Vec<u8>) -> io::Result<()> {
-        // More would be rejected anyway, and a program may leave millions.
+        // Stop once a limit is exceeded: the outputs are rejected anyway, and a program may leave millions of files.
         if self.outputs.len() > OUTPUTS_MAX || self.is_too_deep {
             return Ok(());
         }
@@ -142,7 +144,7 @@ impl Outputs {
         Ok(())
     }
 
-    /// Returns the limit that these outputs exceed, if any. `others` is the number of bytes already used.
+    /// Describes the limit that these outputs exceed, if any. `others` is the number of bytes already used.
     pub(super) fn excess(&self, others: u64, size_max: u64) -> Option<String> {
         let length = self.length + others;
         if self.is_too_deep {

@@ -19,7 +19,7 @@ use super::user::{HOME, NAME, UnixUser};
 use crate::core::JobDetails;
 use crate::slot::{SLOT, StartProgram, c_string};
 
-/// Variables that programs inherit from the worker, with defaults for those that it does not have.
+/// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
 const INHERITED: &[(&str, &str)] = &[("PATH", "/usr/local/bin:/usr/bin:/bin"), ("HOME", "/"), ("LANG", "C.UTF-8")];
 
 /// `argv[0]` of a program without a name.
@@ -35,7 +35,7 @@ pub(super) struct ChunkRun {
     pub(super) attempt: u32,
     /// Memory limit in bytes; 0 = none.
     pub(super) memory: u64,
-    /// The id under which its inputs are shown: that of the job, unless the chunk has inputs of its own.
+    /// The id under which the run's inputs are published. This is the job's id, unless each chunk has its own inputs.
     pub(super) inputs: JobId,
     /// True if `Directory::previous` has files of earlier attempts.
     pub(super) has_previous: bool,
@@ -51,7 +51,7 @@ impl ChunkRun {
         self.job.spec.array.number(self.chunk)
     }
 
-    /// The name in the working directory that belongs to an input, if programs see it there.
+    /// Returns the first component of an input's path in the working directory, or `None` if it does not appear there.
     fn input_name(&self, position: usize) -> Option<Vec<u8>> {
         let JobDetails { spec, inputs, .. } = &*self.job;
         if [spec.program_input, spec.image_input].contains(&Some(position as u32)) {
@@ -173,15 +173,15 @@ impl BaseEnvironment {
             cpus_milli: spec.cpus_milli,
             ..StartProgram::default()
         };
-        // Without a sandbox, links show the inputs in the working directory. A Docker Engine needs them too, because it
-        // cannot mount the slot's overlay.
+        // Without a sandbox there is no overlay, so the inputs are linked into the working directory. The same goes for
+        // a Docker Engine, which cannot mount the slot's overlay.
         let has_engine = image.is_some_and(UnpackedImage::has_engine);
         if run.has_inputs() && (has_engine || !slot.has_sandbox && image.is_none()) {
             let from = if has_engine { Path::new("/zg/in").to_owned() } else { files.join("zg/work") };
             let link = |name: Vec<u8>| {
                 let name = OsStr::from_bytes(&name);
                 match symlink(from.join(name), slot.path.join("zg/work").join(name)) {
-                    // An earlier start of this run has failed.
+                    // The link is left from an earlier, failed start of this run.
                     Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
                     linked => linked,
                 }
@@ -203,8 +203,8 @@ impl BaseEnvironment {
         Ok(start)
     }
 
-    /// Returns the session command for this run, with the same files, variables and rights as its program. `slot` holds
-    /// the slot's directory and whether programs see it as `/zg`.
+    /// Returns the start command for a session (`zg job shell`), with the same files, variables and rights as the run's
+    /// program. `slot` is the slot's directory and whether programs see it as `/zg`.
     pub(super) fn join(
         &self,
         run: &ChunkRun,
@@ -244,7 +244,7 @@ impl BaseEnvironment {
         // Containers do not inherit variables of this machine.
         let inherited = image.map_or(&self.inherited, |image| &image.variables);
         inherited.iter().for_each(|(name, value)| variables.set(name, value));
-        // The user's directory on this machine does not exist in a container.
+        // The user's home directory on this machine does not exist in a container.
         let home = run.user.as_ref().map(|user| if image.is_some() { HOME } else { &user.home });
         home.into_iter().for_each(|home| variables.set(b"HOME", home));
         if run.user.is_some() {
@@ -275,7 +275,7 @@ impl BaseEnvironment {
             ("ZG_SUBMIT_DIR", spec.submit_dir.clone()),
             ("OMP_NUM_THREADS", (cpus / 1000).max(1).to_string().into()),
             ("TMPDIR", path(&tmp)),
-            // Without it, shells would print the real path: /zg/tmp instead of /tmp.
+            // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
             ("PWD", path(&working_directory(run, zg, image)?)),
         ];
         let is_set_by_job = |name: &str| spec.environment.iter().any(|(key, _)| key == name.as_bytes());

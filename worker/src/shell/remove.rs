@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// How often deletion is repeated if another process adds or removes entries meanwhile.
+/// Number of times that deletion is tried if another process keeps adding entries.
 const REMOVE_PASSES_MAX: u32 = 8;
 
 /// Deletes a file or directory tree, even if its permissions forbid it. Succeeds if nothing exists at `path`.
@@ -104,11 +104,11 @@ pub(super) fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
     }
 }
 
-/// Renames a file or directory. A directory without write permission gets it first, because moving a directory changes
+/// Renames a file or directory. Adds write permission to a directory if necessary, because moving a directory changes
 /// its `..` entry.
 pub(super) fn move_away(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
-        // Not for a link: its target would be changed.
+        // Only for directories: on a symbolic link, `set_permissions` would change the target.
         Err(error) if error.kind() == ErrorKind::PermissionDenied && metadata(from)?.is_some_and(|it| it.is_dir()) => {
             fs::set_permissions(from, Permissions::from_mode(0o700))?;
             fs::rename(from, to)
@@ -132,13 +132,13 @@ mod tests {
         }
         remove_tree(&tree).expect("removed");
         assert!(!tree.exists());
-        remove_tree(&tree).expect("it is ignore_missing");
+        remove_tree(&tree).expect("a missing tree is not an error");
     }
 
     /// Creates a chain of nested directories too deep for any path or recursive function.
     fn make_chain(root: &Path, depth: usize) {
         fs::create_dir(root).expect("created");
-        // It grows at the top, so that every path stays short: the chain is moved into a new directory each time.
+        // Grow the chain at the top by moving it into a new directory each time, so that every path stays short.
         fs::create_dir(root.join("chain")).expect("created");
         for _ in 0..depth {
             fs::create_dir(root.join("next")).expect("created");

@@ -16,7 +16,7 @@ use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{Placed, StoredReader, compose, outputs_of, restore};
 
-/// Interval of polling the masters until they have stored the records of an array.
+/// Interval at which the masters are polled until they have archived the chunk records of an array.
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
 
 impl Stager {
@@ -95,7 +95,7 @@ impl Stager {
         Ok(InputFile::of_tree(compose(&outputs, &reader)?, place_of(&wanted.to)))
     }
 
-    /// The record of a chunk that is in a segment.
+    /// Reads the record of an archived chunk from its segment on storage.
     fn archived(&self, masters: &MasterQueries, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, String> {
         let segments = masters.segments(job.job, chunk)?;
         let segment = segments.into_iter().find(|segment| segment.range.contains(chunk));
@@ -107,7 +107,7 @@ impl Stager {
         record.ok_or_else(|| format!("the record of chunk {chunk} is missing"))
     }
 
-    /// All results of an array. They are listed when a program accesses them.
+    /// Returns an input with all results of an array. They are listed only when a program accesses them.
     fn array_results(&self, masters: &MasterQueries, job: &JobRecord, to: &[u8]) -> Result<InputFile, String> {
         loop {
             let (id, array) = (job.job, job.array.clone());
@@ -132,7 +132,7 @@ impl InputFile {
         Self { address, hash, file_length, path, is_executable: false, is_tree: false, tree }
     }
 
-    /// A tree that is not stored.
+    /// A tree that exists only in memory.
     fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
         let file = FileId::of(hash_bytes(&bytes));
         Self { is_tree: true, tree: Some(bytes), ..Self::new(FileAddress { file, piece: None }, path) }

@@ -18,15 +18,15 @@ use super::{Pending, Shell, ShellError};
 use crate::core::{Parcel, RunEnd, SlotIndex, Take, Usage};
 use crate::slot::{ENGINE_AWAY, SLOT, SlotEvent, SlotReport, StartError};
 
-/// Memory for small unconfirmed outputs, in bytes. Beyond it they stay on disk.
+/// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
 const OUTBOX_MEMORY_MAX: usize = 64 << 20;
 
-/// Retries if the machine lacks resources to start a program. With doubling pauses they take 3 s.
+/// Number of retries if the machine lacks resources to start a program. The pauses double, and total 3 s.
 const TRIES_MAX: u32 = 5;
 const TRY_PAUSE: Duration = Duration::from_millis(100);
-/// Retries while the Docker Engine is not available, for example during its upgrade. They take more than a minute.
+/// Number of retries while the Docker Engine is unavailable, for example during an upgrade. They span over a minute.
 const ENGINE_TRIES_MAX: u32 = 25;
-/// Retries while the mount is missing, which is recreated within about a second. They take 30 s.
+/// Number of retries while the mount is missing. They span 30 s; the mount normally returns within a second.
 const MOUNT_TRIES_MAX: u32 = 300;
 /// How long a run waits for its files.
 const FILES_WAIT: Duration = Duration::from_secs(3_600);
@@ -46,7 +46,7 @@ pub(super) enum Retry {
 impl Shell {
     pub(super) fn start(&mut self, index: SlotIndex, run: ChunkRun) {
         let slot = self.slots.open(index, &self.directory);
-        // Never start it without its image: the command would run directly on this machine.
+        // Never start a run without its image: the command would run directly on this machine.
         let image = run.job.spec.image_input.map(|position| {
             self.images.at(run.job.inputs[position as usize]).expect("the image of a staged job is unpacked")
         });
@@ -336,7 +336,7 @@ impl Shell {
         self.clean(index, run, is_kept);
     }
 
-    /// Uploads a running program's outputs so far under the number `save`.
+    /// Uploads the outputs that a running program has written so far, using `save` as their run number.
     pub(super) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
         let slot = self.slots.at(index);
         let current = slot.current.as_mut().expect("only a run in a slot is saved");
@@ -347,7 +347,7 @@ impl Shell {
         self.uploader.push(outputs);
     }
 
-    /// Notes which saves are stored, so that only changes are saved again.
+    /// Records which saves are stored, so that unchanged streams are not saved again.
     pub(super) fn on_uploaded(&mut self, parcels: &[Parcel]) {
         for parcel in parcels.iter().filter(|parcel| parcel.bundle.is_some()) {
             self.slots.on_saved(parcel.run);

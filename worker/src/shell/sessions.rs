@@ -56,7 +56,8 @@ struct ShellSession {
     input: Option<File>,
     /// Standard output and error, or the terminal.
     outputs: Vec<SessionOutput>,
-    /// The program's end of the terminal. Held until the program has opened it, or the terminal would count as closed.
+    /// The command's end of the terminal. Kept open until the command has opened it too, because the terminal would
+    /// otherwise appear closed.
     other: Option<OwnedFd>,
     /// Named pipes that the program has not opened yet.
     pipes: NamedPipes,
@@ -90,7 +91,8 @@ impl Shell {
     ) -> Vec<u8> {
         let node = answer.worker_uuid;
         let is_new = !self.sessions.by_number.contains_key(&request.session);
-        // An unknown session without this flag means that the worker has restarted or the session has timed out.
+        // Only a session's first request has this flag. Any other request for an unknown session means that the worker
+        // has restarted or the session has timed out.
         let may_start = request.flags & SESSION_STARTS != 0;
         if !self.slots.is_running(slot, run) || (is_new && !may_start) {
             return OutputRead { request: answer.request, ..OutputRead::DEFAULT }.frame(node, b"");
@@ -287,7 +289,8 @@ impl ShellSession {
                 Ok(_) | Err(_) => return,
             }
         }
-        // A pipe that no process has open loses its content. The input of a terminal ends when it is hung up.
+        // Close the pipe only after the command has opened it, or its content would be lost. A terminal (which has a
+        // size) is not closed here: its input ends when it is hung up.
         if is_end && self.has_started && self.size == (0, 0) {
             self.input = None;
         }
@@ -331,7 +334,7 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    /// A session whose program copies its input to its output.
+    /// Runs `cat` in a session with this input, and returns its output.
     fn copy(input: &[u8]) -> Vec<u8> {
         let first = ReadOutput { session: 1, ..ReadOutput::DEFAULT };
         let (mut sessions, now) = (Sessions::default(), Instant(0));

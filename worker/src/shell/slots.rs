@@ -32,9 +32,9 @@ use crate::directory_state::{Snapshot, is_untouched};
 use crate::lock;
 use crate::slot::{Groups, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string};
 
-/// Maximum consecutive deaths of a slot process before it is ready for a run. The worker then exits, because this
-/// machine cannot run anything, and other workers get its chunks. Deaths during a run do not count, or a single bad job
-/// would stop one worker after another.
+/// Number of times in a row that a slot process may die before it is ready. After that the worker exits, because this
+/// machine cannot run anything, and other workers get its chunks. Deaths during a run do not count: otherwise a single
+/// bad job would stop one worker after another.
 const DEATHS_MAX: u32 = 5;
 /// Slots handled per `epoll_wait` call.
 const READY_MAX: usize = 64;
@@ -58,7 +58,7 @@ pub(super) struct Slot {
     owner: Option<u32>,
     /// Consecutive deaths of its process before it was ready for a run.
     deaths: u32,
-    /// Number of the mount that its process sees, if a run has needed it.
+    /// Which mount its process sees (see `Mount::current`). `None` if no run has needed one.
     mount: Option<u64>,
     /// Number of times that the worker has changed the directory that programs see as `/zg`.
     pub(super) changes: u64,
@@ -72,8 +72,8 @@ pub(super) struct Slot {
 pub(super) struct SlotPool {
     epoll: OwnedFd,
     slots: BTreeMap<SlotIndex, Slot>,
-    /// Locked while a program file is written and while a slot process is started. A child that is just being started
-    /// has a copy of every open file, and a file that is open for writing cannot be executed.
+    /// Locked while a program file is written and while a slot process is started. Between fork and exec, a child holds
+    /// a copy of every open descriptor, and a file that is open for writing cannot be executed.
     gate: Arc<Mutex<()>>,
     /// Files and directories that programs in a sandbox must not see.
     hidden: Vec<CString>,
@@ -159,7 +159,7 @@ impl SlotPool {
         }
     }
 
-    /// Records the runs that have started since the last call. Runs that have already ended are never written.
+    /// Writes a `RunRecord` for each run that has started since the last call and is still running.
     pub(super) fn record_runs(&mut self, now: WallTime) {
         self.slots.values_mut().for_each(|slot| slot.record(now));
     }
@@ -169,8 +169,8 @@ impl SlotPool {
         self.slots.values().any(|slot| slot.current.is_some())
     }
 
-    /// Returns the slot whose run uses the most disk space, and the number of bytes. Returns `None` while such a run is
-    /// being killed.
+    /// Returns the slot whose run uses the most disk space, and the number of bytes. Returns `None` while a run is
+    /// being killed for filling the disk.
     pub(super) fn fullest(&self) -> Option<(SlotIndex, u64)> {
         let busy = || self.slots.iter().filter_map(|(index, slot)| Some((*index, slot, slot.current.as_ref()?)));
         if busy().any(|(_, _, current)| current.overfull.is_some()) {
@@ -179,9 +179,9 @@ impl SlotPool {
         busy().map(|(index, slot, _)| (index, slot.held_bytes())).max_by_key(|(_, held)| *held)
     }
 
-    /// Prepares the slot for a program at this sandbox level: cleans its directories and starts its process. `mount` is the
-    /// number of the mount with the program's inputs, if it has any. A slot process sees only those mounts that existed
-    /// when it was started.
+    /// Prepares the slot for a program at this sandbox level: cleans its directories and starts its process. `mount` is
+    /// the number of the mount with the program's inputs, if it has any. A slot process sees only those mounts that
+    /// existed when it was started.
     pub(super) fn make_ready(
         &mut self,
         index: SlotIndex,
@@ -239,7 +239,7 @@ impl SlotPool {
         Ok(is_started)
     }
 
-    /// Waits for writability only while commands are queued for the link.
+    /// Updates the epoll entry of a link, so that it reports writability only while commands are queued.
     fn update_epoll(&self, index: SlotIndex) -> io::Result<()> {
         let Some(link) = &self.slots[&index].link else { return Ok(()) };
         let write = if link.wants_write() { epoll::EventFlags::OUT } else { epoll::EventFlags::empty() };
@@ -287,7 +287,7 @@ fn c_path(path: &Path) -> io::Result<CString> {
 
 impl Drop for SlotPool {
     fn drop(&mut self) {
-        // Close all links before the first is dropped, since dropping waits for the slot process.
+        // Close all links first, so that the slot processes exit in parallel. Dropping a link waits for its process.
         self.slots.values().filter_map(|slot| slot.link.as_ref()).for_each(SlotLink::close);
     }
 }
@@ -413,7 +413,8 @@ impl Slot {
         }
         for name in ["stdout", "stderr"] {
             let path = spool.join(name);
-            // A special file would make the next run fail or hang, and the slot may stay unused for a long time.
+            // Remove special files, which would make the next run fail or hang. Remove large files too, because the
+            // slot may stay unused for a long time.
             if metadata(&path)?.is_some_and(|file| !file.is_file() || file.len() > READ_SIZE_MAX) {
                 sweeper.discard(&path)?;
             }

@@ -1,4 +1,4 @@
-//! Fetches a job's program, inputs and container image on helper threads before its first chunk starts.
+//! Staging: fetches a job's program, inputs and container image on helper threads before its first chunk starts.
 //!
 //! Inputs are stored in the cache, which verifies them, and the mount shows them from there. Without a mount, they are
 //! copied to the job's directory.
@@ -39,12 +39,12 @@ use crate::supply::Supplier;
 
 /// Threads that stage jobs. One slow input must not delay all other jobs.
 pub(super) const JOB_STAGERS: usize = 2;
-/// Threads that prepare the files of single runs, which occupy their slots meanwhile.
+/// Threads that prepare the files of individual runs. Each run occupies its slot while it waits.
 pub(super) const RUN_STAGERS: usize = 4;
 /// Jobs that may wait for a stager. The core keeps no more jobs than that.
 const ORDERS_MAX: usize = crate::core::JOBS_MAX;
-/// Total size of the inputs that are fetched before the job's first chunk starts, in bytes. Larger ones are fetched
-/// while it runs.
+/// Maximum total size of the inputs that are fetched before the job's first chunk starts, in bytes. The rest is fetched
+/// while the job runs.
 const AWAITED_TOTAL_MAX: u64 = 64 * MIB as u64;
 /// An order to the stager threads.
 pub(super) enum StageOrder {
@@ -78,7 +78,7 @@ pub(super) struct StagingContext {
     pub(super) masters: Option<MasterQueries>,
     /// False if no master will ever report storage nodes.
     pub(super) may_learn_storage: bool,
-    /// False if programs run on the machine itself.
+    /// False if the worker's settings disable the sandbox.
     pub(super) has_sandbox: bool,
     pub(super) timeout: Duration,
     /// With less free space, the disk counts as full.
@@ -118,7 +118,7 @@ impl StagingContext {
 /// One stager thread.
 pub(super) struct Stager {
     pub(super) context: StagingContext,
-    /// The id under which the files are pinned: that of the job, or that of a run's own inputs.
+    /// The id under which files are pinned in the cache: the job's id, or `ChunkRun::inputs` for a run's own inputs.
     pub(super) job: JobId,
 }
 
@@ -132,7 +132,7 @@ pub(super) struct InputFile {
     pub(super) path: Vec<u8>,
     pub(super) is_executable: bool,
     pub(super) is_tree: bool,
-    /// The tree, if it is not stored.
+    /// The encoded tree, if it exists only in memory.
     pub(super) tree: Option<Vec<u8>>,
 }
 
@@ -178,7 +178,7 @@ impl Stager {
         }))
     }
 
-    /// Shows the inputs of a job, or of one of its chunks, under the id `self.job`.
+    /// Makes the inputs of a job, or of one of its chunks, available under the id `self.job`.
     fn show_inputs(&self, job: &JobDetails, chunk: Option<u32>) -> Result<(), String> {
         let mut files = self.input_files(job);
         files.extend(self.result_files(job, chunk)?);
@@ -204,7 +204,8 @@ impl Stager {
         owner_of_inputs(job, if is_separated { SandboxLevel::Full } else { SandboxLevel::None })
     }
 
-    /// Shows the inputs in the mount. Small ones are complete afterwards; larger ones are fetched when they are read.
+    /// Publishes the inputs in the mount. Waits until small ones are fetched; larger ones are fetched when they are
+    /// read.
     fn publish(&self, job: &JobDetails, files: Vec<InputFile>, mount: &Mount) -> Result<(), String> {
         let mut awaited = 0;
         let mut is_awaited = Vec::with_capacity(files.len());
@@ -248,7 +249,7 @@ impl Stager {
             }
             return Ok(InputKind::Tree(Arc::new(tree)));
         }
-        // Fail now if no storage node has the file, and not when it is read.
+        // If no storage node has the file, fail now rather than when a program reads it.
         let need = if is_awaited { NeededData::Whole } else { NeededData::Length };
         let file_length = self.fetch(file, hash, input.file_length, need)?;
         let (offset, length) = piece.unwrap_or((0, file_length));
@@ -272,14 +273,14 @@ impl Stager {
             Some(input) => InputFile {
                 address: FileAddress { file: *file, piece: input.piece },
                 hash: (!input.hash.is_nil()).then_some(input.hash),
-                // A client that does not know the hash does not know the length either.
+                // The length is valid only if the client also supplied the hash.
                 file_length: (!input.hash.is_nil()).then_some(input.file_length),
                 path: place_of(&input.path),
                 is_executable: input.executable,
                 is_tree: input.is_tree,
                 tree: None,
             },
-            // A request in the short form (see doc/by-hand.md) contains no names.
+            // A request in the original protocol (see doc/by-hand.md) has no file names.
             None => {
                 let address = FileAddress { file: *file, piece: None };
                 InputFile::new(address, place_of(file.to_string().as_bytes()))
@@ -327,7 +328,7 @@ impl Stager {
         is_executable: bool,
         write: impl FnOnce(&mut File) -> io::Result<()>,
     ) -> io::Result<()> {
-        // A program that is being started would inherit the open file, and a file that is open for writing cannot be
+        // A process forked meanwhile would inherit the open file, and a file that is open for writing cannot be
         // executed.
         let _gate = is_executable.then(|| lock(&self.context.gate));
         let mut file = File::create_new(path)?;
@@ -423,7 +424,7 @@ impl Stager {
         Ok(())
     }
 
-    /// Writes an output as the program left it.
+    /// Restores an output file with its original holes, mode and modification time.
     fn write_output(&self, entry: &OutputEntry, place: Option<FileAddress>, path: &Path) -> Result<(), String> {
         let failed = |error: io::Error| error.to_string();
         let mut to = File::create_new(path).map_err(failed)?;
@@ -469,7 +470,7 @@ impl Stager {
         })
     }
 
-    /// Writes the program that came with the request or is an input, under its own name.
+    /// Writes the job's program file under its original name. Its bytes come from the request or from an input.
     fn write_program(&self, job: &JobDetails) -> Result<(), String> {
         let position = job.spec.program_input.map(|position| position as usize);
         let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.get(at)?)));
@@ -487,7 +488,8 @@ impl Stager {
         self.fetch_whole(file, hash)?;
         let (offset, length) = input.piece.unwrap_or((0, u64::MAX));
         let copy = || {
-            // A program never runs from the mount: a process that waits for its first page cannot be killed.
+            // Copy the program instead of running it from the mount: a process cannot be killed while it waits for its
+            // first page.
             let mut cached = self.context.cache.open(file, hash)?;
             cached.seek(SeekFrom::Start(offset))?;
             self.write_file(&path, true, |to| io::copy(&mut cached.take(length), to).map(drop))

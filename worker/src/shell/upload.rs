@@ -4,8 +4,8 @@
 //! file.
 //!
 //! If storage is full, large outputs wait while smaller ones are uploaded. Waiting outputs are dropped, and their chunk
-//! fails, if this worker's disk is almost full too or is shared with the storage node: the outputs may then occupy the
-//! very space that is missing.
+//! fails, if this worker's disk is almost full too or is shared with the storage node. On a shared disk, the waiting
+//! outputs may occupy the space that storage needs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,7 +37,7 @@ const CLASS_RESULT: u8 = 1;
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like `PUT_TIMEOUT`, if there are other storage nodes to try.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a storage node that made no progress is tried last.
+/// How long a storage node is a last resort after an upload to it has failed.
 const REST: Duration = Duration::from_secs(10);
 /// Maximum number of retries if content changes after it was hashed.
 const CHANGES_MAX: u32 = 3;
@@ -45,8 +45,8 @@ const CHANGES_MAX: u32 = 3;
 const ROUND_PAUSE: Duration = Duration::from_millis(500);
 /// Pause before retrying outputs that storage had no room for.
 const FULL_PAUSE: Duration = Duration::from_secs(2);
-/// Number of such attempts if the outputs may occupy the missing space. Other outputs are confirmed and deleted
-/// meanwhile.
+/// Number of attempts before such outputs are dropped, if `OutboxDisk::may_occupy_space` is true. In the meantime,
+/// other outputs are confirmed and deleted, which frees space.
 const FULL_TRIES_MAX: u32 = 4;
 
 /// Outputs that were uploaded.
@@ -73,13 +73,13 @@ pub(super) struct Uploader {
 #[derive(Debug, Clone)]
 pub(super) struct OutboxDisk {
     pub(super) root: PathBuf,
-    /// With less free space the disk counts as almost full, in bytes.
+    /// The disk counts as almost full if fewer bytes than this are free.
     pub(super) free_bytes_min: u64,
 }
 
 impl OutboxDisk {
-    /// Returns true if outputs on this disk may occupy the space that these storage nodes lack, or if this disk is
-    /// almost full too.
+    /// Returns true if waiting outputs cannot be kept for long: this disk is almost full, or is shared with one of
+    /// these storage nodes.
     fn may_occupy_space(&self, nodes: &[HolderAddress]) -> bool {
         let device = |path: &str| fs::metadata(path).map(|metadata| metadata.dev()).ok();
         let own = fs::metadata(&self.root).map(|metadata| metadata.dev()).ok();
@@ -162,7 +162,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// Uploads a running program's outputs so far. If that fails, the next save includes them.
+    /// Uploads the outputs that a running program has written so far. If that fails, the next save includes them.
     fn save(&mut self, outputs: &RunOutputs) -> Result<(), ()> {
         let run = outputs.run.id;
         let size = outputs.out.as_ref().map_or(0, |out| held_by_tree(out));
@@ -218,7 +218,7 @@ impl Uploader {
         self.done.send(uploaded).map_err(drop)
     }
 
-    /// Uploads the remaining part of a run's outputs, if possible.
+    /// Uploads the streams of a run whose complete outputs could not be stored.
     fn upload_rest(&mut self, run: u64, rest: PackedOutputs) -> Uploaded {
         let mut file = ResultFile::default();
         file.add_packed(run, rest);

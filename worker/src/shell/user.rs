@@ -14,9 +14,9 @@ use wire::{SandboxLevel, bytes_text};
 
 use crate::core::JobDetails;
 
-/// Home directory of users that exist only in the cluster: the private one of the run.
+/// Home directory of users that exist only in the cluster. It is the run's private `/tmp`.
 pub(super) const HOME: &[u8] = b"/tmp";
-/// The value of `USER` for these users. Without it, programs would fail to find a name in the user database.
+/// The value of `USER` for these users. Without it, programs would look for a name in the user database and fail.
 pub(super) const NAME: &[u8] = b"ziggurat";
 /// Size of the buffer for an entry of the user database.
 const ENTRY_SIZE: usize = 16 * 1024;

@@ -1,8 +1,9 @@
 //! Volumes of reservations: directories of limited size that containers share, and that outlive them.
 //!
-//! `volumes/<reservation>-<workload>/` has a file with a file system of the reserved size (`disk`), its mount point (`data`), and
-//! a file that names the end of the reservation and the jobs of its containers (`users`). The volume is deleted when the
-//! reservation has ended, which cancels its containers.
+//! `volumes/<reservation>-<workload>/` contains a file system image of the reserved size (`disk`), its mount point
+//! (`data`), and a file with the end time of the reservation and the jobs that use the volume (`users`). The volume is
+//! deleted when the end time has passed or one of these jobs is canceled, which happens when the reservation ends
+//! early.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -30,7 +31,7 @@ pub(super) fn mount_point(directory: &Directory, service: &Service, volume: &Vol
     directory.volumes().join(format!("{}-{}", service.reservation, volume.workload)).join("data")
 }
 
-/// Makes and mounts the volumes of a container.
+/// Creates and mounts the volumes of a container.
 pub(super) fn provide(directory: &Directory, job: JobId, service: &Service) -> Result<(), String> {
     for volume in &service.volumes {
         let at = mount_point(directory, service, volume);
@@ -106,7 +107,8 @@ pub(super) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
         let mut lines = users.lines();
         let is_over =
             lines.next().and_then(|until| until.parse().ok()).is_some_and(|until| WallTime(until) < clock.wall());
-        // A container may end by itself before its reservation. Without an answer, the volume stays.
+        // A container may exit before its reservation ends, so only a canceled job counts. If the query fails, the
+        // volume is kept.
         let is_canceled = |job: JobId| masters.job(job).is_ok_and(|job| job.state == JobState::Canceled);
         is_over || lines.filter_map(|job| job.parse().ok()).any(is_canceled)
     };
@@ -114,7 +116,8 @@ pub(super) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
         loop {
             for volume in list(&directory).filter(|volume| has_ended(volume)) {
                 let _ = unmount(volume.join("data"), UnmountFlags::DETACH);
-                // Containers that started meanwhile see a copy of the mount, which would keep the disk space.
+                // Truncate the image: containers started since it was mounted hold a copy of the mount, which would
+                // keep its disk space in use.
                 let _ = File::options().write(true).open(volume.join("disk")).and_then(|disk| disk.set_len(0));
                 match remove_tree(&volume) {
                     Ok(()) => tracing::info!(volume = %volume.display(), "deleted a volume that is no longer reserved"),

@@ -1,5 +1,5 @@
-//! Starts a container runtime with overlay file systems that no other process sees: the root of the container, which
-//! consists of its image and the program's changes, and the directory `/zg` of a job with inputs.
+//! Starts a container runtime with two overlay file systems that no other process sees. One is the container's root,
+//! which consists of its image and the program's changes. The other is `/zg`, and is needed only if the job has inputs.
 //!
 //! The new process mounts them in a mount namespace of its own before it executes the runtime. The kernel unmounts them
 //! when the last process in the namespace ends, even if the worker is killed.
@@ -17,13 +17,13 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Pid, WaitOptions, chdir, setpgid, waitpid};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
-/// Mount point of control groups, hidden from container runtimes. They would try to use the groups, and some refuse
-/// machines with both versions; the slot already has its own group.
+/// Mount point of control groups, hidden from container runtimes. The slot already has its own group. Runtimes would
+/// try to create others, and some refuse to run on machines that have both versions of control groups.
 const GROUPS: &CStr = c"/sys/fs/cgroup";
 
 const OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work";
-/// `volatile`, which older kernels do not know, avoids a sync of the whole disk at the end of each run. The files need
-/// not survive a crash.
+/// `volatile` avoids a sync of the whole disk at the end of each run; the files need not survive a crash. Older kernels
+/// do not support it.
 const VOLATILE_OPTIONS: &CStr = c"lowerdir=lower:points,upperdir=upper,workdir=work,volatile";
 
 /// Left by the overlay of the previous run; see `Sandbox::clear_overlay_mark`.
@@ -44,7 +44,7 @@ impl LaunchStep {
 /// Everything that the new process needs, prepared before the fork.
 pub(super) struct ContainerLaunch<'a> {
     pub(super) program: &'a CStr,
-    /// These two end in a null pointer.
+    /// `arguments` and `variables` both end in a null pointer.
     pub(super) arguments: &'a [*const c_char],
     pub(super) variables: &'a [*const c_char],
     pub(super) files: &'a [OwnedFd; 3],
@@ -59,7 +59,7 @@ impl ContainerLaunch<'_> {
     pub(super) fn start(&self) -> Result<pid_t, (LaunchStep, Errno)> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|errno| (LaunchStep::Isolate, errno))?;
         let inputs = (!self.inputs.is_empty()).then(|| inputs_options(self.inputs));
-        // SAFETY: the child calls only system calls, so it does not matter what the other thread was doing.
+        // SAFETY: the child makes only system calls, so it does not matter what the other thread was doing.
         let pid = unsafe { libc::fork() };
         if pid < 0 {
             return Err((LaunchStep::Isolate, last_errno()));

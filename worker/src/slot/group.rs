@@ -1,4 +1,4 @@
-//! Control groups, which limit the memory, the CPU time and the number of a slot's processes, and find all of them.
+//! Control groups. They limit a slot's memory, CPU time and number of processes, and list all of its processes.
 //!
 //! The worker creates one group per slot below its own group (`zg-NODE/SLOT`). The slot process enters it first, and
 //! every process that it starts inherits the membership. The only cost per run is writing a changed limit. A slot
@@ -77,7 +77,7 @@ impl Groups {
         Ok(groups)
     }
 
-    /// Without groups, programs run without these limits.
+    /// Returns an empty set of groups, for running programs without control groups.
     pub fn none() -> Groups {
         Groups(Vec::new())
     }
@@ -137,7 +137,7 @@ impl Drop for Groups {
 }
 
 impl ParentGroup {
-    /// Enables the controller for child groups, which version 1 always does.
+    /// Enables the controller for child groups. Does nothing in version 1, where it is always enabled.
     fn enable(&mut self, base: &Path, controller: &'static str) -> io::Result<()> {
         if !is_version_2(base) {
             return Ok(());
@@ -201,8 +201,8 @@ impl Group {
     pub(super) fn leave(&self) {
         for directory in &self.0 {
             let Some(parent) = directory.parent() else { continue };
-            // If the worker has moved to its own subgroup, processes cannot enter the groups above; otherwise that
-            // subgroup does not exist.
+            // Try both destinations. If the worker has moved to its own subgroup, the groups above it accept no
+            // processes. If it has not, that subgroup does not exist.
             let mut outside =
                 [Some(parent.join(WORKER_GROUP)), parent.parent().map(Path::to_owned)].into_iter().flatten();
             if outside.any(|outside| enter(&outside).is_ok()) {
@@ -274,7 +274,7 @@ impl CpuTime {
 /// The memory controller of a slot's group. Its files stay open, so that a check takes only a microsecond.
 #[derive(Debug)]
 pub(super) struct Memory {
-    /// In the order in which limits can be lowered.
+    /// The limit files, in the order in which they must be written to lower the limit.
     limits: Vec<fs::File>,
     unlimited: &'static str,
     /// Peak usage; writing to it resets it.
@@ -312,7 +312,7 @@ impl Memory {
     /// Sets the memory limit of the group in bytes; 0 for none.
     pub(super) fn limit(&mut self, bytes: u64) -> io::Result<()> {
         if bytes > 0 {
-            // Some kernels cannot reset it, and report the peak since the group was created.
+            // Reset the peak. Some kernels cannot do that, and report the peak since the group was created.
             self.peak.iter().for_each(|peak| drop(write(peak, "0")));
         }
         if self.limit.replace(bytes) == Some(bytes) {
@@ -358,8 +358,9 @@ impl OomScore {
         Some(OomScore { file: fs::File::options().write(true).open(path).ok()?, own })
     }
 
-    /// Starts a process with the highest priority for being killed. The score is inherited, so this process raises
-    /// its own and restores it afterwards. Lowering the score of the slot process instead would require a privilege.
+    /// Calls `start` so that the new process is the first one killed when memory runs out. Children inherit the OOM
+    /// score, so this process raises its own score and restores it afterwards. Lowering the score of the slot process
+    /// instead would require a privilege.
     pub(super) fn start_first_victim<T>(this: Option<&OomScore>, start: impl FnOnce() -> T) -> T {
         let Some(oom_score) = this else { return start() };
         let _ = write(&oom_score.file, "1000");

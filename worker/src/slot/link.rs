@@ -1,7 +1,8 @@
 //! The worker's end of the link to a slot process: starts the process, sends commands, and receives reports.
 //!
-//! Only `recv` and dropping the link block. An event loop waits for [`SlotLink::as_fd`] to be readable (and writable
-//! while [`SlotLink::wants_write`]), then calls [`SlotLink::try_recv`] until it returns `None`.
+//! Sending and receiving do not block, except in `recv` and `wait_until_ready` and while the process is cleaned up
+//! after its death or when the link is dropped. An event loop waits for [`SlotLink::as_fd`] to be readable (and
+//! writable while [`SlotLink::wants_write`]), then calls [`SlotLink::try_recv`] until it returns `None`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsStr;
@@ -29,10 +30,11 @@ use crate::core::RunEnd;
 /// The running executable, even after its file has been replaced by a newer version.
 pub const WORKER_EXECUTABLE: &str = "/proc/self/exe";
 
-/// How long a slot process may take to exit after its link is closed. Longer than it waits for killed processes.
+/// How long a slot process may take to exit after its link is closed. This is longer than the time that the slot
+/// process itself waits for killed processes.
 const LEAVE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Bytes per read: several reports.
+/// Size of the read buffer in bytes, enough for several reports.
 const READ_SIZE: usize = 1024;
 
 /// An event from a slot.
@@ -211,7 +213,7 @@ impl SlotLink {
                 SlotReport::Started { .. } | SlotReport::Joined { .. } => (),
                 SlotReport::Exited { run, end, .. } => {
                     self.unfinished.remove(run);
-                    // The kill is reported here and must not be reported again by `Died`.
+                    // Reset the count of out-of-memory kills, so that a later `Died` does not report this one again.
                     if *end == RunEnd::OutOfMemory {
                         self.memory.as_mut().map(Memory::has_killed);
                     }
@@ -249,7 +251,7 @@ impl SlotLink {
     }
 
     fn send_if_unfinished(&mut self, run: u64, command: &SlotCommand) {
-        // The end of the run was reported while the caller sent the command.
+        // The run may have ended just before the caller sent this command.
         if !self.unfinished.contains(&run) {
             return;
         }
@@ -310,7 +312,7 @@ impl SlotLink {
         self.incoming.drain(..taken);
     }
 
-    /// Kills the slot process and all processes that it can no longer kill itself.
+    /// Kills the slot process and any processes that it has left behind.
     fn kill_rest(&mut self) -> ExitStatus {
         if self.level != SandboxLevel::None {
             // The kernel kills everything in the sandbox before the slot process can end.
@@ -321,7 +323,8 @@ impl SlotLink {
                 std::thread::sleep(Duration::from_millis(1));
             }
         }
-        // Fails only if it is dead already. Until it is reaped, no other process or session gets its id.
+        // Fails only if the process is already dead. Its id cannot be reused by a process or session until it is
+        // reaped.
         let _ = self.child.kill();
         match &self.group {
             Some(group) => group.kill(),

@@ -4,8 +4,8 @@
 //! one write. `/proc` is walked only if processes remain after the main process has ended; they are killed before the
 //! end is reported.
 //!
-//! If a mount does not respond, opening a file or starting a program hangs and no commands are read. The worker then
-//! aborts its mount, which it must do anyway to end any process that is stuck there.
+//! If the mount of the inputs does not respond, opening a file or starting a program hangs, and no commands are read.
+//! The worker then aborts the mount. It has to do that anyway to end the programs that are stuck on it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{CStr, CString, OsStr};
@@ -38,7 +38,8 @@ use super::spawn::{AsUser, EXIT_CODE_NOT_STARTABLE, Launcher, not_startable};
 use super::streams::{Overflow, Streams};
 use crate::core::{RunEnd, Usage};
 
-/// How long a `Started` report waits for the end of its run, so that a short run wakes the worker once and not twice.
+/// How long a `Started` report is delayed. If the run ends in that time, both reports are sent together and wake the
+/// worker only once.
 const STARTED_DELAY: Duration = Duration::from_millis(4);
 
 /// How long the output of a new run stays in its pipes, so that a short run's output is read only once, after it ends.
@@ -51,14 +52,15 @@ const KILL_TIME_MAX: Duration = Duration::from_secs(2);
 /// Interval of checking for remaining processes after a kill.
 const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Time limit of a sweeper command. Shorter than the worker's timeout for a slot process to exit.
+/// Time limit for `StartProgram::sweeper`. Shorter than the worker's timeout for a slot process to exit.
 const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
 
-/// Interval of checking whether a run with a memory limit has exceeded it. A killed process may not be a child of
-/// this one, and the rest of the run must not continue without it.
+/// Interval at which a run is checked for exceeding its memory limit. Polling is needed because the process that the
+/// kernel kills may not be a child of this one, and the rest of the run must not continue without it.
 const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Resource limits that programs inherit from this process. A program that runs as the same user can change them here.
+/// Resource limits that programs inherit from this process. A program that runs as the same user can change the limits
+/// of this process, and with them those of later programs.
 const LIMITS: [Resource; 16] = [
     Resource::Cpu,
     Resource::Fsize,
@@ -165,11 +167,12 @@ struct SlotProcess {
     sandbox: Sandbox,
     streams: Streams,
     all_cpus: CpuSet,
-    /// Blocks all signals but SIGCHLD. Active exactly while the loop waits, so that no end of a child is missed.
+    /// A signal mask that blocks everything but SIGCHLD. It is in effect only while the loop waits, so that no child's
+    /// exit is missed.
     waiting_mask: sigset_t,
     incoming: Vec<u8>,
     outgoing: Vec<u8>,
-    /// True if `outgoing` contains more than a `Started` report, which may wait.
+    /// True if `outgoing` must be sent at once. Only `Started` reports may be delayed.
     is_urgent: bool,
     inherited: Inherited,
     /// True if the last program ran as this process's user, and so could have changed its limits and CPU affinity.
@@ -229,7 +232,7 @@ impl SlotProcess {
         self.execute_received()?;
         self.start_next();
         loop {
-            // Reports that remain were delayed in the previous iteration.
+            // Any reports that are still queued were delayed in the previous iteration.
             let has_delayed = !self.outgoing.is_empty();
             let is_new = self.streams.are_unwatched();
             let checks_memory = self.running.as_ref().is_some_and(|running| running.memory_max > 0);
@@ -370,7 +373,7 @@ impl SlotProcess {
         ];
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         if start.user_id != 0 {
-            // A command opens its terminal itself.
+            // The command reopens its terminal, so its user must own it.
             let (user, group) = (Uid::from_raw(start.user_id), Gid::from_raw(start.group_id));
             rustix::fs::fchown(&files[0], Some(user), Some(group)).map_err(as_user)?;
         }
@@ -379,7 +382,7 @@ impl SlotProcess {
             launcher.launch(start, &files)
         };
         OomScore::start_first_victim(self.oom_score.as_ref(), launch).inspect_err(|error| {
-            // If the user is gone, the message is lost.
+            // If the client has disconnected, the message is lost.
             let _ = rustix::io::write(&files[2], format!("{}\n", error.message).as_bytes());
         })
     }
@@ -430,8 +433,8 @@ impl SlotProcess {
         if let Some(memory) = &mut self.memory
             && let Err(error) = memory.limit(start.memory)
         {
-            // Most likely the limit is below the current usage, for example by in-memory files of an earlier run, or
-            // too small to start anything.
+            // Most likely the limit is too small to start anything, or is below the current usage, which includes
+            // in-memory files left by an earlier run.
             let message = format!("cannot limit memory to {} bytes: {error}", start.memory);
             let errno = error.raw_os_error().unwrap_or_default();
             let error = StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno, message };
@@ -515,7 +518,7 @@ impl SlotProcess {
         let mut memory_peak_bytes = 0;
         if is_out_of_memory && let Some(memory) = &mut self.memory {
             memory_peak_bytes = memory.peak();
-            // In-memory files may fill the group, and the kernel would kill this process next.
+            // Lift the limit: in-memory files may still fill the group, and the kernel would kill this process next.
             if let Err(error) = memory.limit(0) {
                 eprintln!("zg-worker slot: cannot remove the memory limit: {error}");
             }

@@ -12,11 +12,12 @@ use std::path::Path;
 use libc::pid_t;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
-/// Maximum number of walks while the tree grows. Each walk stops all processes that it finds, so only a program that
-/// forks faster than this reaches the next one.
+/// Maximum number of walks over a growing process tree. Each walk stops all processes that it finds, so another walk is
+/// needed only if a program forks faster than it is stopped.
 const STOP_PASSES_MAX: u32 = 64;
 
-/// Limit on the distance between a process and its slot process. It also ends a walk over processes that come and go.
+/// Maximum number of ancestors to follow from a process. It also guarantees that the walk ends while processes come and
+/// go.
 const GENERATIONS_MAX: u32 = 10_000;
 
 /// Processes, each with the parent it was found under.
@@ -67,8 +68,8 @@ pub(super) fn deleted_open_bytes(root: pid_t, device: u64) -> u64 {
     held
 }
 
-/// Returns the memory that descendants of this process use, in bytes. Where it may be above `limit`, memory that several
-/// of them share counts once; otherwise this is a cheaper estimate that is never too low.
+/// Returns the memory that descendants of this process use, in bytes. The result is a cheap estimate that counts shared
+/// memory once per process. If the estimate exceeds `limit`, the exact usage is returned instead.
 pub(super) fn memory_bytes(limit: u64) -> u64 {
     let processes: Vec<pid_t> = descendants(own_pid()).into_keys().collect();
     // A process that has ended uses none.

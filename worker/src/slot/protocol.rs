@@ -7,9 +7,10 @@
 //! u32 length of what follows | u8 kind | u64 run | body
 //!   0 Open       u8 sandbox level | u32 hidden | u32 group | directory, hidden.., group.. (each string ends in a NUL;
 //!                the run is 0)
-//!   1 Start      u64 memory | u64 output_size_max | u64 changes | u8 host_tmp | u32 user_id | u32 group_id | u32 cpus_milli | u32 cpus | u32 arguments |
-//!                u32 variables | u32 sweeper | u32 cpu.. | program, directory, stdin, stdout, stderr, stdout_file,
-//!                stderr_file, inputs, program_directory, previous, container, arguments.., variables.., sweeper..
+//!   1 Start      u64 memory | u64 output_size_max | u64 changes | u8 host_tmp | u32 user_id | u32 group_id |
+//!                u32 cpus_milli | u32 cpus | u32 arguments | u32 variables | u32 sweeper | u32 cpu.. |
+//!                program, directory, stdin, stdout, stderr, stdout_file, stderr_file, inputs, program_directory,
+//!                previous, container, arguments.., variables.., sweeper..
 //!   2 Terminate  -
 //!   3 Kill       -
 //!   4 Join       u64 session | the body of Start
@@ -17,8 +18,8 @@
 //!   6 Signal     u8 signal | u8 1 = for the children of the program
 //!  16 Ready      - (the run is 0)
 //!  17 Started    u32 pid
-//!  18 Exited     u8 0 = exited, 1 = killed by a signal, 2 = out of memory, 3 = output too large | i32 exit code, signal or 0 | u64 cpu_us |
-//!                u64 rss_max_bytes | u64 duration_us | u64 memory_peak_bytes
+//!  18 Exited     u8 0 = exited, 1 = killed by a signal, 2 = out of memory, 3 = output too large |
+//!                i32 exit code, signal or 0 | u64 cpu_us | u64 rss_max_bytes | u64 duration_us | u64 memory_peak_bytes
 //!  19 Failed     i32 exit code | i32 errno | message (UTF-8, to the end)
 //!  20 Joined     u64 session | i32 exit code, or -1 while the command runs
 //! ```
@@ -38,8 +39,8 @@ pub const RUNS_MAX: usize = 4;
 /// Maximum length of the message in a `Failed` report, in bytes.
 pub const MESSAGE_SIZE_MAX: usize = 512;
 
-/// The `errno` of a start that failed because the Docker Engine is not available. It is likely to return, but not
-/// immediately.
+/// The `errno` reported if a start failed because the Docker Engine is unavailable. The engine is likely to come back,
+/// but not immediately.
 pub const ENGINE_AWAY: i32 = libc::EHOSTDOWN;
 
 /// Size of a frame's length field.
@@ -63,7 +64,7 @@ pub struct SlotSettings {
     pub group: Vec<CString>,
 }
 
-/// The command to start a program. Paths are those of the machine, unless a field is documented as seen by the program.
+/// The command to start a program. Paths are paths on the machine, unless a field says that the program sees them.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct StartProgram {
     /// Number of the run. A link reuses it only after the run was reported as failed.
@@ -86,7 +87,7 @@ pub struct StartProgram {
     pub stdout_file: CString,
     /// The same for standard error.
     pub stderr_file: CString,
-    /// A directory with the subdirectory `work`, whose content the program finds in its working directory; empty = none.
+    /// A directory whose subdirectory `work` has the inputs for the program's working directory; empty = none.
     pub inputs: CString,
     /// A directory that the program sees as `/zg/bin`; empty = none.
     pub program_directory: CString,
@@ -99,9 +100,9 @@ pub struct StartProgram {
     pub group_id: u32,
     /// Incremented whenever the worker changes the slot's directory.
     pub changes: u64,
-    /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and `root`. The program
-    /// starts in it and sees an overlay mounted at `root`: `lower` and `points` below its own changes, which go to
-    /// `upper`. Empty for other runs.
+    /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and `root`; otherwise
+    /// empty. The program (the container runtime) starts in this directory, with an overlay mounted at `root`. `lower`
+    /// and `points` are the read-only layers, and changes go to `upper`.
     pub container: CString,
     /// The `argv` of a command that removes the run's leftovers outside this slot, or empty. It runs after all
     /// processes of the run have ended, for whatever reason, and before the end is reported.
@@ -112,7 +113,7 @@ pub struct StartProgram {
     pub output_size_max: u64,
     /// Numbers of the CPUs that the program may use; empty = all.
     pub cpus: Vec<u32>,
-    /// Limit for the time that it may use on them, in thousandths of a CPU. Enforced by the slot's control group.
+    /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's control group.
     pub cpus_milli: u32,
 }
 
@@ -141,7 +142,7 @@ pub enum SlotCommand {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotReport {
     Ready,
-    /// The program has started. Sent together with the end of the run if that follows within a millisecond.
+    /// The program has started. If the run ends within a few milliseconds, this is sent together with its end.
     Started {
         run: u64,
         pid: u32,
@@ -151,8 +152,8 @@ pub enum SlotReport {
         run: u64,
         end: RunEnd,
         /// Usage of all processes of the run. Children of a program that ignores SIGCHLD are missing, because the
-        /// kernel discards their usage. The resident set is never below that of the slot process, from which the
-        /// program was started.
+        /// kernel discards their usage. The maximum resident set size is at least that of the slot process, because the
+        /// program starts as a copy of it.
         usage: Usage,
         /// Peak memory of all processes of the run together if they exceeded its limit, otherwise 0.
         memory_peak_bytes: u64,
@@ -296,7 +297,7 @@ impl StartProgram {
         fixed.into_iter().chain(&self.arguments).chain(&self.variables).chain(&self.sweeper)
     }
 
-    /// Appends a frame of this kind, or nothing if it is too long. `first` comes before the program.
+    /// Appends a frame of this kind, or nothing if it is too long. The body begins with the bytes of `first`.
     fn append_to(&self, buffer: &mut Vec<u8>, kind: u8, first: &[u8]) -> Result<(), TooLong> {
         let size = self.strings().map(|string| string.count_bytes() + 1).sum::<usize>() + 4 * self.cpus.len();
         if size > FRAME_SIZE_MAX - START_SIZE {
@@ -358,7 +359,7 @@ fn append_strings<'a>(body: &mut Vec<u8>, strings: impl IntoIterator<Item = &'a 
     strings.into_iter().for_each(|string| body.extend_from_slice(string.to_bytes_with_nul()));
 }
 
-/// Appends the length of a list. Each item takes at least a byte, so it is below FRAME_SIZE_MAX.
+/// Appends the length of a list. It fits into a `u32`, because each item takes at least one byte of the frame.
 fn append_count<T>(body: &mut Vec<u8>, list: &[T]) {
     body.extend_from_slice(&(list.len() as u32).to_le_bytes());
 }

@@ -1,11 +1,11 @@
 //! The sandbox of a slot: its own root directory, process ids and shared memory.
 //!
-//! A slot process sets it up once, before it starts programs. It becomes process 1 of a new PID namespace, so no program
-//! outlives it or sees processes of other slots. Its root directory is a small tmpfs in which the machine's directories
-//! appear, except for `/tmp` and the files of the cluster:
+//! A slot process sets it up once, before it starts programs. It becomes process 1 of a new PID namespace, so no
+//! program outlives it or sees processes of other slots. Its root directory is a small tmpfs in which the machine's
+//! directories appear, except for `/tmp` and the files of the cluster:
 //!
 //! ```text
-//! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/ and bin/
+//! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/, bin/ and prev/
 //! /tmp         a link to /zg/tmp, so that programs can rename files between it and their outputs
 //! /proc, /dev/shm, /dev/pts   private to the sandbox
 //! /.host       the machine's root directory, hidden below an empty one; only the slot process has it open
@@ -75,7 +75,7 @@ const SHM_INFO: i32 = 14;
 
 const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
-/// The two processes after `enter`.
+/// `enter` forks, and returns one of these in each process.
 #[expect(clippy::large_enum_variant, reason = "there is one value, which is used at once")]
 pub(super) enum Entered {
     /// The original process. Its child is process 1 of the sandbox: once it has ended, no process is left there.
@@ -97,7 +97,7 @@ pub(super) struct Sandbox {
     /// Snapshot of `/dev/shm` when it was last empty.
     memory_state: Option<Snapshot>,
     view: SandboxMounts,
-    /// Mount points of the current view, in the order in which they were mounted.
+    /// The mount points for `view`, in the order in which they were mounted.
     mounted: Vec<PathBuf>,
 }
 
@@ -107,7 +107,7 @@ struct SandboxMounts {
     inputs: CString,
     program: CString,
     previous: CString,
-    /// The working directory, if it is below the machine's `/tmp`, which the private one hides.
+    /// The working directory if it is below the machine's `/tmp`, which the sandbox's private `/tmp` would hide.
     directory: Option<PathBuf>,
     host_tmp: bool,
     /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the worker has changed the
@@ -116,7 +116,7 @@ struct SandboxMounts {
 }
 
 impl Sandbox {
-    /// Moves this process, which has one thread, into a new sandbox. The process forks.
+    /// Creates a sandbox and forks a child into it. This process must have only one thread.
     pub(super) fn enter(settings: &SlotSettings) -> io::Result<Entered> {
         let SlotSettings { level, directory, hidden, .. } = settings;
         let path = |path: &CString| PathBuf::from(OsStr::from_bytes(path.to_bytes()));
@@ -180,7 +180,7 @@ impl Sandbox {
             host_tmp: start.host_tmp,
             changes: if start.inputs.is_empty() { 0 } else { start.changes },
         };
-        // The worker deletes the mount point of a directory below `/tmp` after each run.
+        // A working directory below `/tmp` is always mounted again: the worker deletes its mount point after each run.
         if self.view != view || view.directory.is_some() {
             self.hide()?;
             // This value matches no real view: if a mount fails, the next run must not reuse the incomplete mounts.
@@ -226,7 +226,8 @@ impl Sandbox {
         let at = Path::new("/zg/tmp").join(below_tmp(directory).expect("other directories are visible"));
         fs::create_dir_all(&at)?;
         self.bind(&c_path(directory), at.clone())?;
-        // The directory may be a link. Mounts that hide paths inside it are removed together with it.
+        // Cover the hidden paths inside the directory, using its real path because it may be a link. These mounts are
+        // removed together with the directory's mount.
         let real = path_on_machine(&found).unwrap_or_else(|| directory.to_owned());
         self.hidden.iter().filter_map(|path| path.strip_prefix(&real).ok()).try_for_each(|path| cover(&at.join(path)))
     }
@@ -281,15 +282,16 @@ impl Sandbox {
         Ok(())
     }
 
-    /// The kernel marks volatile overlays as possibly incomplete after a crash, and refuses to mount them again.
+    /// Removes the mark that the kernel leaves in a volatile overlay. The kernel would refuse to mount a marked overlay
+    /// again, because it may be incomplete after a crash.
     fn clear_overlay_mark(&self) -> io::Result<()> {
         let mark = self.on_host(&self.slot.join("overlay/work/incompat/volatile"));
         let removed = fs::remove_file(mark.join("dirty")).and_then(|()| fs::remove_dir(&mark));
         removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
     }
 
-    /// Fails if the slot's file system cannot store the changes of an overlay. Otherwise, jobs with inputs would fail
-    /// later.
+    /// Checks that the slot's file system can store the changes of an overlay. Without this check, jobs with inputs
+    /// would fail later.
     fn try_overlay(&mut self) -> io::Result<()> {
         // Any directory serves as the lower layer.
         self.mount_overlay(&c_path(&self.slot.join("spool")))?;
@@ -340,7 +342,7 @@ fn unshare(level: SandboxLevel) -> io::Result<()> {
 fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
     // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not appear on the machine.
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
-    // The directory may be below `/tmp`, which is covered from now on.
+    // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
     let slot = open_path(slot)?;
     let root = Path::new(NEW_ROOT);
     mount("zg", root, "tmpfs", PRIVATE, c"mode=755").map_err(|error| failed("mount", NEW_ROOT, error))?;
@@ -371,8 +373,8 @@ fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
             }
         }
     }
-    // Make control groups read-only, or a program that runs as root could raise its own limits. Only mount points can
-    // be remounted: one, or one per controller.
+    // Make control groups read-only, or a program that runs as root could raise its own limits. Version 2 has one mount
+    // point and version 1 has one per controller. Remounting any other path fails harmlessly.
     let groups = root.join("sys/fs/cgroup");
     let controllers = fs::read_dir(&groups).into_iter().flatten().flatten().map(|entry| entry.path());
     for at in controllers.chain([groups.clone()]) {
@@ -394,8 +396,8 @@ fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
     Ok(host)
 }
 
-/// Returns the real path of a file that was opened below the machine's root directory. `None` for files that programs
-/// see anyway.
+/// Returns the path on the machine of a file that was opened through `HOST`. Returns `None` for other files, which
+/// programs can see anyway.
 fn path_on_machine(file: &OwnedFd) -> Option<PathBuf> {
     let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()?;
     Some(Path::new("/").join(path.strip_prefix(HOST).ok()?))
@@ -457,7 +459,7 @@ struct QueueDirectory {
 }
 
 impl QueueDirectory {
-    /// Not all kernels have message queues.
+    /// Fails if the kernel does not support message queues.
     fn open() -> rustix::io::Result<Self> {
         let queues = fsopen("mqueue", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_create(&queues)?;

@@ -15,7 +15,7 @@ use super::protocol::{Malformed, SlotCommand, SlotSettings, first_frame, frame_s
 /// Niceness of programs relative to the worker, so that busy slots do not delay heartbeats.
 const NICENESS: i32 = 5;
 
-/// Bytes per read: a complete ordinary `StartProgram`.
+/// Size of the read buffer in bytes, enough for a typical `StartProgram`.
 pub(super) const READ_SIZE: usize = 4 * 1024;
 
 /// Turns this new process into a slot process, and returns its link, which it received as standard input.
@@ -37,8 +37,8 @@ pub(super) fn prepare() -> io::Result<UnixStream> {
     let null = rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
     dup2_stdin(&null)?;
     dup2_stdout(&null)?;
-    // If the kernel schedules tasks by session (autogroup), niceness counts only within a session, so the session needs
-    // its own. Other kernels do not have this file.
+    // If the kernel schedules tasks by session (autogroup), a process's niceness counts only within its session, so the
+    // session's niceness must be set too. Other kernels do not have this file.
     let _ = std::fs::write("/proc/self/autogroup", NICENESS.to_string());
     Ok(UnixStream::from(link))
 }
@@ -74,8 +74,8 @@ pub(super) fn receive_settings(link: &mut UnixStream) -> io::Result<(SlotSetting
 fn isolate_from_signals() -> io::Result<()> {
     extern "C" fn wake(_signal: i32) {}
     let all = all_signals_but(None);
-    // SAFETY: the handler does nothing, so it may run anywhere; the sets outlive the calls; a zeroed `sigaction` is a
-    // valid one. Signals that cannot be changed are refused, which is as good.
+    // SAFETY: the handler does nothing, so it may run anywhere; the sets outlive the calls; a zeroed `sigaction` is
+    // valid. The calls for signals that cannot be changed fail harmlessly.
     unsafe {
         check(libc::sigprocmask(libc::SIG_SETMASK, &all, std::ptr::null_mut()))?;
         for signal in 1..=libc::SIGRTMAX() {

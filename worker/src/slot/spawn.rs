@@ -37,8 +37,8 @@ pub(super) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError
     StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno: errno.raw_os_error(), message }
 }
 
-/// Attributes shared by all starts: a new process group or session, and no blocked signals. All signals already have their
-/// default actions in the slot process.
+/// Attributes shared by all starts: a new process group or session, and no blocked signals. All signals already have
+/// their default actions in the slot process.
 pub(super) struct Launcher {
     /// True if each program leads a new session, controlled by the terminal on its standard streams.
     has_terminal: bool,
@@ -89,7 +89,7 @@ impl Launcher {
             Errno::LOOP => not_startable("cannot enter", &start.directory, errno),
             errno => explain(start, errno),
         })?;
-        // The worker's own executable need not be hidden.
+        // The worker's own executable is started through such a link, and is safe to expose.
         let is_own = program.to_bytes() == WORKER_EXECUTABLE.as_bytes();
         if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
             return Err(not_startable("cannot run", &start.program, Errno::LOOP));
@@ -111,7 +111,7 @@ impl Launcher {
     pub(super) fn launch_plain(&self, arguments: &[CString]) -> Result<pid_t, Errno> {
         let null = || rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
         let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
-        // Open until the program is started.
+        // This descriptor must stay open until the program has started.
         let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
         let actions = FileActions::new(&files, &directory, false)?;
         let arguments_list = pointers(arguments.iter().map(CString::as_c_str));
@@ -143,8 +143,8 @@ impl Launcher {
     }
 }
 
-/// While this guard exists, the current root thread opens files with a user's rights, and the programs that it starts
-/// run as that user. They cannot regain privileges.
+/// While this guard exists, the current thread, which runs as root, opens files with a user's rights, and the programs
+/// that it starts run as that user. They cannot regain privileges.
 pub(super) struct AsUser;
 
 impl AsUser {
@@ -154,7 +154,7 @@ impl AsUser {
             return Ok(None);
         }
         let (user, group) = (Uid::from_raw(start.user_id), Gid::from_raw(start.group_id));
-        // Dropped on an error, too.
+        // Create the guard first, so that an error below restores the ids.
         let acting = AsUser;
         set_thread_groups(&[])?;
         set_thread_res_gid(group, Gid::ROOT, Gid::ROOT)?;
@@ -170,8 +170,8 @@ impl AsUser {
 
 impl Drop for AsUser {
     fn drop(&mut self) {
-        // Only this call gives the thread its privileges for files back. The effective ids are still those of root, so
-        // nothing can fail.
+        // `setfsuid(0)` is the only call that restores the thread's file privileges. The effective ids are still those
+        // of root, so nothing can fail.
         // SAFETY: both calls only change credentials of this thread.
         unsafe {
             libc::setfsuid(0);
@@ -220,8 +220,8 @@ impl Drop for FileActions {
     }
 }
 
-/// Opens a path without following links to the open files of processes, such as `/proc/self/fd/3`: this process has files open
-/// that the sandbox hides.
+/// Opens a path without following links to the open files of processes, such as `/proc/self/fd/3`. They would expose
+/// files that this process has open and that the sandbox hides.
 fn open_plain(at: impl AsFd, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
     match openat2(&at, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS) {
@@ -298,7 +298,7 @@ fn pointers<'a>(strings: impl Iterator<Item = &'a CStr>) -> Vec<*const c_char> {
     strings.map(CStr::as_ptr).chain([ptr::null()]).collect()
 }
 
-/// For functions that return an error number.
+/// Converts the return value of a function that returns 0 or an error number.
 fn check(returned: i32) -> Result<(), Errno> {
     if returned == 0 { Ok(()) } else { Err(Errno::from_raw_os_error(returned)) }
 }

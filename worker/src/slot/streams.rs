@@ -4,9 +4,9 @@
 //! processes of the run have ended, the rest of the output is read without waiting for the end of the pipes: a process
 //! outside of the run may still have them open.
 //!
-//! A thread reads while a program runs, so that a slow disk does not delay signals. Most programs end before they fill a
-//! pipe: their output is read at the end, without the thread. It is started when it is first needed, because programs
-//! start faster from a process with one thread.
+//! A thread reads the pipes while a program runs, so that a slow disk does not delay signals. Most programs end before
+//! they fill a pipe, and their output is read at the end without the thread. The thread is started only when it is
+//! first needed, because programs start faster from a single-threaded process.
 
 use std::ffi::CString;
 use std::fs::File;
@@ -24,8 +24,9 @@ use crate::lock;
 
 /// Bytes per read: the usual capacity of a pipe.
 const READ_SIZE: usize = 64 * 1024;
-/// Maximum number of reads from a pipe before the other one gets its turn. After the end of a run, nothing more is
-/// read: a pipe holds at most 1 MiB, but a process outside of the run could keep filling it.
+/// Maximum number of reads from one pipe before the other gets its turn. This also limits the reads after a run has
+/// ended. It is enough to drain a pipe, which holds at most 1 MiB, and stops if a process outside the run keeps
+/// writing.
 const READS_MAX: u32 = 16;
 /// Stack size of the thread in bytes. It calls few functions.
 const STACK_SIZE: usize = 128 * 1024;
@@ -97,7 +98,7 @@ impl Streams {
                 if let Err(errno) = retry_on_intr(|| epoll::wait(&*epoll, spare_capacity(&mut ready), None)) {
                     return eprintln!("zg-worker slot: cannot wait for output: {errno}");
                 }
-                // Each round locks them anew, so that `end` can take the streams back in between.
+                // The lock is released after each round, so that `end` can take the streams back.
                 while lock(&watched).as_mut().is_some_and(|streams| streams.store_more(&mut buffer, &alarm)) {}
             }
         })?;
@@ -127,7 +128,7 @@ impl Streams {
         Ok(writer)
     }
 
-    /// Lets the thread read from now on. Called once the run has lasted longer than most.
+    /// Hands the pipes to the thread. Called if the run has not ended shortly after its start.
     pub(super) fn watch(&mut self) -> io::Result<()> {
         if !self.has_thread {
             if let Err(error) = self.start_thread() {

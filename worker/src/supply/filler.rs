@@ -15,13 +15,13 @@ pub trait FileCache: Send + Sync + 'static {
     fn store(&self) -> &Store;
     /// Called when a file uses more disk space than before.
     fn update_size(&self, file: FileId);
-    /// Pins a file that a program has opened. Each call must be matched by a call of `closed`.
+    /// Protects a file from eviction while it is in use. Each call must be matched by a call to `unpin`.
     fn pin(&self, file: FileId);
     fn unpin(&self, file: FileId);
     /// Evicts unneeded files, but not this one, because the disk is full. Concurrent callers wait.
     fn make_room(&self, file: FileId);
-    /// Calls `cancel` if no job needs the file. A job that needs the file concurrently waits until `cancel` returns, so
-    /// that its request is not canceled.
+    /// Calls `cancel` if no job needs the file. A job that starts to need the file meanwhile waits until `cancel`
+    /// returns, so that its own request is not canceled.
     fn if_unneeded(&self, file: FileId, cancel: &dyn Fn());
 }
 
@@ -114,8 +114,8 @@ impl Filler {
         FinishedTask { work, outcome, opened: opened.ok(), block: None }
     }
 
-    /// Writes, and retries once if the disk was full: unneeded files may have been evicted by this filler or the
-    /// other one.
+    /// Calls `write`. If the disk is full, evicts unneeded files and retries once. The retry happens even if this call
+    /// evicted nothing, because the other filler may have freed space.
     fn with_room<T>(&self, cached: &Cached, write: impl Fn() -> Result<T, StoreError>) -> Result<bool, StoreError> {
         let mut written = write();
         if let Err(StoreError::DiskFull) = written {

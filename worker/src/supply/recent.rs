@@ -10,7 +10,7 @@ use wire::limit::BLOCK_SIZE;
 
 use crate::lock;
 
-/// The number of blocks fetched ahead of one reader, plus some that it has not read yet.
+/// Number of blocks kept: enough for one reader's readahead, plus some that it has not read yet.
 const BLOCKS_MAX: usize = 20;
 
 /// A fetched and verified block.
@@ -30,7 +30,7 @@ impl Block {
     }
 }
 
-/// The newest block is at the back.
+/// The most recently fetched blocks, with the newest at the back.
 #[derive(Debug, Default)]
 pub(super) struct Recent(Mutex<VecDeque<Arc<Block>>>);
 

@@ -164,7 +164,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
     assert!(inodes.content(large.inode).expect("it is a file").is_whole() && large.mode == 0o755);
     assert_eq!(inodes.lookup(at(&inodes, "t/d").inode, b"none"), Lookup::Absent);
 
-    // Visible as long as any job has it.
+    // The tree stays visible as long as any job uses it.
     let other = JobId([2; 16]);
     inodes
         .publish(other, 0, vec![plain.clone(), PublishedInput { path: b"u".to_vec(), ..plain }])
@@ -233,7 +233,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
 }
 
 #[test]
-fn each_job_has_the_inputs_of_its_user() {
+fn inputs_are_owned_by_the_user_of_their_job() {
     let mut inodes = InodeTable::new(0, 0);
     let other = JobId([2; 16]);
     let tree = |path: &[u8]| PublishedInput { path: path.to_vec(), kind: InputKind::Tree(Arc::new(a_tree())) };
