@@ -18,7 +18,7 @@ use wire::{
 use crate::query::Question;
 use crate::{ClientError, Cluster, Connection};
 
-/// Accepts the invitation of a person: registers a new key, and writes the cluster directory `dir` for it. If this is
+/// Accepts an invitation for a user: registers a new key, and writes the cluster directory `dir` for it. If this is
 /// interrupted, it can be repeated.
 pub fn accept(invitation: &Invitation, dir: &Path) -> Result<Cluster, ClientError> {
     let failed = |what: &Path, error: &dyn std::fmt::Display| ClientError::local(what.display(), error);
@@ -76,7 +76,8 @@ fn write_new(path: &Path, text: &str) -> Result<(), ClientError> {
 
 impl Connection {
     /// Invites a person (role `Client`) or nodes, and creates the account if it does not exist. Without an account, the
-    /// invitation is for operators, or for nodes that serve all accounts. It admits up to `uses` keys until it expires.
+    /// invitation is for operators, or for nodes that serve all accounts. Until it expires, the invitation can register
+    /// up to `uses` keys.
     pub fn invite(
         &mut self,
         role: Role,
@@ -97,7 +98,8 @@ impl Connection {
         Ok(Invitation::new(role, account, &certificate, masters))
     }
 
-    /// Creates an access token, with which gateways act for its owner. Without an account, it acts for the operators.
+    /// Creates an access token, which lets a gateway act on behalf of `account`. Without an account, the token belongs
+    /// to the operators.
     pub fn create_token(
         &mut self,
         account: Option<Name>,
@@ -135,7 +137,8 @@ impl Connection {
         Ok(self.commit(|request| ShareJob { request, ..fixed }.frame(sender, &[]))? > 0)
     }
 
-    /// Administrative changes and refused requests, the newest first. Accounts see their own.
+    /// Returns administrative changes and refused requests, newest first. Users see only the events of their own
+    /// account.
     pub fn events(&mut self) -> Result<Vec<EventRecord>, ClientError> {
         self.query_all(Question::about(Subject::Events), EventRecord::decode)
     }

@@ -21,16 +21,17 @@ use crate::{ClientError, Connection};
 
 /// The class of files that are not trees.
 const CLASS_INPUT: u8 = 0;
-/// Files to look up, upload and record before the next batch begins.
+/// Maximum number of files in a batch. A batch is looked up, uploaded and recorded before the next one begins.
 const FILES_PER_BATCH_MAX: usize = 256;
-/// Bytes of a batch, unless a single file is larger.
+/// Maximum size of a batch in bytes. A larger file is a batch of its own.
 const BATCH_BYTES_MAX: u64 = 256 << 20;
-/// Maximum concurrent uploads. This is a storage node's limit per client; it syncs uploads that end together in one go.
+/// Maximum concurrent uploads. This is a storage node's limit per client. The node flushes uploads that end at the same
+/// time to disk together.
 const PUTS_MAX: usize = 64;
-/// Bytes of the uploads in progress, unless a single file is larger.
+/// Maximum total size of the uploads in progress, in bytes. A larger file is uploaded alone.
 const OPEN_BYTES_MAX: u64 = 16 << 20;
 
-/// Files of a tree in one `record_file` message.
+/// Maximum number of a tree's files that one `record_file` message lists.
 const PARTS_PER_MESSAGE: usize = 100_000;
 
 /// A file that is stored or ready to be stored.
@@ -44,7 +45,7 @@ pub struct Staged {
     /// `(offset, length)`, or `None` for the whole file.
     pub piece: Option<(u64, u64)>,
     pub executable: bool,
-    /// The file lists the contents of a directory.
+    /// True if the file is a tree: a listing of a directory's contents.
     pub is_tree: bool,
 }
 
@@ -101,14 +102,16 @@ impl Connection {
         mut source: impl FnMut(usize) -> Result<Source, ClientError>,
     ) -> Result<Vec<bool>, ClientError> {
         let mut is_new = Vec::with_capacity(files.len());
-        // An earlier client may have recorded only some of the parts, so record them again.
+        // A long list of parts takes several messages. An earlier client may have sent only some of them, so such a
+        // tree is always recorded again.
         let is_long = parts.len() > PARTS_PER_MESSAGE;
         while is_new.len() < files.len() {
             let begin = is_new.len();
             let batch = &files[begin..begin + batch_length(&files[begin..])];
             let recorded = self.recorded(batch)?;
             is_new.extend(recorded.iter().map(|recorded| *recorded == Recorded::No));
-            // An idle file is put again. That transfers no bytes, but keeps the file from being deleted.
+            // A file that nothing refers to is uploaded again. That transfers no content, but keeps the file from being
+            // deleted.
             let is_kept = |at: &usize| recorded[at - begin] == Recorded::Needed && trust == Trust::Known && !is_long;
             let (known, mut missing): (Vec<usize>, Vec<usize>) = (begin..is_new.len()).partition(is_kept);
             let ids: Vec<FileId> = known.iter().map(|at| files[*at].file).collect();
@@ -237,7 +240,8 @@ impl Connection {
         }
     }
 
-    /// The upload number depends on the content only, so another process can continue an interrupted upload.
+    /// Creates an upload. Its number depends only on the content, so another process can continue an interrupted
+    /// upload.
     fn new_put(&self, content: PutContent) -> Put {
         Put::new(self.cluster.node, upload_number(content.hash), content)
     }
@@ -265,7 +269,8 @@ fn class_of(staged: &Staged) -> u8 {
     if staged.is_tree { CLASS_TREE } else { CLASS_INPUT }
 }
 
-/// Number of files in the next batch. Storage deletes files that are not recorded soon, so batches are limited.
+/// Returns the number of files in the next batch. Batches are limited because storage deletes uploads that stay
+/// unrecorded for too long.
 fn batch_length(files: &[Staged]) -> usize {
     let mut bytes = 0;
     let is_within = |staged: &&Staged| {

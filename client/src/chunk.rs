@@ -11,7 +11,7 @@ use wire::{ChunkRange, ChunkState, JobId, Subject};
 use crate::query::Question;
 use crate::{ClientError, Connection};
 
-/// Maximum number of attempts of a chunk to search.
+/// Maximum number of a chunk's attempts that `attempt_of` searches.
 const ATTEMPTS_MAX: u32 = 1_000;
 
 impl Connection {
@@ -47,7 +47,7 @@ impl Connection {
         attempt: Option<u32>,
     ) -> Result<Option<ChunkRecord>, ClientError> {
         let has_bundle = chunk.result.is_some_and(|result| result.bundle.is_some());
-        // A finished chunk without outputs is complete.
+        // The record of a finished chunk is its result, even if it has no outputs.
         let is_result = has_bundle || chunk.state == ChunkState::Finished;
         if is_result && attempt.is_none_or(|attempt| attempt == chunk.attempt) {
             return Ok(Some(chunk.clone()));
@@ -95,8 +95,8 @@ impl Connection {
     }
 }
 
-/// The part of `asked` that a page of the masters covers. `next` is where the following page begins, if there is one.
-/// The page may end with chunks beyond `asked` if all of `asked` is in segments.
+/// Returns the part of `asked` that one page of the masters' answer covers. `next` is where the following page begins,
+/// if there is one. The page may end with chunks beyond `asked` if all of `asked` is in segments.
 fn answered_range(asked: ChunkRange, next: Option<u64>) -> ChunkRange {
     let end = next.map_or(asked.end(), |next| next.min(asked.end()));
     ChunkRange::new(asked.first, end.saturating_sub(asked.first.into()) as u32)
@@ -109,7 +109,7 @@ fn missing_range(segment: ChunkRange, range: ChunkRange, known: &[ChunkRecord]) 
     (known < wanted.count as usize).then_some(wanted)
 }
 
-/// Adds chunks in order. If a chunk is there twice, both records are equal.
+/// Adds chunks and sorts the list. Duplicates are dropped, because both records of a chunk are equal.
 fn merge(chunks: &mut Vec<ChunkRecord>, more: impl Iterator<Item = ChunkRecord>) {
     chunks.extend(more);
     chunks.sort_by_key(|chunk| chunk.chunk);

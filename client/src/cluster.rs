@@ -71,7 +71,8 @@ impl Cluster {
         Ok(Self { dir: dir.to_owned(), masters: file.masters, certificate, node })
     }
 
-    /// The cluster for a connection that acts for the owner of an access token. The token is the secret key `secret`.
+    /// Returns a copy of this cluster whose connections act for the owner of an access token. The token is a secret
+    /// key, and is passed as `secret`.
     pub fn with_token(&self, secret: Secret) -> Self {
         let certificate = Certificate::from_secret(secret);
         // All connections with the same key are the same node.
@@ -155,8 +156,8 @@ fn write_like(like: &Path, fresh: &Path, text: &str) -> std::io::Result<()> {
     file.sync_all()
 }
 
-/// The directory in which each running `zg dev` of this user notes its cluster directory. Each note is a file named by
-/// process ID.
+/// Returns the directory in which each running `zg dev` of this user leaves a note: a file that is named after the
+/// process ID and contains the path of the cluster directory.
 pub fn notes_dir() -> PathBuf {
     let user = rustix::process::getuid().as_raw();
     match std::env::var_os("XDG_RUNTIME_DIR").filter(|dir| !dir.is_empty()) {
@@ -165,7 +166,7 @@ pub fn notes_dir() -> PathBuf {
     }
 }
 
-/// Adds a note that the process `pid` runs the cluster in `dir`. `notes` = `notes_dir()`.
+/// Adds a note that the process `pid` runs the cluster in `dir`. `notes` is the directory from `notes_dir`.
 pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
     match fs::DirBuilder::new().mode(0o700).create(notes) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
@@ -176,7 +177,7 @@ pub fn note_running(notes: &Path, pid: u32, dir: &Path) -> std::io::Result<()> {
     if !is_ours(notes) {
         return Err(std::io::Error::other(format!("{} belongs to another user", notes.display())));
     }
-    // Killed processes did not remove their notes.
+    // Remove the notes that killed processes have left behind.
     for (pid, note) in noted(notes) {
         if !runs(pid) {
             let _ = fs::remove_file(note);
@@ -328,7 +329,7 @@ mod tests {
         let (file, looped) = (dir.path().join("file"), dir.path().join("looped"));
         fs::write(&file, "").unwrap();
         assert!(error(&file).contains("file: not a directory"));
-        // A loop is unreadable for root too; permissions are not.
+        // Use a symlink loop, because file permissions would not stop root.
         std::os::unix::fs::symlink(&looped, &looped).unwrap();
         assert!(error(&looped).contains("looped: cannot read it: "), "{}", error(&looped));
         a_cluster(dir.path());

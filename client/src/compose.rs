@@ -15,7 +15,8 @@ use crate::error::put_failed;
 use crate::file::{file_unknown, whole};
 use crate::{ClientError, Connection, ReadError, ResultEntry};
 
-/// Largest file that is stored again to become an input, in bytes.
+/// Maximum size in bytes of a result that is copied to make an input, because it has holes or its stored file is
+/// damaged.
 const STORED_AGAIN_SIZE_MAX: u64 = 4 << 30;
 /// How long the masters may take to move the records of a job to storage.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,12 +27,13 @@ impl Connection {
     pub fn result_as_input(&mut self, result: &ResultEntry) -> Result<Staged, ClientError> {
         let executable = result.entry.mode & 0o111 != 0;
         let Some(place) = result.place.filter(|_| result.entry.holes.is_empty()) else {
-            // An empty file, or one with holes, which an input cannot have.
+            // The file is empty, or has holes. An input cannot refer to such a result, so store a plain copy.
             return Ok(Staged { executable, ..self.join_results(std::slice::from_ref(result))? });
         };
         let record = self.file(place.file)?.ok_or_else(|| file_unknown(place.file))?;
         if record.copies == 0 {
-            // Another part of the stored file is damaged.
+            // The stored file has no intact copy, but the part with this result may be undamaged. Store that part
+            // again.
             return Ok(Staged { executable, ..self.join_results(std::slice::from_ref(result))? });
         }
         Ok(Staged { piece: place.piece, executable, file: place.file, ..whole(record.hash, record.length) })
@@ -55,12 +57,12 @@ impl Connection {
         Ok(staged)
     }
 
-    /// Stores a tree of these results, whose contents stay where they are.
+    /// Stores a tree that refers to these results, without copying their contents.
     pub fn compose_results(&mut self, results: &[ResultEntry]) -> Result<Staged, ClientError> {
         let placed = results.iter().map(|it| PlacedResult { path: &it.path, entry: &it.entry, place: it.place });
         let placed: Vec<PlacedResult<'_>> = placed.collect();
         let (bytes, listed) = compose_tree(&placed, &mut ClientComposer { connection: self, results })?;
-        // The names come from workers.
+        // Validate the tree, because its file names come from workers.
         Tree::decode(&bytes[..]).map_err(|error| ClientError::Protocol(error.to_string()))?;
         let staged = Staged { is_tree: true, ..whole(hash_bytes(&bytes), bytes.len() as u64) };
         self.store_each(&[staged], &listed, Trust::Known, |_| Ok(Source::of_bytes(bytes.clone())))?;

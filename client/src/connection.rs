@@ -4,7 +4,7 @@
 //! master receives it depends on the answers:
 //!
 //! - A follower redirects to the leader, which gets the request next, even if `cluster.toml` does not list it.
-//! - A master that is busy or starting gets it again after a pause that grows each time.
+//! - A master that is busy or starting gets the request again after a pause that grows each time.
 //! - If a master is silent or not connected, the others are probed for the current leader.
 
 use std::collections::BTreeMap;
@@ -24,10 +24,11 @@ use crate::{ClientError, Cluster};
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Time until a query fails. It is shorter, because a query changes nothing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time until an unanswered request is sent again. It grows each time, up to the second value.
+/// Time until an unanswered request is sent again. It grows each time, up to `RESEND_INTERVAL_MAX`.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 const RESEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// First pause after a refusal by a master that is busy or starting, or by all masters because none leads.
+/// Initial pause after a master has refused a request because it is busy or starting, or after all masters have refused
+/// it because there is no leader.
 const REFUSED_PAUSE: Duration = Duration::from_millis(50);
 /// Longest pause during an election, which takes about half a second.
 const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -44,7 +45,7 @@ const MESSAGES_PER_TURN_MAX: usize = 64;
 /// Called with the number of bytes transferred, and the total if it is known.
 pub type OnProgress = Box<dyn FnMut(u64, Option<u64>)>;
 
-/// Called with the reason when a request takes long, once for each request.
+/// Called with the reason when a request takes a long time, at most once for each request.
 pub type OnWaiting = Box<dyn FnMut(&str)>;
 
 /// A position in the masters' log.
@@ -66,7 +67,7 @@ pub struct Connection {
     pub query_timeout: Duration,
     pub on_waiting: Option<OnWaiting>,
     pub on_progress: Option<OnProgress>,
-    /// For a transfer of several files: bytes of the files that are done, and of all files.
+    /// During a transfer of several files: the size of the completed files and the size of all files, in bytes.
     pub(crate) transfer: Option<(u64, u64)>,
     pub(crate) endpoint: Endpoint,
     /// The masters of `cluster`, in the same order. Masters learned from redirects are added to both.
@@ -82,7 +83,7 @@ pub struct Connection {
     jitter: u64,
     /// Highest log index in an answer so far. Later answers must include it.
     pub(crate) index: u64,
-    /// The last segment read: reading a job page by page reads each segment once.
+    /// The most recently read segment. It is cached so that paging through a job's chunks reads each segment only once.
     pub(crate) last_segment: Option<(SegmentRecord, Segment)>,
     /// Position of the newest answer.
     position: Position,
@@ -96,7 +97,7 @@ struct Resend {
     sent_at: Instant,
     /// Time without an answer from a connected master before the others are probed for the leader.
     silence_max: Duration,
-    /// The master has answered, or has just been chosen.
+    /// True if the current master has answered the last transmission, or has not been sent the request yet.
     is_answered: bool,
     /// The request number shared by all leader probes while the current master is silent.
     probe: u64,
@@ -209,7 +210,7 @@ impl Connection {
             at: start,
             interval,
             sent_at: start,
-            // Masters answer requests with a long interval late on purpose.
+            // Callers pass a long interval for requests that masters answer late on purpose, such as watches.
             silence_max: if interval > RESEND_INTERVAL { interval } else { SILENCE_MAX },
             is_answered: true,
             probe: self.next_request(),
@@ -262,7 +263,8 @@ impl Connection {
                         resend.at = self.clock.now();
                         refusals += 1;
                         let is_short = matches!(code, Some(ErrorCode::NotLeader | ErrorCode::NotReady));
-                        // A follower names another master, which is asked at once. Pause only after a full round.
+                        // After a redirect, ask the next master at once. Pause only after as many refusals as there are
+                        // masters.
                         if code != Some(ErrorCode::NotLeader) || refusals % self.masters.peers().count() == 0 {
                             resend.at = resend.at + pause;
                             pause = (pause * 2).min(if is_short { ELECTION_PAUSE_MAX } else { RESEND_INTERVAL });
@@ -282,7 +284,8 @@ impl Connection {
         self.index = self.index.max(self.position.index);
     }
 
-    /// Sends `count` requests that change the cluster at the same time. Returns how much each has changed.
+    /// Sends `count` requests concurrently, each of which changes the cluster's state. Returns the number of items that
+    /// each has changed.
     pub(crate) fn commit_each(
         &mut self,
         count: usize,
@@ -298,7 +301,7 @@ impl Connection {
                     self.note_position(&answer);
                     committed.changed
                 }
-                // It was refused or lost. All requests can be repeated.
+                // The request was refused or lost. Requests are idempotent, so send it again by itself.
                 _ => self.commit(|request| build(at, request))?,
             });
         }
@@ -377,7 +380,7 @@ impl Connection {
         }
     }
 
-    /// The connection to the master that another one named as the leader. Connects to it if it is new.
+    /// Returns the connection to the leader that a redirect names, and opens it if necessary.
     fn connect_named(&mut self, named: MasterAddress) -> Option<PeerId> {
         // A master may also be connected under another endpoint.
         let has_key = |(server, peer): &(&Server, PeerId)| server.key == named.key && self.endpoint.is_connected(*peer);
@@ -413,7 +416,7 @@ impl Connection {
         self.last_request
     }
 
-    /// Received answers to one of the two requests. Other messages are dropped.
+    /// Returns the received answers to `request` and to `probe`. Other messages are dropped.
     fn answers_to(&mut self, request: u64, probe: u64) -> Vec<(PeerId, Frame)> {
         let mut answers = Vec::new();
         self.endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| {

@@ -97,7 +97,7 @@ fn signal_text(signal: EarlySignal) -> String {
     format!("{}{name}@{}", if signal.is_for_children { CHILDREN } else { "" }, duration(signal.before_ms))
 }
 
-/// The content of a program as text. Programs that are not scripts are `base64:`, followed by their bytes in base64.
+/// Converts a program to text. A program that is not UTF-8 becomes `base64:`, followed by its bytes in base64.
 fn program_text(program: &[u8]) -> String {
     std::str::from_utf8(program).map_or_else(|_| format!("{BASE64}{}", base64(program)), str::to_owned)
 }
@@ -107,7 +107,7 @@ pub fn program_bytes(text: &str) -> Option<Vec<u8>> {
     text.strip_prefix(BASE64).map_or_else(|| Some(text.as_bytes().to_vec()), from_base64)
 }
 
-/// E.g. `4GiB`, in the largest unit without a fraction.
+/// Formats a size in the largest unit that needs no fraction, e.g. as `4GiB`.
 fn size(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = units.into_iter().find(|(bits, _)| bytes.trailing_zeros() >= *bits);
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_are_kept_as_they_are() {
+    fn a_program_survives_conversion_to_text_and_back() {
         for program in [&b"#!/bin/sh\ntrue\n"[..], b"\x7fELF\xff\0", b""] {
             assert_eq!(program_bytes(&program_text(program)).as_deref(), Some(program));
         }

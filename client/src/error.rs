@@ -1,4 +1,4 @@
-//! The errors of the client library, one variant for each way to react.
+//! The errors of the client library. Errors that a caller handles differently are different variants.
 
 use std::borrow::Cow;
 use std::path::PathBuf;

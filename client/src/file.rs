@@ -19,10 +19,10 @@ use crate::batch::{Staged, Trust};
 use crate::error::{ReadError, put_failed};
 use crate::{ClientError, Connection};
 
-/// Larger output indexes are invalid: an output takes about a hundred bytes.
+/// Maximum size of a chunk's output index (the list of its output files), in bytes. An entry takes about 100 bytes.
 const OUTPUT_INDEX_SIZE_MAX: u64 = 256 << 20;
 
-/// Output indexes within this many bytes are read in one piece.
+/// Output indexes that lie within this many bytes of each other are fetched in one read.
 const READ_TOGETHER_MAX: u64 = 256 << 10;
 
 /// The source of an input.
@@ -83,7 +83,7 @@ impl Connection {
         stored
     }
 
-    /// Stores a content whose hash is known.
+    /// Stores `content`, whose hash and length are given in `staged`.
     pub fn store(&mut self, content: Source, staged: &Staged) -> Result<(), ClientError> {
         let mut content = Some(content);
         let content = |_| Ok(content.take().expect("each content is read once"));
@@ -120,8 +120,8 @@ impl Connection {
         self.finish_download(download, into)
     }
 
-    /// Completes `part`, an interrupted download, and returns the file's length. Only missing and wrong blocks are
-    /// read, beginning with the first of them.
+    /// Completes `part`, an interrupted download, and returns the file's length. The download resumes at the first
+    /// block that is missing or wrong.
     pub fn read_rest(&mut self, file: FileId, part: &mut File) -> Result<u64, ReadError> {
         let record = self.file(file)?.ok_or_else(|| file_unknown(file))?;
         let mut download = Download::of_file(self.cluster.node, self.next_request(), record.hash, record.length);
@@ -174,7 +174,8 @@ impl Connection {
         let mut rest = &order[..];
         while let Some(first) = rest.first().map(|at| &bundles[*at]) {
             if first.index_length > OUTPUT_INDEX_SIZE_MAX {
-                let what = format!("output index of {} bytes, above {OUTPUT_INDEX_SIZE_MAX}", first.index_length);
+                let what =
+                    format!("an output index has {} bytes, the limit is {OUTPUT_INDEX_SIZE_MAX}", first.index_length);
                 return Err(ClientError::Protocol(what));
             }
             let end = |bundle: &Bundle| bundle.offset.saturating_add(bundle.index_length);
@@ -186,7 +187,8 @@ impl Connection {
             let length = near.iter().map(|at| end(&bundles[*at])).max().unwrap_or(0) - first.offset;
             let piece = Some((first.offset, length));
             let mut bytes = Vec::new();
-            // A damaged index has no valid entries, or wrong hashes.
+            // It is safe to read from a damaged copy: a damaged index fails to decode, or its hashes do not match the
+            // files.
             self.read_verified(FileAddress { file: first.file, piece }, &mut bytes)?;
             for at in near {
                 let bundle = &bundles[*at];
@@ -204,7 +206,7 @@ impl Connection {
         Ok(bytes)
     }
 
-    /// Progress is reported as a part of `total` bytes until `end_transfer`.
+    /// Begins a transfer of several files. Until `end_transfer`, progress is reported relative to `total` bytes.
     pub(crate) fn begin_transfer(&mut self, total: u64) {
         self.transfer = Some((0, total));
     }
@@ -240,7 +242,7 @@ pub fn stage_reader(reader: impl Read) -> Result<(Source, Staged), ClientError> 
     Ok((content, staged))
 }
 
-/// An ordinary file, as a whole.
+/// Describes a whole file that is neither a tree nor executable.
 pub(crate) fn whole(hash: Hash, length: u64) -> Staged {
     Staged { file: FileId::of(hash), hash, length, piece: None, executable: false, is_tree: false }
 }

@@ -1,4 +1,4 @@
-//! Results of other jobs as inputs, although they may not exist yet.
+//! Inputs that refer to results of other jobs, which may not exist yet.
 
 use wire::job::{Dependency, JobSpec, ResultInput};
 use wire::record::JobRecord;
@@ -52,12 +52,13 @@ impl<'a> FutureResults<'a> {
         let same = || parent.array.positions(&spec.array).len();
         if self.is_same_chunk && same() < spec.array.count() {
             return Err(ClientError::Request(format!(
-                "input job:{}: that job has different chunk numbers: {}. Use the same --array",
+                "input job:{} has only chunks {}. Use the same --array",
                 self.word,
                 array_text(&parent.array)
             )));
         }
-        // The chunks of an ended job are used as they are: some of them may have failed.
+        // If the other job has ended, add no dependency for results that are used chunk by chunk: some of its chunks
+        // may have failed.
         let is_settled = parent.has_ended && self.is_same_chunk;
         if !is_settled && spec.after.iter().all(|after| after.job != job) {
             let kind = if self.is_same_chunk { DependencyKind::Each } else { DependencyKind::Ok };

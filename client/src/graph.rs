@@ -167,7 +167,8 @@ fn renewed(result: &ResultInput, old: &JobRecord, new: &JobDraft) -> Result<Vec<
     if result.is_same_chunk || before.directory(0).is_none() || before.parts == after.parts {
         return Ok(vec![ResultInput { job: new.job, ..result.clone() }]);
     }
-    // The directory of a chunk, in the old job or in the new one.
+    // For a chunk of the old job: the job that now supplies its results, its directory in that job, and its old
+    // directory.
     let place = |chunk: u32| {
         let directory = before.directory(chunk).unwrap_or_default();
         match after.index(before.number(chunk)) {

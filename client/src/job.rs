@@ -115,7 +115,7 @@ impl JobDraft {
     }
 }
 
-/// In `--after`, stands for all live jobs of the same account with the same name.
+/// The value of `--after` that stands for all waiting and running jobs with the same account and name.
 pub const SINGLETON: &str = "singleton";
 
 impl Connection {
@@ -150,7 +150,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Dependencies on the live jobs of this account with this name.
+    /// Returns dependencies on all waiting and running jobs of this account that have this name.
     pub fn after_namesakes(&mut self, name: &[u8]) -> Result<Vec<Dependency>, ClientError> {
         if name.is_empty() {
             return Err(ClientError::Request("a singleton dependency requires a job name".into()));
@@ -180,8 +180,7 @@ impl Connection {
         Ok(Submitted { job: draft.job, number: accepted.number, index: accepted.index })
     }
 
-    /// Holds or releases a job, or changes another setting for the start of its chunks. Returns false if nothing
-    /// changed.
+    /// Holds or releases a job, or changes one of its settings, such as the priority. Returns false if nothing changed.
     pub fn change_job(&mut self, job: JobId, change: u8, value: u64) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let fixed = ChangeJob { job_uuid: job, change, value, ..ChangeJob::DEFAULT };
@@ -214,7 +213,7 @@ impl Connection {
 
     fn as_submitted(&mut self, record: &JobRecord) -> Result<JobDraft, ClientError> {
         let job = record.job;
-        // Either the message, or the file that contains it.
+        // The answer has either the job's `submit_job` message or the ID of a file that contains the message.
         let decode: Decode<(Vec<u8>, Option<FileId>)> = |from| {
             let frame = from.string()?.to_vec();
             let file = if frame.is_empty() { Some(*from.plain()?) } else { None };

@@ -6,10 +6,10 @@ use wire::{Duration, FileId, FixedPart, ForgetJob, HAVE_READ, JobId, NodeState, 
 
 use crate::{ClientError, Connection};
 
-/// Files, and their bytes, that a storage node verifies in one request.
+/// Maximum number and total size of the files that a storage node verifies in one request.
 const CHECKED_FILES_MAX: usize = 256;
 const CHECKED_BYTES_MAX: u64 = 256 << 20;
-/// Lowest expected speed in bytes per second.
+/// Lowest rate at which a storage node is expected to verify files, in bytes per second.
 const CHECK_RATE: u64 = 16 << 20;
 /// Time limit of a request, in addition to the time for reading at `CHECK_RATE`.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -35,8 +35,8 @@ impl Connection {
         self.name_file(file, b"", seconds)
     }
 
-    /// Like `pin_file`, and gives the file a name, of which the first 255 bytes are kept. Empty = its name does not
-    /// change.
+    /// Like `pin_file`, and gives the file a name, of which the first 255 bytes are kept. An empty `name` leaves the
+    /// name unchanged.
     pub fn name_file(&mut self, file: FileId, name: &[u8], seconds: u64) -> Result<(), ClientError> {
         self.change_pin(file, &name[..name.len().min(NAME_SIZE_MAX)], seconds, 0).map(drop)
     }

@@ -52,13 +52,14 @@ impl Connection {
         }
     }
 
-    /// Reads a part of the ledger's journal, from byte `position` on. It is empty at the end.
+    /// Reads a part of the ledger's journal, starting at byte `position`. Returns no bytes at the end of the journal.
     pub fn journal(&mut self, position: u64) -> Result<Vec<u8>, ClientError> {
         let decode = |from: &mut Reader<'_>| from.string().map(<[u8]>::to_vec);
         Ok(self.query(Question::about(Subject::Journal), position, 1, decode)?.0.pop().unwrap_or_default())
     }
 
-    /// The cluster's UUID, which is a part of all signed data. Its bytes are in the order of the text.
+    /// Returns the cluster's UUID, which is part of all signed data. Its bytes are in the same order as in its text
+    /// form.
     pub fn ledger_uuid(&mut self) -> Result<[u8; 16], ClientError> {
         let ledger = self.view("ledger")?.body;
         let cluster = ledger["cluster"].as_str().and_then(from_uuid);

@@ -4,7 +4,7 @@ use wire::{ChangeMaster, ChangeNode, FORGET_FILES, FixedPart, NODE_DRAIN, NODE_F
 
 use crate::{ClientError, Connection};
 
-/// `change_master.change`.
+/// The value of `change_master.change` that removes a master.
 const REMOVE: u8 = 3;
 
 impl Connection {

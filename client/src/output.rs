@@ -1,10 +1,10 @@
-//! Reads the output of a chunk, also while it runs: each byte once and in order.
+//! Reads the output of a chunk, even while it runs, and delivers each byte once and in order.
 //!
-//! While the chunk runs, its output comes from the worker, through the leader. After its end, the rest is read from
-//! storage.
+//! While the chunk runs, its output comes from the worker, through the leader. After the chunk has ended, the rest is
+//! read from storage.
 //!
-//! If a worker is lost, the chunk runs again, and most programs write the same output again. That part is compared with
-//! what was delivered, and only new bytes are delivered. A program may also overwrite its output, as
+//! If a worker is lost, the chunk runs again, and most programs write the same output again. The repeated part is
+//! compared with what was delivered, and only new bytes are delivered. A program may also overwrite its output, as
 //! `echo > /dev/stderr` does. If the output differs from what was delivered, the caller has to decide how to continue.
 
 use std::io::{self, Write};
@@ -22,7 +22,8 @@ use crate::{ClientError, Connection, ReadError};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which the output of a running chunk is read.
 pub const OUTPUT_INTERVAL: Duration = Duration::from_millis(300);
-/// Answers of a worker in one read, 1 MiB in total. The limit protects the leader, which forwards them.
+/// Maximum number of answers, 1 MiB in total, that one read fetches from a worker. The limit protects the leader, which
+/// forwards them.
 const ANSWERS_PER_READ: usize = 16;
 /// Size of the beginning of the output that is compared with the stored output.
 const HEAD_SIZE_MAX: u64 = 4 << 20;
@@ -34,14 +35,14 @@ pub struct OutputCursor {
     stream: OutputStream,
     /// Offset of the first byte to deliver.
     begin: u64,
-    /// Move `begin` to this many bytes before the end, when the length is known.
+    /// If set, `begin` moves to this many bytes before the end as soon as the stream's length is known.
     tail: Option<u64>,
     /// Length of the stream in the last answer.
     written: u64,
     delivered: Delivered,
     /// The run that wrote the last delivered bytes.
     run: Option<RunIdentity>,
-    /// Output of a later run, while it repeats what was delivered.
+    /// The output of a later run so far. Set only until that run has caught up with `delivered`.
     repeated: Option<Delivered>,
 }
 
@@ -58,7 +59,7 @@ struct Delivered {
 struct RunIdentity {
     worker: NodeId,
     attempt: u32,
-    /// `None` if only the result of the run is known.
+    /// The worker's number for the run. `None` if the run is known only from its result.
     number: Option<u64>,
 }
 
@@ -73,8 +74,8 @@ pub enum ReadOutcome {
     Ended(Box<ChunkRecord>),
     /// The chunk is running, but its worker did not answer, or is just reporting the result.
     NoAnswer,
-    /// The output differs from what was delivered. `rerun` is the attempt that wrote other output, or `None` if the
-    /// program overwrote its output or only a part of it was stored. `OutputCursor::restart` starts over.
+    /// The output differs from what was delivered. `rerun` is the attempt that wrote the different output, or `None` if
+    /// the program overwrote its output or only a part of it was stored. `OutputCursor::restart` starts over.
     Changed { rerun: Option<u32> },
 }
 
@@ -101,7 +102,7 @@ impl OutputCursor {
         Self { job, chunk, stream, begin: offset, tail: None, written: 0, delivered, run: None, repeated: None }
     }
 
-    /// Skips the output that is there at the first read, except for its last `length` bytes.
+    /// Skips the output that already exists at the first read, except for its last `length` bytes.
     pub fn tail(self, length: u64) -> Self {
         Self { tail: Some(length), ..self }
     }
@@ -303,7 +304,8 @@ impl Connection {
         Ok(ReadOutcome::Ended(Box::new(chunk)))
     }
 
-    /// True if the stored output begins like the delivered output. Overwriting starts at the first byte.
+    /// True if the stored output begins like the delivered output. Comparing the beginning is enough, because a program
+    /// that overwrites its output starts at the first byte.
     fn has_delivered_head(&mut self, address: FileAddress, cursor: &OutputCursor) -> Result<bool, ReadError> {
         let length = cursor.delivered.length.min(HEAD_SIZE_MAX);
         // The output of another run is compared completely, in `take`.

@@ -15,7 +15,7 @@ use crate::{ClientError, Connection, JobSelector};
 /// Largest number of records in one page.
 const PAGE_RECORDS_MAX: u32 = 10_000;
 
-/// A query, except for the page.
+/// The parameters of a query, except for those that select the page.
 #[derive(Clone, Copy)]
 pub(crate) struct Question<'a> {
     subject: Subject,
@@ -156,7 +156,8 @@ impl Connection {
         self.query(Question::of_job(Subject::JobInputs, job), after, limit, decode)
     }
 
-    /// Returns the segments of a job. The masters also begin to store those that are missing.
+    /// Returns the segments of a job, and makes the masters start moving the records of its remaining ended chunks to
+    /// segments.
     pub(crate) fn sealed_segments(&mut self, job: JobId) -> Result<Vec<SegmentRecord>, ClientError> {
         self.query_all(
             Question { flags: QUERY_SEAL, ..Question::of_job(Subject::Segments, job) },
@@ -248,14 +249,14 @@ impl Connection {
     /// Returns the state of the cluster.
     pub fn status(&mut self) -> Result<StatusRecord, ClientError> {
         let (mut status, _) = self.query(Question::about(Subject::Status), 0, 1, StatusRecord::decode)?;
-        status.pop().ok_or_else(|| ClientError::Protocol("status without a record".into()))
+        status.pop().ok_or_else(|| ClientError::Protocol("the answer to a status query is empty".into()))
     }
 
     pub(crate) fn query_all<T>(&mut self, question: Question<'_>, decode: Decode<T>) -> Result<Vec<T>, ClientError> {
         self.query_range(question, 0..u64::MAX, decode)
     }
 
-    /// Returns all records with keys in `keys`. Some records after them may follow.
+    /// Returns all records with keys in `keys`. The result may also include records with higher keys.
     pub(crate) fn query_range<T>(
         &mut self,
         question: Question<'_>,
@@ -269,7 +270,9 @@ impl Connection {
             records.extend(page);
             let Some(next) = next.filter(|next| *next < keys.end) else { return Ok(records) };
             if next <= after {
-                return Err(ClientError::Protocol(format!("the page after {after} continues at {next}")));
+                return Err(ClientError::Protocol(format!(
+                    "paging does not advance from key {after}: the next key is {next}"
+                )));
             }
             after = next;
         }

@@ -115,7 +115,7 @@ fn cause_text(chunk: &ChunkRecord) -> String {
     }
 }
 
-/// The reason that follows from the job itself.
+/// Returns why a job is waiting or was aborted, if the job's own record shows the reason.
 pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     let reason = |code, text| Some(WaitReason { code, text });
     let JobRecord { number, counts, control, .. } = job;
@@ -165,7 +165,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         let payer = Name(job.payer);
         let reach = if covered == 0 { "no chunk".into() } else { format!("{covered} chunks at a time") };
         let text = format!(
-            "the fund of {payer}'s protocol covers {reach}, with this time limit. To add money: zg protocol fund AMOUNT \
+            "the fund of {payer}'s protocol covers {reach} with this time limit. To add money: zg protocol fund AMOUNT \
              --owner {payer}"
         );
         return reason("fund", text);
@@ -176,7 +176,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     None
 }
 
-/// The reason that follows from the workers and the other jobs.
+/// Infers why a job is waiting from the state of the nodes and of the other jobs.
 fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], status: &StatusRecord) -> WaitReason {
     let primary = status.primary;
     let workers: Vec<&NodeRecord> = nodes.iter().filter(|node| node.role == Role::Worker).collect();
@@ -220,7 +220,7 @@ fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], 
     let is_ahead = |other: &&JobRecord| other.job != job.job && other.num_jobs == 0 && other.counts.running > 0;
     let ahead: Vec<String> = live.iter().filter(is_ahead).map(|other| other.number.to_string()).collect();
     let text = match (ahead.len(), job.counts.running) {
-        (0, 0) => "it starts in a moment".to_owned(),
+        (0, 0) => "it will start in a moment".to_owned(),
         (0, running) => format!("all workers are busy with {running} of its chunks"),
         (1, _) => format!("the workers are busy with job {}", ahead[0]),
         (count, _) => format!("the workers are busy with {count} jobs: {}", ahead[..count.min(10)].join(", ")),

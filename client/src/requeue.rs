@@ -28,7 +28,8 @@ impl Connection {
             current.retain(|it| !it.state.is_terminal() && open.binary_search_by_key(&it.chunk, |it| it.chunk).is_ok());
             open = current;
         }
-        // Masters list a limited number of running ranges, so a single chunk is always tried.
+        // Masters track only a limited number of running ranges, so a running chunk may be listed as waiting. If only
+        // one chunk is left, try to requeue it anyway.
         let running = open.iter().filter(|chunk| chunk.state == ChunkState::Running || open.len() == 1);
         running.map(|chunk| self.requeue_attempt(job, chunk).map(usize::from)).sum()
     }

@@ -24,12 +24,12 @@ use wire::{ChunkState, EntryKind, ErrorCode, FileAddress, Hash};
 
 use crate::{ChunkSelector, ClientError, Connection, ParseError, ReadError};
 
-/// Chunks whose outputs are listed at a time.
+/// Number of chunks whose outputs are listed in one page.
 const CHUNKS_PER_PAGE: u32 = 1_000;
 /// Files up to this size are read together with their neighbours in storage, up to `READ_SIZE_MAX` at a time.
 const SMALL_SIZE_MAX: u64 = 1 << 20;
 const READ_SIZE_MAX: u64 = 8 << 20;
-/// Threads that write small files.
+/// Maximum number of threads that write small files.
 const WRITERS_MAX: usize = 4;
 const FILES_PER_WRITER_MIN: usize = 32;
 
@@ -55,7 +55,7 @@ impl FromStr for ResultSelector {
     }
 }
 
-/// The directory for the results of a job, if none is given.
+/// Returns the default name of the directory for a job's results.
 pub fn directory_name(job: &JobRecord) -> Vec<u8> {
     match &job.name[..] {
         b"" | b"." | b".." => format!("job-{}", job.number).into_bytes(),
@@ -93,12 +93,13 @@ impl ResultSelector {
         self.pattern.as_ref().is_some_and(|pattern| pattern.as_str().contains(['*', '?', '[']))
     }
 
-    /// Whether a path is selected, by itself or with a directory above it. `directory` is that of the chunk.
+    /// Returns whether the pattern matches `path` itself or one of its parent directories, and `None` if neither.
+    /// `directory` is the chunk's directory.
     fn select(&self, path: &[u8], directory: &str) -> Option<Match> {
         let Some(pattern) = &self.pattern else { return Some(Match::Below) };
         let options = MatchOptions { require_literal_separator: true, ..MatchOptions::default() };
         let matches = |text: &str| text == pattern.as_str() || pattern.matches_with(text, options);
-        // A name can be given as it is, or as it is shown.
+        // A name that is not UTF-8 matches both with its exact bytes and in the form in which `zg` prints it.
         let is_match = |path: &Path| matches(&exact_text(path.as_os_str())) || matches(&path.to_string_lossy());
         let path = Path::new(OsStr::from_bytes(path));
         let full = Path::new(directory).join(path);
@@ -152,7 +153,7 @@ pub struct ResultPages<'a> {
 }
 
 impl<'a> ResultPages<'a> {
-    /// `Err` contains the missing chunk.
+    /// Starts a listing. Fails with the chunk's number if a single chunk is selected and the job does not have it.
     pub fn new(job: &'a JobRecord, selector: &'a ResultSelector, remains: RemainsChoice) -> Result<Self, u64> {
         let single = selector.single();
         let next = match single {
@@ -163,7 +164,7 @@ impl<'a> ResultPages<'a> {
         Ok(Self { job, selector, remains, is_single, next, unfinished: 0, damaged: Vec::new() })
     }
 
-    /// True if one chunk is selected, or the job has no other.
+    /// True if a single chunk is selected, or the job has only one.
     pub fn is_single(&self) -> bool {
         self.is_single
     }
@@ -231,7 +232,7 @@ impl<'a> ResultPages<'a> {
     }
 }
 
-/// The output of the same chunk that a link leads to.
+/// Resolves a symlink among the outputs of its chunk. `None` if `link` is not a symlink or leads to none of them.
 fn follow<'a>(
     link: &OutputEntry,
     outputs: &[(&'a OutputEntry, Option<FileAddress>)],
@@ -295,7 +296,7 @@ impl Connection {
         if result.entry.holes.is_empty() { check(result, &writer.hasher.finish()) } else { Ok(()) }
     }
 
-    /// Writes results to files below `root`. Files that are there from an earlier call are not fetched again.
+    /// Writes results to files below `root`. Large files that exist from an earlier call are not fetched again.
     pub fn fetch_results(
         &mut self,
         results: &[ResultEntry],
@@ -425,12 +426,12 @@ impl Connection {
     }
 }
 
-/// Puts the stored parts of a file in their places.
+/// Writes the stored parts of a sparse file at their offsets, with holes between them.
 struct PartWriter<W> {
     to: W,
     /// Leaves a hole of this length.
     skip: fn(&mut W, u64) -> io::Result<()>,
-    /// Offset and length of the parts that are not complete, the last one first.
+    /// Offset and length of the parts that remain to be written, in reverse order.
     parts: Vec<(u64, u64)>,
     /// Offset of the next byte.
     at: u64,
@@ -531,7 +532,7 @@ fn write_all(files: &[(&ResultEntry, &Path, Cow<'_, [u8]>)]) -> Vec<io::Result<(
     })
 }
 
-/// Writes a small file. If it exists, it must have this content, or the beginning of it after an interruption.
+/// Writes a small file. An existing file must hold the same content, or a prefix of it from an interrupted write.
 fn write_small(result: &ResultEntry, bytes: &[u8], path: &Path) -> io::Result<()> {
     let mut file = match File::options().write(true).create_new(true).mode(0o600).open(path) {
         Ok(file) => file,

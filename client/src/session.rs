@@ -17,18 +17,18 @@ const INPUT_SIZE_MAX: usize = 4096;
 pub struct Session {
     job: JobId,
     chunk: u32,
-    /// Chosen at random.
+    /// Identifies the session; chosen at random.
     number: u64,
     command: SessionCommand,
-    /// Rows and columns of the terminal; 0 = input and output are passed on unchanged.
+    /// Rows and columns of the terminal. Zero means no terminal: input and output are passed on unchanged.
     pub size: (u16, u16),
     /// Input that the worker has not taken yet.
     pub input: Vec<u8>,
     /// True if nothing follows `input`.
     pub is_input_complete: bool,
-    /// Number of bytes taken.
+    /// Number of input bytes that the worker has taken.
     taken: u64,
-    /// Number of bytes received of standard output and error.
+    /// Number of bytes received from standard output and from standard error.
     received: [u64; 2],
     has_started: bool,
 }
@@ -53,7 +53,7 @@ impl Session {
         Self { job, chunk, number, command, size, input, is_input_complete, taken, received, has_started }
     }
 
-    /// Asks for at most `length` bytes of a stream, and sends input.
+    /// Builds a request that carries pending input and asks for at most `length` bytes of a stream.
     fn request(&self, request: u64, stream: OutputStream, length: u32, flags: u32) -> (ReadOutput, Vec<u8>) {
         let input = &self.input[..self.input.len().min(INPUT_SIZE_MAX)];
         let is_last = self.is_input_complete && input.len() == self.input.len();

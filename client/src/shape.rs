@@ -81,7 +81,7 @@ pub fn explanation(job: &JobRecord, reason: Option<&WaitReason>, failures: &[Fai
     })
 }
 
-/// `outputs` = the output files in the chunk's bundle. `None` if they cannot be listed.
+/// A chunk. `outputs` are its output files, or `None` if they cannot be listed.
 pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEntry]>) -> Value {
     let result = chunk.result.as_ref();
     let bundle = result.and_then(|result| result.bundle);
@@ -251,7 +251,7 @@ pub fn node_id(node: NodeId) -> Option<String> {
     (!node.is_nil()).then(|| node.to_string())
 }
 
-/// `None` if the time is zero, which means unknown.
+/// Formats a time as RFC 3339. `None` if the time is zero, which means unknown.
 pub fn time(time: WallTime) -> Option<String> {
     (time != WallTime(0)).then(|| time.rfc3339())
 }

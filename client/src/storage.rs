@@ -119,7 +119,7 @@ impl Connection {
         }
     }
 
-    /// Received messages from `peer`, each with all its frames. Others are dropped.
+    /// Returns the messages received from `peer`, each with all its frames. Messages from other peers are dropped.
     pub(crate) fn messages_from(&mut self, peer: PeerId) -> Vec<Vec<Frame>> {
         let mut messages = Vec::new();
         self.endpoint.drain(MESSAGES_PER_TURN_MAX, &mut |from, _, frames| {
@@ -130,7 +130,7 @@ impl Connection {
         messages
     }
 
-    /// Starts a download, from the storage nodes that are known.
+    /// Starts a download from the cached list of storage nodes. The list is fetched if it is empty.
     pub(crate) fn begin_download(&mut self, download: &mut Download) -> Result<(), ClientError> {
         if self.holders.is_empty() {
             return self.update_holders(download).map(drop);
@@ -139,8 +139,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Asks the masters for the storage nodes, and continues the download from these. Returns whether they have
-    /// changed.
+    /// Fetches the list of storage nodes from the masters, and passes it to the download. Returns true if it contains a
+    /// new node or connection.
     fn update_holders(&mut self, download: &mut Download) -> Result<bool, ClientError> {
         let nodes = match self.storage_nodes() {
             Ok(nodes) => nodes,
@@ -223,7 +223,7 @@ fn fetch_failed(address: FileAddress, error: FetchError) -> ClientError {
             let detail = format!("no storage node has file {}: it was lost or deleted", address.file);
             ClientError::Refused { code: ErrorCode::FileUnknown, detail }
         }
-        // The only invalid request that a caller can cause.
+        // A range beyond the end of the file is the only invalid request that a caller can cause.
         FetchError::Refused { code: ErrorCode::InvalidRequest, .. } | FetchError::OutOfRange { .. } => {
             ClientError::OutOfRange { address }
         }

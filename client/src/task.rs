@@ -1,4 +1,4 @@
-//! Results of tasks and their details, in the format of Stevedore (contracts.md §6).
+//! Results of tasks and their details, in the JSON format of the Stevedore API (contracts.md §6).
 //!
 //! A result is a job, and a detail is one of its chunks. The ledger maps results to jobs; their state comes from the
 //! masters.
@@ -30,7 +30,8 @@ pub enum TaskStop {
     Kill,
 }
 
-/// Number of details in each of `STATUSES`, start of the first, and end of the last, in microseconds.
+/// The progress of a result: the number of details in each of `STATUSES`, the start time of the first detail, and the
+/// end time of the last. Times are in microseconds.
 struct Progress {
     counts: [u64; 6],
     started_us: u64,
@@ -232,8 +233,8 @@ impl Connection {
         self.progress_among(run, &mut None)
     }
 
-    /// The progress of a run. `live` caches the unfinished jobs of all accounts: those of others can only be read as a
-    /// list.
+    /// The progress of a run. `live` caches the list of all unfinished jobs, because the jobs of other accounts can be
+    /// listed but not looked up.
     fn progress_among(&mut self, run: &Value, live: &mut Option<Vec<JobRecord>>) -> Result<Progress, ClientError> {
         match self.job_of(run) {
             Ok(job) => return Ok(Progress::of_job(&job)),
@@ -261,7 +262,7 @@ fn seconds(us: u64) -> Option<u64> {
     (us != 0).then_some(us / 1_000_000)
 }
 
-/// 0 for a detail that was stopped before its start.
+/// Returns the run time in seconds: `None` until the end, and 0 for a detail that was stopped before it started.
 fn duration(start: Option<u64>, end: Option<u64>) -> Option<u64> {
     end.map(|end| start.map_or(0, |start| end.saturating_sub(start)))
 }

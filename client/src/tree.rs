@@ -2,7 +2,7 @@
 //!
 //! A tree lists the entries of a directory. Small files are concatenated into packs. Everything is hashed before the
 //! first byte is sent, so each file is read twice, and large files are never held in memory. The tree itself is stored
-//! last: when it is found, the files that it lists are stored too.
+//! last, so a stored tree implies that all its files are stored.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -33,7 +33,7 @@ const IGNORE_FILE: &str = ".zgignore";
 #[derive(Debug)]
 pub struct LocalTree {
     root: PathBuf,
-    /// The index of each entry's directory.
+    /// For each entry, the index of its parent directory.
     parents: Vec<u32>,
     tree: Tree<Vec<u8>>,
     hash: Hash,
@@ -255,7 +255,7 @@ impl<'a> Walk<'a> {
 #[derive(Default)]
 struct Packing {
     contents: Vec<JoinedContent>,
-    /// The stored file and offset of each content.
+    /// For each content hash, the index of the stored file that holds the content, and the offset in that file.
     places: BTreeMap<Hash, (u32, u64)>,
     /// The pack being filled, with its index among the tree's files.
     open: Option<(u32, Hasher, JoinedContent)>,
@@ -325,7 +325,7 @@ impl Connection {
         let parts: Vec<Staged> = tree.contents.iter().map(|content| whole(content.hash, content.length)).collect();
         let stored = self.store_each(&parts, &[], trust, |at| Ok(tree.source(&tree.contents[at])));
         let stored = stored.and_then(|_| {
-            // The tree is last: when it is found, the files that it lists are stored.
+            // Store the tree last, so that a stored tree implies that all its files are stored.
             let listed: Vec<FileId> = parts.iter().map(|part| part.file).collect();
             self.store_each(&[staged], &listed, trust, |_| Ok(Source::of_bytes(tree.tree.bytes().clone())))
         });
@@ -339,7 +339,7 @@ impl Connection {
     /// Reads a stored tree.
     pub fn tree(&mut self, file: FileId, length: u64) -> Result<Tree<Vec<u8>>, ClientError> {
         if length > SIZE_MAX {
-            return Err(ClientError::Protocol(format!("a tree of {length} bytes")));
+            return Err(ClientError::Protocol(format!("a tree has {length} bytes, the limit is {SIZE_MAX}")));
         }
         let bytes = self.read_bytes(FileAddress { file, piece: None })?;
         Tree::decode(bytes).map_err(|error| ClientError::Protocol(format!("{file}: {error}")))

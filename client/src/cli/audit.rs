@@ -14,10 +14,11 @@ use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::json_text;
 
-/// How long the newest records may take to be written.
+/// Pause before asking again for journal records that the leader has not written yet.
 const WAIT: Duration = Duration::from_millis(100);
 const WAITS_MAX: u32 = 50;
-const USE_DIRS: &str = "Other masters may have them: zg ledger audit DIR... reads their data directories";
+const USE_DIRS: &str =
+    "Other masters may have the missing records. To read their data directories: zg ledger audit DIR...";
 
 #[derive(Subcommand)]
 pub enum AuditCommand {
@@ -27,8 +28,8 @@ pub enum AuditCommand {
     Show,
     /// Verify the ledger's history
     ///
-    /// Applies all inputs since the beginning again, on this machine, and checks every signature, sum and hash. The
-    /// last hash must match the masters' hash. With directories, no running cluster is needed: compare the printed hash
+    /// Replays the ledger's whole journal on this machine, and checks every signature, sum and hash. The last hash must
+    /// match the masters' hash. If data directories are given, no running cluster is needed: compare the printed hash
     /// with the output of `zg ledger show` for the same record.
     Audit {
         /// Data directories of masters; name several if the journal of one is incomplete [default: ask the masters]
@@ -56,21 +57,21 @@ fn show(context: &Context) -> CommandResult {
     Ok(0)
 }
 
-/// Verifies the journal of the masters, up to a record or to the present one.
+/// Fetches the journal from the masters and verifies it up to record `at`, or up to the newest record.
 fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
     let mut connection = context.connect()?;
     let ledger = connection.view("ledger")?.body;
     let present = json_text::plain(&ledger["record"]).parse().unwrap_or(0);
     let last = at.unwrap_or(present);
     if last > present {
-        return Err(Failure::not_found("journal_incomplete", format!("the last record is {present}")));
+        return Err(Failure::not_found("journal_incomplete", format!("the ledger ends at record {present}")));
     }
     let (mut replay, mut commands, mut position, mut rest) = (Replay::default(), 0, 0, Vec::new());
     let mut waits = 0;
     while replay.number() < last {
         let bytes = connection.journal(position)?;
         if bytes.is_empty() {
-            // The newest records are written a moment later.
+            // The leader may not have written the newest records to its journal yet.
             if waits == WAITS_MAX {
                 let message = format!("the masters' journal ends at record {}", replay.number());
                 return Err(Failure::new("journal_incomplete", message).hint(USE_DIRS));
@@ -88,7 +89,7 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
                 Failure::new("journal_incomplete", message).hint(USE_DIRS)
             }
             JournalError::Malformed { .. } | JournalError::Different { .. } => {
-                Failure::new("journal_damaged", format!("the masters' journal is wrong: {error}"))
+                Failure::new("journal_damaged", format!("the masters' journal is damaged: {error}"))
             }
         })?;
         rest = unread.to_vec();
@@ -117,7 +118,7 @@ fn audit(context: &Context, dirs: &[PathBuf], last: u64) -> CommandResult {
     }
     let number = replay.number();
     if let Some(later) = files.range(number + 1..).next().map(|(first, _)| *first).filter(|_| number < last) {
-        let message = format!("records {} to {} are missing in all given directories", number + 1, later - 1);
+        let message = format!("records {} to {} are missing from all given directories", number + 1, later - 1);
         return Err(Failure::new("journal_incomplete", message).hint("Add the data directories of other masters"));
     }
     if last != u64::MAX && number < last {
@@ -138,7 +139,7 @@ fn report(context: &Context, replay: Replay, commands: u64) -> CommandResult {
     Ok(0)
 }
 
-/// All journal files by the number of their first record.
+/// Finds the journal files in `dirs`, keyed by the number of their first record.
 fn journal_files(dirs: &[PathBuf]) -> Result<BTreeMap<u64, Vec<PathBuf>>, Failure> {
     let mut files: BTreeMap<u64, Vec<PathBuf>> = BTreeMap::new();
     for dir in dirs {

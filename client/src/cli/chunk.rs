@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::json_text;
 use super::output::{Output, eprint, printable};
 
-/// Earlier attempts that `zg chunk info` shows.
+/// Maximum number of earlier attempts that `zg chunk info` shows.
 const REMAINS_MAX: u32 = 10_000;
 
 #[derive(Subcommand)]

@@ -1,4 +1,4 @@
-//! `zg cluster`: the files of a cluster on several machines.
+//! `zg cluster`: creates the keys and settings for a cluster that spans several machines.
 
 use std::path::PathBuf;
 
@@ -30,7 +30,7 @@ pub enum ClusterCommand {
     },
 }
 
-/// Processes that are not masters.
+/// The names and addresses of the nodes other than masters.
 #[derive(Args)]
 pub struct OtherPlaces {
     /// Name and address of a load balancer [default port: 7101]
@@ -83,7 +83,7 @@ fn init(context: &Context, dir: PathBuf, masters: Vec<Place>, others: Vec<Place>
     let value = json!({ "dir": layout.dir, "nodes": to_json(&layout.nodes) });
     context.output.value("cluster", value, || {
         let steps: String = layout.nodes.iter().map(start_steps).collect();
-        format!("created {}; clients use it with ZG_CLUSTER\n{steps}", layout.dir.display())
+        format!("created {}; clients set ZG_CLUSTER to this directory\n{steps}", layout.dir.display())
     });
     Ok(0)
 }

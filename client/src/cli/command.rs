@@ -1,8 +1,8 @@
 //! Finds the program of a job's command, and detects mistakes in the command that are visible on this machine.
 //!
 //! A relative path with a `/` that names a local file is sent with the job. Any other program is looked up on the
-//! workers. Arguments are never changed, so a command that cannot work is refused here, with the cause and the next
-//! step.
+//! workers. `zg` never rewrites the arguments. Instead, it refuses a command that cannot work, with an error that
+//! explains how to fix it.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -26,11 +26,12 @@ use super::pattern;
 /// Directories that every machine has. An argument in one of them is expected to exist on the workers.
 const SYSTEM_DIRS: &[&str] =
     &["/bin", "/boot", "/dev", "/etc", "/lib", "/lib64", "/opt", "/proc", "/run", "/sbin", "/sys", "/usr", "/var"];
-/// Up to this many files are named in the note on files that are not sent.
+/// Maximum number of `--input` options that `unsent_files` suggests.
 const UNSENT_NAMED_MAX: usize = 3;
 
 pub enum Program {
-    /// A local file that is sent with the job. `head` = its first bytes, or all if they fit in a request.
+    /// A local file that is sent with the job. `head` is the whole file if it fits in a request, and otherwise its
+    /// beginning.
     Shipped { path: PathBuf, head: Vec<u8> },
     /// A program that is installed on the workers.
     Named,
@@ -68,7 +69,7 @@ fn check_pattern(option: &str, values: &[OsString], command: &[OsString]) -> Res
     let (files, rest) = command.split_at(command.iter().take_while(|word| Path::new(word).exists()).count());
     let Some(first) = files.first() else { return Ok(()) };
     let is_separated = rest.first().is_some_and(|word| word == "--");
-    // Without `--`, the command may begin with a program in the same directory.
+    // Without `--`, the first of these files may be the program rather than a match of the pattern.
     if !is_separated && (is_program(Path::new(first)) || in_search_path(first).is_some()) {
         return Ok(());
     }
@@ -80,7 +81,7 @@ fn check_pattern(option: &str, values: &[OsString], command: &[OsString]) -> Res
     Err(Failure::usage(message).hint(format!("Quote the pattern: {}", meant.join(" "))))
 }
 
-/// Refuses a command whose program is not sent with the job and cannot be an installed one either.
+/// Checks a program that is not sent with the job. Fails if it clearly cannot be an installed program either.
 fn check_named(command: &[OsString], flags: &JobFlags) -> Result<(), Failure> {
     let word = &command[0];
     let path = Path::new(word);
@@ -100,7 +101,7 @@ fn check_named(command: &[OsString], flags: &JobFlags) -> Result<(), Failure> {
     }
     let has_space = word.as_bytes().iter().any(u8::is_ascii_whitespace);
     if command.len() == 1 && has_space && !is_file {
-        let message = format!("no program is called {}", quoted(word));
+        let message = format!("no program is named {}", quoted(word));
         return Err(Failure::usage(message).hint(format!("For a shell command, use sh -c {}", quoted(word))));
     }
     Ok(())
@@ -138,7 +139,7 @@ fn in_search_path(name: &OsStr) -> Option<PathBuf> {
     env::split_paths(&path).map(|directory| directory.join(name)).find(|path| is_executable(path))
 }
 
-/// The text that replaces the STR of `-I` in a chunk: its line, or else its number.
+/// Returns the text that `-I` substitutes for a chunk: the chunk's line of `--each-line`, or else its number.
 pub fn replacement(spec: &JobSpec, chunk: u32) -> Vec<u8> {
     let line = spec.entries.get(chunk as usize).cloned();
     line.unwrap_or_else(|| spec.array.number(chunk).to_string().into_bytes())
@@ -165,7 +166,8 @@ pub fn unsent_files(spec: &JobSpec) -> Option<String> {
         }
         let typed = OsStr::from_bytes(argument);
         let flag = match &inner {
-            // `--input a/b` alone would appear as `b`. With `-I`, paths keep their directories.
+            // With `--input a/b`, the program would find the file as `b`, so suggest `a/b:a/b`. A path that `-I` has
+            // substituted keeps its directories anyway.
             Some(inner) if *argument == *name && inner.components().count() > 1 => {
                 quoted(format!("{0}:{0}", inner.display()))
             }
@@ -204,7 +206,8 @@ fn is_local_file(path: &Path, has_image: bool) -> bool {
     path.file_name().is_some() && (path.is_file() || is_named_directory())
 }
 
-/// Why a chunk ended with 127 before its program ran, and how to send the program if it exists on this machine.
+/// Explains why a chunk ended with exit code 127 before its program ran. If the program exists on this machine, the
+/// text also says how to send it.
 pub fn not_found_reason(draft: &JobDraft) -> String {
     let spec = &draft.spec;
     let word = OsStr::from_bytes(spec.arguments.first().map_or(b"", Vec::as_slice));
@@ -259,7 +262,7 @@ mod tests {
         Program::of(&words(command), flags).err().map(|error| format!("{error:?}"))
     }
 
-    /// The path of `target` from the current directory, because only relative paths are sent.
+    /// Makes `target` relative to the current directory, because only programs with relative paths are sent.
     fn relative(target: &Path) -> String {
         let depth = env::current_dir().unwrap().components().count() - 1;
         format!("{}{}", "../".repeat(depth), target.strip_prefix("/").unwrap().display())
@@ -365,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_program_is_named_with_the_way_to_send_it() {
+    fn the_error_for_a_missing_program_explains_how_to_send_it() {
         let reason = |word: &str, program: &str| {
             let mut draft = JobDraft::new(vec![word.into()]);
             draft.program = program.into();

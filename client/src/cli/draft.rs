@@ -43,11 +43,11 @@ pub struct JobSource {
     pub program: Option<Vec<u8>>,
     /// The program, if it is a stored file.
     pub program_file: Option<FileAddress>,
-    /// The lines of the chunks, instead of those in a file.
+    /// One line for each chunk, given directly instead of with `--each-line`.
     pub entries: Vec<Vec<u8>>,
 }
 
-/// The UUID of a new job or graph.
+/// Returns the UUID for a new job or graph. It is derived from the idempotency key, if there is one.
 pub fn job_id(connection: &mut Connection, key: Option<&str>) -> Result<JobId, Failure> {
     Ok(key.map(|key| connection.job_of_key(key)).transpose()?.unwrap_or_else(JobId::now))
 }
@@ -56,13 +56,13 @@ pub fn job_id(connection: &mut Connection, key: Option<&str>) -> Result<JobId, F
 pub struct DraftBuilder<'a> {
     connection: &'a mut Connection,
     output: &'a Output,
-    /// The jobs so far.
+    /// The jobs that have been added so far.
     drafts: Vec<JobDraft>,
     /// The job that is being built.
     draft: JobDraft,
     /// The sources read so far, so that each is read only once.
     contents: BTreeMap<InputSource, InputContent>,
-    /// Parts of local directories, which `-I` selects.
+    /// Local directories of which only some files are sent: those that `-I` has selected.
     parts: Vec<(PathBuf, LocalTree)>,
     /// The content of this process's standard input, if a job needs it.
     stdin: Option<(Source, Staged)>,
@@ -98,7 +98,7 @@ pub fn no_command() -> Failure {
     Failure::usage("no command given").hint("Add it at the end: zg run [OPTIONS] -- COMMAND")
 }
 
-/// The command as bytes. The size is checked before anything is copied.
+/// Converts the command to bytes. Its size is checked before anything is copied.
 fn arguments(command: &[OsString]) -> Result<Vec<Vec<u8>>, Failure> {
     let size: usize = command.iter().map(|word| word.len() + 1).sum();
     if size > limit::ARGUMENTS_SIZE_MAX {
@@ -120,7 +120,8 @@ impl<'a> DraftBuilder<'a> {
     pub fn add(&mut self, source: JobSource) -> Result<(), Failure> {
         let JobSource { flags, command, program: content, program_file, entries } = source;
         let arguments = arguments(&command)?;
-        // A job without a command gets a name that cannot be run by mistake. An image has a command of its own.
+        // A job without a command gets a placeholder that cannot be run by mistake, unless its image supplies the
+        // command.
         let is_nameless = arguments.is_empty() && flags.image.is_none();
         if is_nameless && !flags.noop {
             return Err(no_command());
@@ -167,7 +168,7 @@ impl<'a> DraftBuilder<'a> {
         Ok(self.drafts)
     }
 
-    /// An earlier job of the same request, by its uuid.
+    /// Finds a job that was added to this builder earlier, by its UUID.
     fn earlier(&self, job: &str) -> Option<&JobDraft> {
         let job = job.parse::<JobId>().ok()?;
         self.drafts.iter().find(|draft| draft.job == job)
@@ -250,7 +251,7 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Sets the text that is replaced in the arguments. If it is only in an `--input`, the arguments are literal.
+    /// Sets the placeholder that `-I` replaces in the arguments. It stays unset if it occurs only in an `--input`.
     fn set_replaced(&mut self, flags: &JobFlags) -> Result<(), Failure> {
         let Some(text) = &flags.replace else { return Ok(()) };
         let spec = &mut self.draft.spec;
@@ -274,7 +275,7 @@ impl<'a> DraftBuilder<'a> {
         self.add_program(InputSource::Local(path))
     }
 
-    /// Adds a program that is too large for the request.
+    /// Adds the program as an input, because it is too large for the request or is already stored.
     fn add_program(&mut self, source: InputSource) -> Result<(), Failure> {
         let position = self.add_input(source, PROGRAM_PATH.to_vec())?;
         self.draft.spec.inputs[position as usize].executable = true;
@@ -325,7 +326,7 @@ impl<'a> DraftBuilder<'a> {
         }
         self.add_selected(selected)?;
         if let Some(word) = &flags.stdin {
-            // Last, because the program that writes to this pipe may take long.
+            // Standard input is read last, because the program that writes to the pipe may take a long time.
             let position = match is_stdin(word) {
                 true => self.add_own_stdin(flags)?,
                 false => self.add_input(source(word)?, STDIN_PATH.to_vec())?,
@@ -339,9 +340,9 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Adds an input for results that another job has yet to produce, or for those of the chunk with the same number,
-    /// and makes the new job depend on that job. Returns false if the existing result files can be used directly
-    /// instead.
+    /// Adds results of another job as an input that is resolved later, and makes the new job wait for them. This is
+    /// needed if the results do not exist yet, or if each chunk reads those of the chunk with the same number. Returns
+    /// false, and adds nothing, if existing result files can be used directly.
     fn add_future_results(&mut self, word: &str) -> Result<bool, Failure> {
         let wanted = FutureResults::parse(word);
         let parent = match self.earlier(wanted.job) {
@@ -371,7 +372,7 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// The words that `word` becomes when `text` is replaced for each chunk.
+    /// Expands `word` once for each chunk, by replacing the placeholder `text` of `-I`.
     fn for_each_chunk(&self, word: &str, text: Option<&str>) -> Result<BTreeSet<String>, Failure> {
         let Some(text) = text.filter(|text| word.contains(text)) else { return Ok(BTreeSet::from([word.into()])) };
         let chunks = self.draft.chunk_count()?;
@@ -398,12 +399,12 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Adds local files that keep their relative paths. They may exceed the limit on inputs, so the files in each
-    /// directory become one input: a tree with only these files.
+    /// Adds local files that keep their relative paths. There may be more of them than a job can have inputs, so each
+    /// top-level directory becomes a single input: a tree with only the selected files.
     fn add_selected(&mut self, selected: PathSet) -> Result<(), Failure> {
         self.check_count(
             selected.0.len(),
-            "Run zg in the directory above, so that all paths begin with the same name",
+            "Run zg in the parent directory, so that all paths begin with the same directory",
         )?;
         for (name, below) in selected.0 {
             let path = PathBuf::from(OsString::from_vec(name.clone()));

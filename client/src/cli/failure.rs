@@ -28,7 +28,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// The cluster or the command failed: exit code 1.
+    /// A general failure, with exit code 1.
     pub fn new(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         Self { exit: 1, code: code.into(), message: message.into(), hint: String::new() }
     }
@@ -100,7 +100,7 @@ impl Failure {
         } else {
             let next = if self.hint.is_empty() { String::new() } else { format!(". {}", self.hint) };
             let text = format!("error: {}{next}", self.message.trim_end_matches('.'));
-            // File names may contain newlines. Our own newlines are followed by two spaces.
+            // Newlines in file names are replaced. Our own line breaks are followed by two spaces, and are kept.
             let lines: Vec<String> = text.split("\n  ").map(|line| printable(line.as_bytes())).collect();
             eprint(&format!("{}\n", lines.join("\n  ")));
         }
@@ -177,7 +177,7 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
         "farm_unknown" => (3, "See: zg reservation farms"),
         "registry_unknown" | "package_unknown" | "volume_unknown" => (3, ""),
         "sender_unknown" => (1, "Register it: zg account new NAME"),
-        "signature_invalid" => (1, "The key in accounts/ may not be the registered one. See: zg account info"),
+        "signature_invalid" => (1, "The key in accounts/ may differ from the registered key. See: zg account info"),
         "not_authorized" | "funder_mismatch" => (1, "Sign as an authorized account: --as ACCOUNT"),
         "grant_missing" => (1, "Grant it: zg account grant clusterreg --as ACCOUNT"),
         "balance_insufficient" | "balance_row_missing" => (1, "See: zg account balances"),

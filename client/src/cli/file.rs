@@ -50,7 +50,7 @@ pub enum FileCommand {
         /// UUID of the file, or UUID@OFFSET+LENGTH for a part of it
         address: FileAddress,
     },
-    /// Show a stored file
+    /// Show the details of a stored file
     #[command(visible_alias = "info")]
     Stat {
         /// UUID of the file
@@ -116,7 +116,7 @@ impl FileCommand {
     }
 }
 
-/// The name of a stored file, if none is given.
+/// Returns the default name under which `path` is stored.
 fn name_of(path: &Path) -> OsString {
     if path.as_os_str() == "-" {
         return "stdin".into();
@@ -217,7 +217,7 @@ fn write_to(connection: &mut Connection, address: FileAddress, path: &Path) -> R
     // Symlinks are followed, as by cp.
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
     if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
-        // Write directly to a device or pipe: a rename would replace it, for root even /dev/null.
+        // Write directly to a device or pipe. A rename would replace it, and root could even replace /dev/null.
         let mut device = std::fs::File::options().write(true).open(path).map_err(failed)?;
         return connection.read_to(address, &mut device).map_err(Failure::from);
     }
@@ -240,8 +240,8 @@ fn write_to(connection: &mut Connection, address: FileAddress, path: &Path) -> R
     copied
 }
 
-/// Opens the temporary file for `path`. The transfer of a whole file resumes the temporary file of an earlier attempt,
-/// unless another process is writing to it.
+/// Opens the temporary file for `path`. To resume the download of a whole file, the temporary file of an earlier
+/// attempt is reused, unless another process is writing to it.
 fn open_partial(path: &Path, address: FileAddress) -> io::Result<(PathBuf, File)> {
     if address.piece.is_none() {
         let name = address.file.to_string();
@@ -421,7 +421,7 @@ fn jobs_with(connection: &mut Connection, file: FileId) -> Result<Vec<u64>, Fail
     Ok(connection.jobs_with_file(file)?.iter().map(|job| job.number).collect())
 }
 
-/// E.g. `jobs 3, 4 and 20 more`.
+/// Formats job numbers, e.g. as `jobs 3, 4 and 20 more`.
 fn jobs_text(jobs: &[u64]) -> String {
     const SHOWN_MAX: usize = 10;
     let shown: Vec<String> = jobs.iter().take(SHOWN_MAX).map(u64::to_string).collect();

@@ -125,7 +125,8 @@ pub fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     };
     let mut text = Vec::new();
     if is_stdin(path) {
-        // Opening /dev/stdin again would not advance our own descriptor, and `unread` would report the lines as unread.
+        // Do not reopen /dev/stdin: that would not advance our own descriptor, so `zg run` would warn that standard
+        // input was not read.
         io::stdin().lock().take(max + 1).read_to_end(&mut text).map_err(failed)?;
     } else {
         let file = File::open(path).map_err(failed)?;
@@ -220,9 +221,9 @@ mod tests {
     fn a_job_begins_after_a_while_or_at_a_local_time() {
         const DAY_MS: u64 = 86_400_000;
         assert_eq!(begin_ms("8h"), Ok(DAY_MS / 3));
-        assert_eq!(begin_ms("2001-01-31T08:00"), Ok(0), "it is over");
+        assert_eq!(begin_ms("2001-01-31T08:00"), Ok(0), "a time in the past");
         let soon = (Local::now() + chrono::TimeDelta::hours(1)).format("%H:%M").to_string();
-        // An hour later, or less because of the seconds.
+        // An hour from now, minus the seconds that the format drops.
         assert!((DAY_MS / 24 - 60_000..=DAY_MS / 24).contains(&begin_ms(&soon).expect("a time")), "{soon}");
         let past = (Local::now() - chrono::TimeDelta::hours(1)).format("%H:%M").to_string();
         assert!(begin_ms(&past).expect("a time") > 20 * DAY_MS / 24, "tomorrow");

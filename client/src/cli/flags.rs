@@ -36,10 +36,10 @@ pub struct JobFlags {
     /// program as they were typed.
     #[arg(short = 'I', long, value_name = "STR", value_parser = NonEmptyStringValueParser::new())]
     pub replace: Option<String>,
-    /// File for standard input: a local path, or the UUID of a stored file
+    /// File for the program's standard input: a local path, or the UUID of a stored file
     ///
-    /// FILE can be -, the standard input of this command. It is read to its end before the job starts, and every chunk
-    /// gets all of it.
+    /// If FILE is -, the standard input of this command is used. It is read to its end before the job starts, and every
+    /// chunk gets all of it.
     #[arg(long, value_name = "FILE")]
     pub stdin: Option<OsString>,
     /// Append standard output to a file on the worker's machine, instead of keeping it as a result
@@ -74,7 +74,7 @@ pub struct JobFlags {
     /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
     ///
     /// The value may contain %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), and %{NODE}, the name of
-    /// the worker. %{CHUNK:4} has at least four digits, and %% is a percent sign.
+    /// the worker. %{CHUNK:4} is padded with zeros to four digits, and %% is a percent sign.
     #[arg(long, value_name = "NAME=VALUE")]
     pub chunk_env: Vec<OsString>,
     /// CPUs that each chunk needs, e.g. 2 or 0.5 [default: 1]
@@ -117,10 +117,10 @@ pub struct JobFlags {
     pub redundancy: Option<u32>,
     /// Start when other jobs have ended, e.g. 36 or ok:36,any:last
     ///
-    /// ok:JOB, or just JOB: all its chunks have finished successfully. any:JOB: it has ended in any state. fail:JOB: it
-    /// has failed. each:JOB: each chunk starts when the chunk with the same number has finished; both jobs need the
-    /// same --array. singleton: your earlier jobs with the same --name have ended. If a condition can no longer be met,
-    /// the chunks that wait for it are aborted.
+    /// ok:JOB, or just JOB, waits until all chunks of JOB have finished successfully. any:JOB waits until JOB has ended
+    /// in any state, and fail:JOB until it has failed. With each:JOB, each chunk waits until the chunk of JOB with the
+    /// same number has finished; both jobs need the same --array. singleton waits until your earlier jobs with the same
+    /// --name have ended. If a condition can no longer be met, the chunks that wait for it are aborted.
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = parse_after)]
     pub after: Vec<AfterJob>,
     /// Submit the job in a held state; start it with `zg job release`
@@ -138,8 +138,8 @@ pub struct JobFlags {
     /// File or directory that each chunk finds in its working directory; can be repeated
     ///
     /// SRC is a local path, the UUID of a stored file, or a quoted pattern such as '*.csv'. DST is the path that the
-    /// program uses [default: the name of SRC]; for a pattern, it is the directory of the files. $ZG_INPUT_DIR contains
-    /// the same files, read-only.
+    /// program uses [default: the name of SRC]; for a pattern, DST is the directory in which the files appear.
+    /// $ZG_INPUT_DIR contains the same files, read-only.
     ///
     /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by `zg job ls`. If DST is `.`,
     /// the results are placed directly in the working directory. A quoted pattern such as 'job:JOB/*/part.txt'
@@ -166,7 +166,7 @@ pub struct JobFlags {
     /// output and error are saved, every 30 s.
     #[arg(long, value_name = "TIME", value_parser = parse_positive_time)]
     pub save_every: Option<u64>,
-    /// Outputs to keep of failed and canceled chunks: all, streams (standard output and error) or none [default: all]
+    /// Outputs to keep if a chunk fails or is canceled: all, streams (stdout and stderr) or none [default: all]
     #[arg(long, value_name = "WHAT", value_parser = parse_keep)]
     pub keep: Option<Keep>,
     /// Key that makes submitting safe to repeat: the same key does not create a second job
@@ -196,7 +196,7 @@ fn parse_after(text: &str) -> Result<AfterJob, String> {
 }
 
 impl JobFlags {
-    /// Adds the flags of a script. These flags take precedence; repeatable ones add up.
+    /// Merges these flags with those of a script. `self` takes precedence; the values of repeatable flags are combined.
     pub fn over(self, script: JobFlags) -> JobFlags {
         let added = |script: Vec<OsString>, own: Vec<OsString>| [script, own].concat();
         JobFlags {
@@ -256,7 +256,7 @@ fn parse_account(text: &str) -> Result<Name, String> {
     text.parse().map_err(|rejection: ledger::Rejection| rejection.message)
 }
 
-/// Returns milliseconds. Zero is refused, because a request uses it for "no limit".
+/// Parses a duration, and returns milliseconds. Zero is refused, because a request uses it for "no limit".
 fn parse_positive_time(text: &str) -> Result<u64, String> {
     match parse_duration_ms(text) {
         Ok(0) => Err("must be positive; to disable it, omit the option".into()),

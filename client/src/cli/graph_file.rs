@@ -112,7 +112,7 @@ fn read(path: &Path) -> Result<Map<String, Value>, Failure> {
         Ok(Value::Object(values)) => Ok(values),
         Ok(_) => Err(Failure::usage(format!("{}: the top level is not a table", path.display()))),
         Err(error) => {
-            // The parser also shows the line, below its position.
+            // Drop the excerpt of the file that the parser prints below the error's position.
             let lines: Vec<&str> = error.lines().filter(|line| !line.contains('|')).collect();
             Err(Failure::usage(format!("{}: {}", path.display(), lines.join(": "))))
         }
@@ -146,7 +146,7 @@ fn replace_name(text: &mut String, prefix: &str, names: &BTreeMap<String, usize>
     Some(position)
 }
 
-/// The positions of the jobs in dependency order.
+/// Returns the positions of the jobs in dependency order. Fails if the dependencies form a cycle.
 fn in_order(jobs: &[FileJob]) -> Result<Vec<usize>, String> {
     let mut order = Vec::with_capacity(jobs.len());
     let mut is_placed = vec![false; jobs.len()];
@@ -204,7 +204,7 @@ fn source(place: &str, values: &Map<String, Value>) -> Result<JobSource, Failure
     let program = match values.get("program") {
         None => None,
         Some(Value::String(text)) => {
-            Some(program_bytes(text).ok_or_else(|| wrong("program", "base64, although it begins with 'base64:'"))?)
+            Some(program_bytes(text).ok_or_else(|| wrong("program", "valid base64 after its prefix 'base64:'"))?)
         }
         Some(_) => return Err(wrong("program", "a string")),
     };

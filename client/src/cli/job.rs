@@ -41,7 +41,7 @@ pub enum JobCommand {
         #[arg(long)]
         all_users: bool,
     },
-    /// Show jobs
+    /// Show the details of jobs
     Info {
         /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
         job: JobSelector,
@@ -51,7 +51,7 @@ pub enum JobCommand {
     Wait {
         /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
         job: JobSelector,
-        /// Stop waiting after this time, and exit with 124
+        /// Stop waiting after this time, and exit with code 124
         #[arg(long, value_name = "TIME", value_parser = parse_duration_ms)]
         timeout: Option<u64>,
         /// Exit with 0 even if a chunk failed
@@ -108,7 +108,7 @@ pub enum JobCommand {
         /// Maximum run time of a chunk, including running ones; 0s = no limit
         #[arg(short, long, value_name = "TIME", value_parser = parse_duration_ms)]
         time_limit: Option<u64>,
-        /// Memory of the chunks that start from now on, e.g. 4GiB
+        /// Memory for each chunk that starts from now on, e.g. 4GiB
         #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
         mem: Option<u64>,
     },
@@ -128,7 +128,7 @@ pub enum JobCommand {
     Share {
         /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
         job: JobSelector,
-        /// Accounts, or all
+        /// Accounts to share the job with, or `all`
         #[arg(required = true, value_parser = parse_reader)]
         accounts: Vec<SharedWith>,
         /// Stop sharing the job with these accounts
@@ -154,7 +154,8 @@ pub enum JobCommand {
     },
     /// Copy the result files of a job to this machine
     ///
-    /// For an array, each chunk has a directory. Files that are already there are not copied again.
+    /// For an array, each chunk has a directory. If the command is repeated, large files that are already complete are
+    /// not copied again.
     Get {
         #[command(flatten)]
         selection: results::Selection,
@@ -243,7 +244,7 @@ impl JobCommand {
     }
 }
 
-/// Applies changes to the selected jobs that have not ended. `verb` describes them.
+/// Applies changes to the selected jobs that have not ended. `verb` names the change in the output, e.g. "held".
 fn change(
     connection: &mut Connection,
     output: &Output,
@@ -467,7 +468,7 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
     let named = match selector {
         Selector::Jobs(jobs) => {
             let all = |job: JobRecord| (job, ChunkRange::new(0, u32::MAX));
-            // Cancel the newest first, so that canceling a job does not start one that depends on it.
+            // Cancel the newest job first. Otherwise, canceling a job could start a later job that waits for it to end.
             ranges.extend(connection.select_parts(jobs, false)?.into_iter().rev().map(all));
             jobs.clone()
         }
@@ -569,8 +570,8 @@ fn logs(
     }
     let mut stdout = io::stdout().lock();
     let mut exit = 0;
-    // A running chunk may be listed as waiting, because masters track only the first thousand running ranges. So a
-    // chunk that was named by itself is always tried.
+    // A running chunk may be listed as waiting, because masters track only the first thousand running ranges. So if
+    // only one chunk is selected, try to read its output even if it is listed as waiting.
     let is_only = chunks.len() == 1;
     for chunk in chunks {
         let number = job.array.number(chunk.chunk);

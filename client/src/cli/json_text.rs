@@ -5,12 +5,12 @@ use wire::WallTime;
 
 use super::output::{Output, local_time, printable};
 
-/// A string without its quotes; any other value as JSON.
+/// Formats a string without its quotes, and any other value as JSON.
 pub fn plain(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// A value on one line.
+/// Formats a value on one line.
 pub fn line(value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
@@ -20,7 +20,7 @@ pub fn line(value: &Value) -> String {
     }
 }
 
-/// One line for each member of an object. The members of inner objects follow, indented.
+/// Formats an object with one line for each member. The members of inner objects follow, indented.
 pub fn lines(value: &Value) -> String {
     indented(value, "")
 }
@@ -40,8 +40,8 @@ fn indented(value: &Value, margin: &str) -> String {
     members.iter().map(member).collect()
 }
 
-/// A table of objects. A column is the name or path of a member, such as `reputation/score`; a leading '>' right-aligns
-/// it. An `epoch` is shown as a time.
+/// Formats objects as a table. A column is the name or path of a member, such as `reputation/score`; a leading '>'
+/// right-aligns it. An `epoch` is shown as a time.
 pub fn table(output: &Output, columns: &[&str], rows: &[Value]) -> String {
     let headers: Vec<String> = columns.iter().map(|column| header(column)).collect();
     let headers: Vec<&str> = headers.iter().map(String::as_str).collect();

@@ -16,7 +16,7 @@ use super::user::{self, owner_name, parse_key};
 pub enum KeyCommand {
     /// Invite another of your machines
     ///
-    /// Writes an invitation, which the other machine uses once: zg login FILE
+    /// Writes an invitation that can be used once. On the other machine, run: zg login FILE
     Add {
         /// How long the invitation is valid
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]

@@ -1,4 +1,4 @@
-//! The number of a chunk before each line of its output, for `--label`.
+//! Prefixes each line of a chunk's output with the chunk's number, for `--label`.
 
 use std::io::{self, Write};
 

@@ -29,7 +29,7 @@ pub const OPERATOR: &str = "operator";
 /// The directory that gateways use as their cluster directory.
 const GATEWAY: &str = "gateway";
 
-/// The file in a new master's data directory that lists the founders of the group. See `zg-master`.
+/// The file in a new master's data directory that lists the initial members of the Raft group. See `zg-master`.
 const FOUNDERS: &str = "FOUNDERS";
 
 /// How workers read the inputs of jobs.
@@ -43,9 +43,9 @@ pub struct InputOptions {
 /// A complete cluster directory.
 #[derive(Debug)]
 pub struct Layout {
-    /// Absolute.
+    /// The absolute path of the directory.
     pub dir: PathBuf,
-    /// In the order in which they are started.
+    /// The processes, in the order in which they are started.
     pub nodes: Vec<NodePlan>,
     is_temporary: bool,
     /// Held until the cluster has stopped, so that no other `zg dev` uses the directory.
@@ -53,8 +53,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Creates or completes the cluster directory at `dir`, or creates a temporary one. `counts` = processes of each
-    /// role.
+    /// Creates or completes the cluster directory at `dir`, or creates a temporary one. `counts` has the number of
+    /// processes of each role.
     pub fn make(dir: Option<&Path>, counts: &[(Role, u16)], inputs: InputOptions) -> Result<Layout, Failure> {
         let is_temporary = dir.is_none();
         let dir = match dir {
@@ -122,8 +122,8 @@ impl Layout {
             directory::create_dir(&data_dir, 0o700)?;
             let mut text = settings(plan, &peers);
             if plan.role == Role::Master {
-                // With existing settings the master has run before. If its data directory is empty now, it must not
-                // found the group again.
+                // A master whose settings exist has run before. It must not bootstrap a new Raft group, even if its
+                // data directory is now empty.
                 if !plan.settings.exists() {
                     let masters = nodes.iter().filter(|node| node.role == Role::Master);
                     let founders: String = masters.map(|master| format!("{}\n", master.node)).collect();
@@ -146,7 +146,7 @@ impl Layout {
         let mut targets = Vec::new();
         let read =
             |node: &NodePlan| fs::read_to_string(&node.settings).map_err(|error| Failure::io(&node.settings, &error));
-        // The processes have not started yet, so their own ports are free too.
+        // The processes have not started yet, so their own ports look free. Skip all ports that the settings mention.
         let taken = self.nodes.iter().map(read).collect::<Result<Vec<String>, Failure>>()?.concat();
         // A gateway serves its metrics on its usual address.
         for node in self.nodes.iter().filter(|node| node.role != Role::Gateway) {
@@ -169,7 +169,8 @@ impl Layout {
     }
 }
 
-/// Refuses a different number of masters: founding the group again would lose acknowledged entries.
+/// Refuses to change the number of masters of an existing cluster: bootstrapping a new Raft group would lose
+/// acknowledged log entries.
 fn check_master_count(dir: &Path, places: &[Place]) -> Result<(), Failure> {
     let wanted = places.iter().filter(|place| place.role == Role::Master).count();
     let existing = (1..=u8::MAX).take_while(|number| dir.join(format!("master{number}.toml")).exists()).count();
@@ -225,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn masters_know_each_other_and_their_number_cannot_change() {
+    fn masters_list_each_other_and_their_number_cannot_change() {
         let dir = tempfile::tempdir().unwrap();
         let start = |masters| Layout::make(Some(dir.path()), &counts(masters, 1), INPUTS);
         drop(start(3));
@@ -249,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_founded_once_and_extended_later() {
+    fn a_cluster_directory_is_initialized_only_once() {
         let dir = tempfile::tempdir().unwrap();
         let place = |role, text| Place::parse(role, text).unwrap();
         let places = vec![

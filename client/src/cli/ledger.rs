@@ -121,10 +121,11 @@ impl LedgerCommand {
     }
 }
 
-/// The account of an invited person, whose certificate has the same name. `None` for operators.
+/// Returns the ledger account of an invited user, which has the same name as the user's certificate. `None` for
+/// operators.
 pub fn own_account(cluster: &Cluster) -> Option<Name> {
     let name = cluster.certificate.name()?.parse().ok()?;
-    // Operators sign with another key.
+    // Operators sign with the key of the account `operator`, whatever the name in their certificate.
     let is_operator = key::path_of(&cluster.dir, OPERATOR.parse().ok()?).exists();
     (key::path_of(&cluster.dir, name).exists() || !is_operator).then_some(name)
 }
@@ -189,7 +190,7 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
     let reply = account.act(&mut connection, kind, arguments)?;
     let Reply { is_replayed, height, epoch, seq, outcome } = reply;
     let result = action::result(kind, &outcome?)?;
-    // If no worker fits, a purchase succeeds without an agreement and gives the reason.
+    // If no worker fits a purchase, the ledger accepts the command but creates no agreement, and returns a reason.
     let is_refused = result["reason"].as_str().is_some_and(|reason| !reason.is_empty());
     let value = json!({
         "ok": true, "height": height, "epoch": epoch, "seq": seq, "replayed": is_replayed, "result": result,
@@ -203,7 +204,8 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
     });
     if kind == Kind::BuyContract && !is_refused {
         let agreement = plain(&result["address"]);
-        // The purchase stands even if the requests are lost; `zg market meet` repeats them.
+        // Ask the workers for their endpoints. The purchase is valid even if these requests are lost, and
+        // `zg market meet` sends them again.
         let _ = meet::endpoint_requests(&mut connection, &account, &agreement)
             .and_then(|requests| meet::send(&mut connection, &requests));
         context.output.note(&format!("to get the workers' endpoints: zg market meet {agreement} --as {name}"));
@@ -322,7 +324,7 @@ mod tests {
         let commands = || GROUPS.iter().flat_map(|group| group.commands);
         for (kind, name) in Kind::ALL {
             let count = commands().filter(|spec| matches!(spec.operation, Operation::Act(own) if own == kind)).count();
-            // Only the jobs contract calls it.
+            // `PayProtocol` has no command, because only the jobs contract calls it.
             assert_eq!(count, usize::from(kind != Kind::PayProtocol), "{name}");
         }
     }

@@ -1,4 +1,5 @@
-//! The command line: one file for each noun. `context`, `output` and `failure` are shared by all.
+//! The `zg` command line. Each group of commands, such as `zg job`, has its own module. All of them use `context`,
+//! `output` and `failure`.
 
 mod audit;
 mod chunk;
@@ -135,7 +136,7 @@ enum TopLevelCommand {
     },
     /// Write the manual pages of all commands, e.g. to ~/.local/share/man/man1
     Man {
-        /// Existing directory
+        /// Directory to write to; it is created if necessary
         directory: PathBuf,
     },
     /// Print the version

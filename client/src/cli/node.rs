@@ -15,7 +15,7 @@ use super::output::{fields, printable};
 pub enum NodeCommand {
     /// List all nodes
     List,
-    /// Show a node
+    /// Show the details of a node
     Info {
         /// Name of the node, or the beginning of its ID
         node: String,
@@ -157,7 +157,8 @@ fn drain(context: &Context, name: &str, wait: bool) -> CommandResult {
     let node = select(&mut connection, name)?;
     connection.drain_node(node.node, true).map_err(|error| Failure::from(error).hint("See: zg node list"))?;
     let mut blocker = stop_blocker(&mut connection, &node)?;
-    // Work assigned before the draining may still be on its way to the node, so one poll is not enough.
+    // Work that was assigned before the drain may still be on its way to the node, so the node must be idle in several
+    // consecutive polls.
     let mut idle_polls = 0;
     while wait && idle_polls < IDLE_POLLS {
         std::thread::sleep(POLL_INTERVAL);
@@ -180,7 +181,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of consecutive polls that must find the node idle. Workers report their running chunks once a second.
 const IDLE_POLLS: u32 = 5;
 
-/// Why a drained node cannot be stopped yet.
+/// Returns why a draining node cannot be stopped yet, or `None` if it can.
 fn stop_blocker(connection: &mut Connection, node: &NodeRecord) -> Result<Option<String>, Failure> {
     let nodes = connection.nodes()?;
     let Some(now) = nodes.iter().find(|now| now.node == node.node) else { return Ok(None) };
@@ -210,7 +211,7 @@ fn undrain(context: &Context, name: &str) -> CommandResult {
     let node = select(&mut connection, name)?;
     connection.drain_node(node.node, false).map_err(|error| Failure::from(error).hint("See: zg node list"))?;
     let value = json!({"id": node.node.to_string(), "name": node.name, "state": "up"});
-    context.output.value("node", value, || format!("{} is in use again\n", node.name));
+    context.output.value("node", value, || format!("{} is back in service\n", node.name));
     Ok(0)
 }
 

@@ -107,7 +107,7 @@ impl Output {
         }
     }
 
-    /// A state in its color, padded to `width`.
+    /// Formats a state in its color, padded to `width`.
     pub fn state(&self, word: &str, width: usize) -> String {
         let padded = format!("{word:<width$}");
         let code = match word {
@@ -177,7 +177,7 @@ static PRINT_FAILED: AtomicBool = AtomicBool::new(false);
 pub fn print(text: &str) {
     let mut stdout = std::io::stdout().lock();
     let Err(error) = writeln!(stdout, "{text}").and_then(|()| stdout.flush()) else { return };
-    // The reader of a closed pipe does not need the rest.
+    // A closed pipe is not an error: its reader does not want more output.
     if error.kind() != ErrorKind::BrokenPipe && !PRINT_FAILED.swap(true, Ordering::Relaxed) {
         eprint(&format!("error: cannot print: {error}. The command itself succeeded\n"));
     }
@@ -194,7 +194,7 @@ pub fn eprint(text: &str) {
     let _ = stderr.write_all(text.as_bytes()).and_then(|()| stderr.flush());
 }
 
-/// A word as it is typed in a shell, with quotes if it needs them.
+/// Quotes a word for a shell, if necessary.
 pub fn quoted(word: impl AsRef<OsStr>) -> String {
     let text = word.as_ref().to_string_lossy();
     let is_plain = |c: char| c.is_alphanumeric() || "-_./:=@%+,".contains(c);
@@ -204,7 +204,7 @@ pub fn quoted(word: impl AsRef<OsStr>) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// A time in the zone of this machine or of `$TZ`; `-` if there is none.
+/// Formats a time in the time zone of this machine or of `$TZ`. A zero time becomes `-`.
 pub fn local_time(time: WallTime) -> String {
     let known = DateTime::from_timestamp_micros(time.0 as i64).filter(|_| time != WallTime(0));
     known.map_or_else(|| "-".into(), |time| time.with_timezone(&Local).format("%Y-%m-%d %H:%M:%S").to_string())

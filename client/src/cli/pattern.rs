@@ -81,7 +81,7 @@ pub fn of_files(files: &[&OsStr]) -> Option<String> {
     let names: Vec<&str> = files.iter().map(|file| file.to_str()).collect::<Option<_>>()?;
     let (first, last) = (names.iter().min()?, names.iter().max()?);
     let is_same = |(one, other): &(u8, u8)| one == other;
-    // The names are sorted, so the common prefix of the first and the last is common to all.
+    // A prefix that the first and the last name in sort order share is common to all names.
     let begin = first.bytes().zip(last.bytes()).take_while(is_same).count();
     let shared_end = |name: &&str| {
         let end = name.bytes().rev().zip(first.bytes().rev()).take_while(is_same).count();

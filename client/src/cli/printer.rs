@@ -17,7 +17,7 @@ use super::{command, wait};
 
 /// Number of chunk records in one request.
 const CHUNKS_PER_REQUEST: u32 = 256;
-/// Interval for asking for the job's state even if no event arrives.
+/// Interval at which the job's state is queried, even if no event arrives.
 const STATE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval that replaces `STATE_INTERVAL` after events were missed.
 const STATE_INTERVAL_AFTER_GAP: Duration = Duration::from_secs(1);
@@ -30,18 +30,18 @@ pub struct Printer<'a> {
     array: ArraySpec,
     pub chunk_count: u32,
     unprinted: ChunkSet,
-    /// Positions in standard output and standard error of a job's single chunk, and the labels of their lines.
+    /// For a job with a single chunk: the read position and the line label of standard output and of standard error.
     live: Option<[(OutputCursor, LineLabel); 2]>,
     output: &'a Output,
     /// Print the number of the chunk before each line.
     is_labeled: bool,
-    /// The explanation for a missing program. Printed once.
+    /// The message to print if a chunk's program is not found. It is printed only once.
     not_found: Option<String>,
-    /// Why the first unfinished chunk did not finish.
+    /// Why the first unsuccessful chunk did not finish.
     pub reason: Option<String>,
-    /// Number of printed chunks that did not finish.
+    /// Number of printed chunks that failed, or were canceled or aborted.
     pub unfinished: u32,
-    /// The exit code: that of a single chunk, else 1 if any chunk did not finish.
+    /// The exit code of `zg`. For a single chunk, the chunk's exit code; otherwise 1 if any chunk did not finish.
     pub exit: u8,
 }
 

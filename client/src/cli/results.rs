@@ -144,7 +144,8 @@ fn see_results(job: &JobRecord, pages: &ResultPages<'_>) -> String {
     }
 }
 
-/// E.g. `3 unfinished chunks`, or `1 failed chunk` if the job has ended.
+/// Describes the chunks that did not finish, e.g. as `3 unfinished chunks`, or as `1 failed chunk` if the job has
+/// ended.
 fn not_finished(job: &JobRecord, count: u64) -> String {
     let has_ended = job.counts.waiting + job.counts.running == 0;
     let word = match has_ended {
@@ -220,7 +221,8 @@ pub fn get_all(connection: &mut Connection, output: &Output, number: u64, direct
     get(connection, output, &Selection { results, attempt: None }, Some(directory.to_owned()))
 }
 
-/// The results of longer arrays are not listed by the client; the worker lists them when a program accesses them.
+/// Maximum number of chunks whose results the client lists itself. For a larger array, the worker lists the results
+/// when a program accesses them.
 const LISTED_MAX: u64 = 1_000;
 
 /// Maximum number of result directories placed directly in the working directory. Each is a separate input.
@@ -279,7 +281,7 @@ fn find_inputs(
             0 => String::new(),
             _ => format!("Wait for it: zg job wait {}. ", job.number),
         };
-        let hint = format!("{wait}To use the other results: --input job:{}.finished", job.number);
+        let hint = format!("{wait}To use only the finished chunks: --input job:{}.finished", job.number);
         return Err(Failure::usage(message).hint(hint));
     }
     let pattern = results.pattern.as_ref().map(|pattern| pattern.as_str());
@@ -311,7 +313,8 @@ fn find_inputs(
     let staged = match (&matches[..], exact) {
         ([file], Some(_)) if are_files => connection.result_as_input(file)?,
         _ if are_files && names_file && path.is_some() => connection.join_results(&found)?,
-        // A single directory becomes the input itself. A chunk's own directory has no entry, so it has no match.
+        // If the path names one directory, that directory becomes the input. `matches` is empty if it is a chunk's own
+        // directory, which has no entry in the results.
         ([], Some(_)) | ([_], Some(_)) => {
             let top = matches.first().map_or(exact.unwrap_or_default().as_bytes(), |result| &result.path[..]);
             let prefix = [top, b"/"].concat();
@@ -347,8 +350,8 @@ fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) 
         if inner.is_empty() && !group.is_empty() {
             let message = format!("{option}: several results are named '{}'", printable(name));
             return Err(Failure::usage(message).hint(
-                "To join them into one file, or to keep their directories: \
-                 add :FILE or :DIR/ to the option",
+                "End the option with :FILE to join them into one file, \
+                 or with :DIR/ to keep their directories",
             ));
         }
         group.push(ResultEntry { path: inner.to_vec(), ..result.clone() });

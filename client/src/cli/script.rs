@@ -36,7 +36,7 @@ pub fn check_line_ends(path: &Path, program: &[u8]) -> Result<(), Failure> {
     Err(Failure::usage(message).hint(format!(r"Convert it: sed -i 's/\r$//' {}", quoted(path))))
 }
 
-/// Returns a note if a script has options for another scheduler, and none for this one.
+/// Returns a note if a script has options for another scheduler, but no `#ZG` lines.
 pub fn foreign_options(path: &Path, program: &[u8]) -> Option<String> {
     if comment(program).any(|(_, line)| line.starts_with(PREFIX)) {
         return None;
@@ -76,7 +76,7 @@ pub fn flags(path: &Path, program: &[u8]) -> Result<JobFlags, Failure> {
 /// Parses the flags of a job. `place` is their location in a file, for error messages.
 pub fn parse(place: &str, words: Vec<OsString>) -> Result<JobFlags, Failure> {
     let read = ScriptLine::try_parse_from(words).map_err(|error| {
-        // The paragraphs after the first one are about the command line.
+        // Keep only the first paragraph; the rest is usage advice for a command line.
         let message = error.to_string();
         let message = message.split("\n\n").next().unwrap_or_default();
         Failure::usage(format!("{place}: {}", message.trim_start_matches("error: ").trim_end()))

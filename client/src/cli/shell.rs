@@ -53,7 +53,7 @@ pub fn open(
     Ok(status.code().or(status.signal().map(|signal| 128 + signal)).unwrap_or(1) as u8)
 }
 
-/// The shell to start if no command is given.
+/// Returns `command`, or a shell if `command` is empty.
 fn with_shell(command: &[OsString]) -> Vec<OsString> {
     match command {
         [] if io::stdin().is_terminal() => vec!["/bin/sh".into(), "-i".into()],
@@ -190,7 +190,7 @@ impl StreamPrinter {
                 Ok(())
             }
             Err(TrySendError::Disconnected(_)) => {
-                Err(Failure::new("system", "cannot write the output of the command: no process reads it any more"))
+                Err(Failure::new("system", "cannot write the output of the command: its reader has closed the pipe"))
             }
         }
     }

@@ -22,7 +22,8 @@ pub struct JobCommandLine {
     flags: JobFlags,
     /// Command to run; its arguments reach the program as typed
     ///
-    /// A program with a relative path, such as ./PROGRAM, is sent to the workers. Any other must be installed there.
+    /// A program with a relative path, such as ./PROGRAM, is sent to the workers. Any other program must be installed
+    /// there.
     ///
     /// The program starts in a directory of its own, /zg/work, which contains the inputs. $ZG_CHUNK is the number of
     /// the chunk. Files in $ZG_OUTPUT_DIR are kept, and /tmp is private. For pipes and variables, use sh -c '...'.
@@ -44,7 +45,7 @@ impl JobCommandLine {
 pub struct SubmitCommand {
     #[command(flatten)]
     pub job: JobCommandLine,
-    /// Submit the jobs in a TOML file, which can depend on each other; see doc/jobs.md
+    /// Submit several jobs and their dependencies from a TOML file; see doc/jobs.md
     ///
     /// Either all jobs are accepted or none. Options on the command line apply to all of them.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["command", "follow", "get"])]
@@ -189,7 +190,7 @@ fn run_draft(
     connection.catch_signals();
     let submitted = connection.submit(&draft)?;
     let number = submitted.number;
-    // A script may read the program's standard error, which must not contain notes of `zg`.
+    // A script may read the program's standard error, so `zg` adds this note only on a terminal.
     if io::stderr().is_terminal() {
         context.output.note(&format!("job {number} ({})", submitted.job));
     }

@@ -16,9 +16,10 @@ use super::user::{owner_name, parse_key, parse_name};
 pub enum TokenCommand {
     /// Create an access token; it is shown only once
     ///
-    /// Programs send it to the REST API, and people sign in with it on the web page. Keep it secret: it acts for you.
+    /// Programs send it to the REST API, and people sign in with it on the web page. Keep it secret: anyone who has it
+    /// can act as you.
     New {
-        /// read: list and download; write: also submit jobs and change your own; admin: all rights of an operator
+        /// Permissions: read (list and download), write (also submit and change your jobs) or admin (operator rights)
         #[arg(value_parser = parse_scope, default_value = "write")]
         scope: Scope,
         /// Time until the token expires [default: never]

@@ -17,7 +17,7 @@ use super::output::{Output, print, printable};
 use super::shell::terminal_size;
 
 const INTERVAL: StdDuration = StdDuration::from_secs(1);
-/// Workers shown, those with the most running chunks first.
+/// Maximum number of workers shown. Those with the most running chunks come first.
 const WORKERS_MAX: usize = 10;
 
 pub fn execute(context: &Context) -> CommandResult {
@@ -75,7 +75,7 @@ fn text(
     Ok(text)
 }
 
-/// The beginning of a line, without counting its color codes.
+/// Truncates a line to `width` characters. Color codes are kept and do not count.
 fn cut(line: &str, width: usize) -> String {
     let (mut shown, mut is_code, mut cut) = (0, false, String::new());
     for c in line.chars() {
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_cut_without_its_colors() {
+    fn color_codes_do_not_count_towards_the_width() {
         assert_eq!(cut("a\x1b[32mbc\x1b[0md", 2), "a\x1b[32mb\x1b[0m");
         assert_eq!(cut("ab", 80), "ab");
     }

@@ -10,7 +10,8 @@ pub fn has_data() -> bool {
     has_data_in(io::stdin().as_fd())
 }
 
-/// Never waits: scripts start `zg` with the pipe that they inherited, which may stay open and empty.
+/// Checks `input` without blocking: `zg` may have inherited a pipe from a script, and that pipe may stay open and
+/// empty.
 fn has_data_in(input: BorrowedFd<'_>) -> bool {
     let Ok(mut file) = input.try_clone_to_owned().map(File::from) else { return false };
     let Ok(metadata) = file.metadata() else { return false };

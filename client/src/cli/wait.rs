@@ -17,7 +17,7 @@ pub const UNEXPLAINED_MAX: Duration = Duration::from_secs(2);
 pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u64) {
     connection.query_timeout = connection.timeout;
     connection.on_waiting =
-        output.waiting_note(&format!("; the job continues without this command, see: zg job info {number}"));
+        output.waiting_note(&format!("; the job continues without this command. See: zg job info {number}"));
 }
 
 /// Waits until a job has ended, and shows its progress meanwhile.
@@ -126,7 +126,7 @@ pub fn report_ended(output: &Output, ended: &[JobRecord], ignore_failures: bool)
     Ok(u8::from(!ignore_failures))
 }
 
-/// The command that shows the parts of a job or graph.
+/// Returns the command that lists the chunks of a job, or the jobs of a graph.
 fn details(record: &JobRecord) -> String {
     format!("zg {} {}", if record.num_jobs > 0 { "job info" } else { "chunk list" }, record.number)
 }
@@ -140,8 +140,8 @@ fn summary(record: &JobRecord) -> String {
     format!("{word} {} {}; chunks: {} total, {parts}", record.number, record.state, counts.total())
 }
 
-/// Continues from the beginning of a chunk's output, because it differs from what was printed. `rerun` = the new
-/// attempt.
+/// Rewinds `cursor` and prints a note, because the chunk's output now differs from what was printed. `rerun` is the new
+/// attempt, if the chunk was restarted.
 pub fn restart_output(cursor: &mut OutputCursor, chunk: u64, rerun: Option<u32>) {
     eprint(&match rerun {
         Some(attempt) => format!(

@@ -100,7 +100,7 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
     assert_eq!(foreign.text(), "hi\n");
     assert!(foreign.stderr.contains("./plain.sh:2: #SBATCH lines are ignored; write options as #ZG"), "{foreign:?}");
     typed(dev, "zg run ./fa/a.fa").expect_error(2, &["./fa/a.fa is not a program", "chmod +x"]);
-    typed(dev, "zg run 'echo $ZG_CHUNK'").expect_error(2, &["no program is called", "sh -c 'echo $ZG_CHUNK'"]);
+    typed(dev, "zg run 'echo $ZG_CHUNK'").expect_error(2, &["no program is named", "sh -c 'echo $ZG_CHUNK'"]);
 
     write("tool", "#!/bin/sh\necho hi\n", 0o755);
     typed(dev, "zg run tool").expect_error(127, &["tool is not installed on the worker", "write ./tool"]);

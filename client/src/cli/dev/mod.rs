@@ -49,7 +49,7 @@ pub struct DevCommand {
     /// Write inputs to disk instead of mounting them
     #[arg(long)]
     no_fuse: bool,
-    /// Transfer inputs from the storage nodes instead of reading their directories
+    /// Make workers download inputs instead of reading the storage nodes' directories
     #[arg(long)]
     no_borrow: bool,
     /// Serve metrics from every process
@@ -62,14 +62,14 @@ pub struct DevCommand {
     no_gateway: bool,
     /// Add a user account, to try the cluster without operator rights
     ///
-    /// `zg dev` prints the directory for `zg --cluster`. The option can be repeated.
+    /// `zg dev` prints a cluster directory for the account; pass it to `zg --cluster`. The option can be repeated.
     #[arg(long = "user", value_name = "NAME", value_parser = parse_name)]
     users: Vec<Name>,
 }
 
 /// Interval between checks that the cluster is ready for jobs.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// Timeout of such a request.
+/// Timeout of each request in such a check.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval for checking the free disk space.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -88,7 +88,7 @@ impl DevCommand {
                 .hint("Try zg dev --phase 3, or zg dev --phase 2 --masters 1"));
         }
         process::check_programs(!self.no_gateway)?;
-        // Before any thread starts: threads inherit the signal mask.
+        // This must happen before any thread starts, because threads inherit the signal mask.
         let signals = Signals::take()?;
         check_libzmq()?;
         let inputs = InputOptions { mounts_inputs: !self.no_fuse, reads_storage_dirs: !self.no_borrow };
@@ -123,7 +123,7 @@ fn parse_masters(text: &str) -> Result<u16, String> {
     }
 }
 
-/// Fails if libzmq has no CURVE encryption. It is missing if `zg` was built without the repository's cargo settings.
+/// Fails if libzmq has no CURVE encryption. CURVE is missing if `zg` was built without the repository's cargo settings.
 fn check_libzmq() -> Result<(), Failure> {
     let certificate = Certificate { public: ClientKey::default(), secret: None, metadata: BTreeMap::new() };
     let config = EndpointConfig::new(NodeId::NIL, BootNonce::NONE, certificate);
@@ -150,7 +150,7 @@ fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[N
             return Err(Failure::new("timed_out", message).hint(processes.last_lines()));
         }
     }
-    // Without the note, other commands still find the cluster by --cluster or ZG_CLUSTER.
+    // The note lets other commands find this cluster by default. Without it, --cluster and ZG_CLUSTER still work.
     if let Err(error) = cluster::note_running(&cluster::notes_dir(), std::process::id(), &layout.dir) {
         eprint(&format!("warning: zg without --cluster will not find this cluster: {error}\n"));
     }
@@ -218,7 +218,7 @@ fn page_address(connection: &mut Connection, layout: &Layout) -> Result<Option<S
 fn can_run(connection: &mut Connection, layout: &Layout) -> Result<bool, Failure> {
     let (nodes, status) = match connection.nodes().and_then(|nodes| Ok((nodes, connection.status()?))) {
         Ok(answers) => answers,
-        // A starting master does not answer, or answers that it is not ready.
+        // A master that is still starting either does not answer or refuses the request.
         Err(ClientError::NoMaster { .. } | ClientError::Refused { .. }) => return Ok(false),
         Err(error) => return Err(error.into()),
     };

@@ -16,7 +16,8 @@ use crate::cli::failure::Failure;
 use crate::cli::layout::{Layout, NodePlan};
 use crate::cli::output::eprint;
 
-/// Pause before a process is restarted. It doubles with each restart, until the process has run for `STABLE_AFTER`.
+/// Pause before a process is restarted. It doubles with each restart, and is reset once the process has run for
+/// `STABLE_AFTER`.
 const RESTART_PAUSE: Duration = Duration::from_millis(200);
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
@@ -90,8 +91,8 @@ impl Processes {
         self.processes.iter_mut().try_for_each(|process| process.start(&self.dir, now))
     }
 
-    /// Reports processes that have ended, and restarts them after a pause. Fails if one ends repeatedly while the
-    /// cluster `is_starting`.
+    /// Reports processes that have ended, and restarts them after a pause. With `is_starting`, fails if a process keeps
+    /// exiting.
     pub fn restart_ended(&mut self, is_starting: bool) -> Result<(), Failure> {
         let now = self.clock.now();
         for process in &mut self.processes {
@@ -159,12 +160,13 @@ impl NodeProcess {
         let program = program(self.plan.role)?;
         let mut command = Command::new(&program);
         command.arg(&self.plan.settings).current_dir(dir);
-        // In its own process group, so that Ctrl-C reaches only `zg dev`, which stops the processes in the right order.
+        // Give the process its own group. Ctrl-C then reaches only `zg dev`, which stops the processes in the right
+        // order.
         command.stdin(Stdio::null()).stdout(log).stderr(errors).process_group(0);
         // The variable may name the masters of another cluster.
         command.env_remove(node::settings::MASTERS_VARIABLE);
         let parent = getpid();
-        // SAFETY: between fork and exec only system calls that a signal handler may make too; nothing is allocated.
+        // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and allocates nothing.
         unsafe { command.pre_exec(move || follow_parent(parent)) };
         let child = command.spawn().map_err(|error| failed(&program.display().to_string(), error))?;
         self.state = ProcessState::Running { child, since: now };
@@ -189,7 +191,7 @@ impl NodeProcess {
         let report = format!("{name} exited ({how}). Last lines of {}:{lines}", self.plan.log.display());
         self.failed_starts += 1;
         if is_starting && self.failed_starts >= FAILED_STARTS_MAX {
-            return Err(Failure::new("role_failed", format!("{name} does not start: {report}")));
+            return Err(Failure::new("role_failed", format!("{name} failed to start: {report}")));
         }
         if lived >= STABLE_AFTER {
             self.pause = RESTART_PAUSE;
@@ -201,7 +203,8 @@ impl NodeProcess {
     }
 }
 
-/// Runs in the new process: it will be killed when the parent dies, and handles signals like any program.
+/// Runs in the child between fork and exec. Makes the kernel kill the child when the parent dies, and restores the
+/// default handling of signals.
 fn follow_parent(parent: Pid) -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     // The parent may have died before the call.
@@ -237,7 +240,7 @@ fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals
         is_urgent = signals.wait(Some(rest));
     }
     for child in children {
-        eprint(&format!("zg dev: process {} did not stop and is killed\n", child.id()));
+        eprint(&format!("zg dev: process {} did not stop; killing it\n", child.id()));
         // Both fail only if the process has ended in the meantime.
         let _ = child.kill();
         let _ = child.wait();

@@ -38,7 +38,7 @@ impl Signals {
         Ok(Signals { fd: unsafe { OwnedFd::from_raw_fd(fd) } })
     }
 
-    /// Waits for a signal, up to `timeout`. Returns true if one asks to stop.
+    /// Waits for a signal, up to `timeout`. Returns true if SIGINT, SIGTERM or SIGHUP has arrived.
     pub fn wait(&self, timeout: Option<Duration>) -> bool {
         // Rounded up, so that the caller's deadline has passed afterwards.
         let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout + Duration::from_millis(1)).ok());

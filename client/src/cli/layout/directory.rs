@@ -18,7 +18,7 @@ const SOCKET_PATH_SIZE_MAX: usize = 107;
 /// Free bytes required to start a cluster: the workers' minimum for starting a chunk, plus 32 MiB.
 const FREE_BYTES_MIN: u64 = node::disk::WORKER_FREE_BYTES_MIN + (32 << 20);
 
-/// Creates a directory that is kept, or opens that of an existing cluster. Returns its absolute path.
+/// Creates a permanent cluster directory, or opens an existing one. Returns its absolute path.
 pub fn open_kept(dir: &Path) -> Result<PathBuf, Failure> {
     check_path_length(&std::path::absolute(dir).map_err(|error| Failure::io(dir, &error))?)?;
     if dir.exists() && !dir.is_dir() {
@@ -26,7 +26,7 @@ pub fn open_kept(dir: &Path) -> Result<PathBuf, Failure> {
         return Err(Failure::usage(message).hint("Choose a directory, or a path that does not exist yet"));
     }
     let is_empty = fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none());
-    // The lock file is created first: if there is nothing else, an earlier start was interrupted.
+    // The lock file is created first, so it also marks a directory whose setup was interrupted.
     let is_cluster = dir.join("cluster.toml").exists() || dir.join("lock").exists();
     if !is_empty && !is_cluster {
         let message = format!("directory {} is not empty and contains no cluster", dir.display());
@@ -92,7 +92,7 @@ pub fn lock(dir: &Path) -> Result<File, Failure> {
     let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
     let file = file.map_err(|error| Failure::io(&path, &error))?;
     if file.try_lock().is_err() {
-        let message = format!("another zg dev runs in {}", dir.display());
+        let message = format!("another zg dev is running in {}", dir.display());
         return Err(Failure::new("in_use", message).hint(format!("To use it, set ZG_CLUSTER={}", dir.display())));
     }
     Ok(file)

@@ -65,7 +65,7 @@ pub struct NodePlan {
     pub key: ClientKey,
     /// Endpoint of the control socket.
     pub bind: String,
-    /// Endpoint of the second socket: of a master for other masters, of a storage node for bulk transfers.
+    /// Endpoint of the second socket, which masters use for Raft and storage nodes for bulk transfers.
     pub second_bind: String,
     pub settings: PathBuf,
     pub log: PathBuf,

@@ -9,11 +9,11 @@ use wire::Role;
 use super::GATEWAY;
 use super::plan::NodePlan;
 
-/// The parts of the cluster that other processes have in their settings.
+/// The information about the rest of the cluster that goes into the settings of a process.
 pub struct Peers {
     /// The control sockets of all masters.
     pub masters: Vec<Server>,
-    /// All masters, as other masters reach them.
+    /// All masters, with their Raft endpoints.
     pub group: Vec<MasterEntry>,
     /// Data directories of storage nodes that workers on this machine read directly, relative to the cluster directory.
     pub storage_dirs: Vec<String>,

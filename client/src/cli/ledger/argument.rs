@@ -45,7 +45,7 @@ fn id(name: &str) -> String {
 }
 
 impl CommandSpec {
-    /// Positional arguments of an action and filters of a list have no default.
+    /// Returns the default of an argument. Positional arguments of an action and filters of a list have none.
     fn default_of(&self, name: &str) -> ArgumentDefault {
         match self.operation {
             Operation::List(..) if !self.is_in_path(name) => ArgumentDefault::None,

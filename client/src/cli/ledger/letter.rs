@@ -1,6 +1,6 @@
 //! Encrypted letters between the client and the workers of an agreement (contracts.md §4.8).
 //!
-//! The text is in a libsodium sealed box for the X25519 form of the recipient's public key.
+//! The text is encrypted as a libsodium sealed box, with the recipient's public key converted to X25519.
 
 use client::Connection;
 use client::key::Secret;
@@ -99,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    /// A random generator that returns the ephemeral secret of the vector: 32 bytes of 9.
+    /// A random generator that returns the ephemeral secret of the test vector: 32 bytes with the value 9.
     struct Nines;
 
     impl RngCore for Nines {

@@ -1,7 +1,8 @@
 //! `zg market meet`: the client and the workers of an agreement exchange their endpoints (contracts.md §4.8).
 //!
-//! At first they know only each other's public keys, so they exchange letters through the masters, which may lose them.
-//! The client repeats its requests until every worker has answered. A worker that receives no request answers anyway.
+//! At first they have only each other's public keys, so they exchange encrypted letters through the masters. Letters
+//! can be lost. The client repeats its requests until every worker has answered. A worker that receives no request
+//! answers anyway.
 
 use client::{Connection, escaped, key};
 use ledger::{Kind, Name};
@@ -23,7 +24,7 @@ const ANSWER_POLLS_MAX: u32 = 30;
 
 pub fn meet(context: &Context, name: Name, arguments: &Map<String, Value>) -> CommandResult {
     let mut connection = context.connect()?;
-    // This command may run for long, so a short outage of the cluster must not end it.
+    // This command may run for a long time, so a short outage of the cluster must not end it.
     connection.query_timeout = connection.timeout;
     let account = SigningAccount { name, secret: key::load(&connection.cluster().dir, name)? };
     let agreement = arguments.get("agreement").map(plain);
@@ -56,7 +57,7 @@ pub fn endpoint_requests(
     workers(&view).iter().map(request).collect()
 }
 
-/// Sends letters. One that is refused, because its recipient's mailbox is full, counts as lost.
+/// Sends letters. A letter that is refused because its recipient's mailbox is full counts as lost.
 pub fn send(connection: &mut Connection, letters: &[Vec<u8>]) -> Result<(), Failure> {
     for letter in letters {
         connection.command(letter)?;
@@ -99,7 +100,8 @@ fn find_workers(
             LetterText::Endpoint(endpoint) => Some(endpoint),
             LetterText::EndpointRequest => None,
         });
-        // The endpoint in the acknowledgement outlives the letter. It is empty if the worker never answered.
+        // Letters expire, so fall back to the endpoint in the worker's acknowledgement, which is empty if the worker
+        // never answered.
         let endpoint = answers.chain(worker["endpoint"].as_str()).find(|endpoint| !endpoint.is_empty());
         json!({ "account": worker["account"], "endpoint": endpoint })
     };

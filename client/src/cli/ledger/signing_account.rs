@@ -62,7 +62,7 @@ impl SigningAccount {
         arguments: &mut Map<String, Value>,
     ) -> Result<(), Failure> {
         let (signature, tid) = match kind {
-            // Only the customer can sign for the customer.
+            // The reservation is for another customer, whose signature must be passed as an argument.
             Kind::RegisterReservation if arguments.contains_key("customer_tid") => return Ok(()),
             Kind::RegisterReservation => ("customer_signature", Some("customer_tid")),
             Kind::SignProvision | Kind::SignFarmer | Kind::SignDelete => ("signature", Some("tid")),

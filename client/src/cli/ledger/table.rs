@@ -1,4 +1,4 @@
-//! The table of all ledger commands: `zg token`, `task`, `account`, `protocol`, `contract`, `market` and `reservation`.
+//! The table of all ledger commands: `zg task`, `account`, `protocol`, `contract`, `market` and `reservation`.
 //!
 //! A new ledger action needs a line here, and its arguments in `ledger::action`.
 
@@ -29,8 +29,8 @@ pub enum Operation {
     Meet,
     /// Shows the object at a path. Names in braces are arguments.
     Show(&'static str),
-    /// Shows the list at a path, with its filters and the columns of the table, both separated by spaces. Columns with
-    /// a '>' are right-aligned.
+    /// Shows a list as a table. The fields are the list's path, the names of its filters, and the table's columns; the
+    /// last two are separated by spaces. Columns with a '>' are right-aligned.
     List(&'static str, &'static str, &'static str),
 }
 
@@ -74,7 +74,7 @@ const fn view(name: &'static str, operation: Operation, about: &'static str) -> 
 
 const TEXT: Type = Type::Optional(&Type::Text);
 
-// One command a line, as far as it fits.
+// One command per line, where it fits.
 #[rustfmt::skip]
 pub const GROUPS: [CommandGroup; 6] = [
     CommandGroup { name: "task", about: "Register container images as tasks, and run them", commands: &[
@@ -91,15 +91,16 @@ pub const GROUPS: [CommandGroup; 6] = [
         CommandSpec { name: "new", operation: Operation::OpenAccount, positional: "account",
             about: "Create a key and register an account for it; repeating it changes nothing" },
         act("register", Kind::RegisterAccount, "account pubkey", "Register an account for an existing public key"),
-        act("roles", Kind::SetRoles, "account roles", "Set the roles of an account, or show them without ROLES"),
+        act("roles", Kind::SetRoles, "account roles", "Set the roles of an account; without ROLES, show them"),
         act("grant", Kind::GrantCode, "code", "Allow a contract to spend from an account"),
         act("revoke", Kind::RevokeCode, "code", "Stop a contract from spending from an account"),
-        act("bind", Kind::BindNode, "account node_uuid", "Bind an account to a node, or show it without NODE; `none` unbinds it"),
+        act("bind", Kind::BindNode, "account node_uuid",
+            "Bind an account to a node (`none` unbinds it); without NODE, show the account"),
         view("list", List("accounts", "", "account >tid roles email host"), "List all accounts"),
         view("info", Show("accounts/{account}"), "Show an account"),
         view("balances", List("accounts/{account}/balances", "", "contract >balance"), "List an account's balances"),
         view("history", List("accounts/{account}/history", "", "epoch work customer role >quantity >rate >sum"),
-            "List an account's earnings by piece of work"),
+            "List an account's earnings for each piece of work"),
         view("earnings", List("earnings", "customer account", "customer account >protocols >agreements >reservations >sum >due"),
             "List earnings and amounts due, by account and customer"),
         act("claim", Kind::Claim, "", "Collect all payments that protocols owe an account"),
@@ -120,8 +121,9 @@ pub const GROUPS: [CommandGroup; 6] = [
         view("info", Show("protocols/{owner}"), "Show the research protocol of an account"),
     ] },
     CommandGroup { name: "contract", about: "Record work in the jobs contract, and pay for it", commands: &[
-        act("start", Kind::StartPackage, "name", "Start a package; reservations need workloadmanager"),
-        act("connect", Kind::ConnectRegistry, "registry_contract", "Set the registry contract that pays; x = none"),
+        act("start", Kind::StartPackage, "name", "Start a contract package, e.g. workloadmanager for reservations"),
+        act("connect", Kind::ConnectRegistry, "registry_contract",
+            "Connect the registry contract, which pays for recorded work; `x` disconnects it"),
         view("registry", Show("contracts/jobs/reg"), "Show the connected registry contract"),
         act("add-worker", Kind::RegisterWorker, "worker researcher", "Add a researcher's worker"),
         act("remove-worker", Kind::DeleteWorker, "worker researcher", "Remove a researcher's worker"),

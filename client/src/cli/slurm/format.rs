@@ -1,4 +1,4 @@
-//! The formats of columns: `%.18i %9P`, `JobID:20,State` and `JobID%20,State`.
+//! Slurm's formats for table columns, such as `%.18i %9P`, `JobID:20,State` and `JobID%20,State`.
 
 use super::super::failure::Failure;
 
@@ -30,7 +30,7 @@ impl Column {
     }
 }
 
-/// Parses a format with letters, such as `%.18i %t`. `letters` has the field and the header of each.
+/// Parses a format with letters, such as `%.18i %t`. `letters` maps each letter to its field and header.
 pub fn of_letters(format: &str, letters: &[(char, &str, &str)]) -> Result<Vec<FormatPiece>, Failure> {
     let mut pieces = Vec::new();
     let mut rest = format;
@@ -70,7 +70,7 @@ pub fn of_names(format: &str, separator: char, width: usize, is_right: bool) -> 
     format.split(',').filter(|part| !part.trim().is_empty()).map(column).collect()
 }
 
-/// A line of cells, without spaces at its end. `value` returns the content of a column.
+/// Formats one line of a table. `value` returns the content of a column.
 pub fn line(pieces: &[FormatPiece], value: impl Fn(&Column) -> String) -> String {
     let cell = |piece: &FormatPiece| match piece {
         FormatPiece::Text(text) => text.clone(),

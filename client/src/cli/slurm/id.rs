@@ -1,12 +1,12 @@
-//! Ids of jobs as Slurm's tools expect them.
+//! Job ids as Slurm's tools expect them.
 //!
-//! The id of a job is its number. Each element of an array also has an id of its own, as in Slurm: the number of the
-//! job, followed by ten digits of the element. So element 3 of job 12 is `12_3` or `120000000003`.
+//! The id of a job is its number. Each element of an array also has an id of its own, as in Slurm: the job's number,
+//! followed by the element's number padded to ten digits. So element 3 of job 12 is `12_3` or `120000000003`.
 
 use client::ParseError;
 use wire::ArraySpec;
 
-/// Digits of the element at the end of its own id.
+/// Number of digits at the end of an element's id that hold the element's number.
 const ELEMENT_DIGITS: u32 = 10;
 const ELEMENTS: u64 = 10_u64.pow(ELEMENT_DIGITS);
 

@@ -1,4 +1,4 @@
-//! Slurm's commands, as links to `zg`: existing scripts, and the tools that drive Slurm, run unmodified.
+//! Slurm's commands, provided as symlinks to `zg`, so that existing scripts and tools for Slurm run unmodified.
 //!
 //! `doc/slurm.md` lists which options are supported, ignored and refused.
 
@@ -47,7 +47,7 @@ pub fn main() -> Option<std::process::ExitCode> {
     let (_, command) = COMMANDS.into_iter().find(|(known, _)| *known == name)?;
     let words: Vec<OsString> = words.collect();
     if words.first().is_some_and(|word| word == "--version" || word == "-V") {
-        // Tools parse the number.
+        // Tools parse the version number.
         print(&format!("slurm 24.05.0 (Ziggurat {})", env!("CARGO_PKG_VERSION")));
         return Some(std::process::ExitCode::SUCCESS);
     }

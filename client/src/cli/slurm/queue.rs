@@ -446,7 +446,7 @@ pub fn with_name(words: Vec<OsString>) -> Vec<OsString> {
     words.into_iter().map(|word| if word == "-n" { "--name".into() } else { word }).collect()
 }
 
-/// Parses the words of a command.
+/// Parses the arguments of a Slurm command.
 pub fn parsed<T: Parser>(words: Vec<OsString>) -> Result<T, Failure> {
     T::try_parse_from(words).map_err(|error| {
         let message = error.to_string();

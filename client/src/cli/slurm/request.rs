@@ -19,14 +19,14 @@ use super::id::{ELEMENT_ID, SlurmId};
 use super::options::{check_nodes, count, text};
 use super::{CLUSTER, PARTITION, user_name};
 
-/// Variables of this process that a job does not inherit: those of an enclosing job, and of the shell itself.
+/// Variables that a job does not inherit, because they describe this shell or the job that this process runs in.
 const OWN_VARIABLES: [&str; 5] = ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"];
 /// The `ZG_` variables that a job does inherit: they select the cluster and the account.
 const KEPT_VARIABLES: [&str; 2] = ["ZG_CLUSTER", "ZG_ACCOUNT"];
 
 /// The default destination of standard output and error.
 pub enum DefaultStreams {
-    /// To a file in the working directory.
+    /// They are written to a file in the working directory.
     File,
     /// They are kept as results.
     Kept,
@@ -141,7 +141,7 @@ fn tasks(matches: &ArgMatches) -> Result<u32, Failure> {
     Ok(count(matches, "ntasks")?.or(count(matches, "ntasks-per-node")?).unwrap_or(1))
 }
 
-/// A number without unit is in MiB.
+/// Parses a memory option, and returns bytes. A number without a unit is in MiB.
 fn memory(matches: &ArgMatches, option: &str) -> Result<Option<u64>, Failure> {
     let Some(value) = text(matches, option) else { return Ok(None) };
     let is_plain = value.bytes().all(|byte| byte.is_ascii_digit());
@@ -176,7 +176,8 @@ fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
     Ok(Some(seconds.saturating_mul(1_000)))
 }
 
-/// Parses `USR1@60` or `B:USR1@60`. Only with `B:` does the script itself get the signal. `R:` concerns reservations.
+/// Parses `USR1@60` or `B:USR1@60`. Only with `B:` does the script itself get the signal. `R:`, which concerns Slurm's
+/// reservations, is ignored.
 fn signal(value: &str) -> Result<EarlySignal, Failure> {
     let (letters, signal) = value.split_once(':').unwrap_or(("", value));
     let signal = parse_signal(signal).ok().filter(|_| letters.chars().all(|letter| "BRbr".contains(letter)));
@@ -274,7 +275,7 @@ fn output_pattern(value: &str, directory: &Path, is_array: bool, name: &str) -> 
     Ok(escaped(directory).join(path + rest))
 }
 
-/// The variables that `--export` names, as for `--env`.
+/// Returns the variables that `--export` selects, in the format of `--env`.
 pub fn inherited(export: &str) -> Vec<OsString> {
     let mut variables: Vec<OsString> = Vec::new();
     for part in export.split(',').filter(|part| !part.is_empty()) {

@@ -12,7 +12,7 @@ use super::super::failure::Failure;
 use super::id::{SlurmId, of_element};
 use super::{CLUSTER, PARTITION, user_name};
 
-/// Chunks that are read at once.
+/// Number of chunk records in one request.
 const PAGE_LENGTH: u32 = 10_000;
 
 /// The abbreviation and the full name of a state.
@@ -68,7 +68,7 @@ fn state_of(chunk: &ChunkRecord) -> SlurmState {
 
 #[derive(Clone)]
 enum RowPart {
-    /// A job without array.
+    /// A job that is not an array.
     Whole,
     Element(u64),
     Waiting(ArraySpec),
@@ -81,7 +81,7 @@ pub struct Row {
     pub state: SlurmState,
     chunk: Option<ChunkRecord>,
     node: String,
-    /// The batch step of a job that has started, which `sacct` lists too.
+    /// True for the row of the batch step, which `sacct` adds for each job that has started.
     is_step: bool,
 }
 
@@ -90,7 +90,7 @@ pub struct RowFilter {
     /// Empty = all.
     pub ids: Vec<SlurmId>,
     pub states: Vec<SlurmState>,
-    /// One row for each waiting element.
+    /// True if each waiting element gets its own row.
     pub each: bool,
 }
 
@@ -219,7 +219,7 @@ fn duration(seconds: u64, style: Style) -> String {
 }
 
 impl Row {
-    /// The batch step of this job.
+    /// Returns the row for the batch step of this job.
     pub fn step(self) -> Self {
         Self { is_step: true, ..self }
     }
@@ -235,7 +235,7 @@ impl Row {
         if start == WallTime(0) { 0 } else { end.0.saturating_sub(start.0) / 1_000_000 }
     }
 
-    /// The chunks of a job without array, or that of an element.
+    /// The chunk of an array element, or else all chunks of the job.
     pub fn range(&self) -> ChunkRange {
         let chunk = self.element().and_then(|element| self.job.array.index(element));
         chunk.map_or(ChunkRange::new(0, u32::MAX), ChunkRange::one)
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_written_as_by_each_command() {
+    fn squeue_and_sacct_format_durations_differently() {
         assert_eq!(duration(65, Style::Queue), "1:05");
         assert_eq!(duration(3_665, Style::Queue), "1:01:05");
         assert_eq!(duration(65, Style::Accounting), "00:01:05");

@@ -25,14 +25,14 @@ const VARIABLES: [(&str, &str); 5] = [
     ("SBATCH_MEM_PER_NODE", "mem"),
     ("SBATCH_TIMELIMIT", "time"),
 ];
-/// The name of a script from standard input.
+/// The name given to a script that is read from standard input.
 const STDIN_NAME: &str = "sbatch";
 
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let matches = parse(PROGRAM, words.clone())?;
     let command: Vec<OsString> = matches.get_many("command").into_iter().flatten().cloned().collect();
     let (path, content, arguments) = match (text(&matches, "wrap"), command.split_first()) {
-        (Some(_), Some(_)) => return Err(Failure::usage("--wrap takes no script")),
+        (Some(_), Some(_)) => return Err(Failure::usage("--wrap cannot be combined with a script")),
         (Some(line), None) => {
             (PathBuf::from("wrap"), format!("#!/bin/sh\n# Made by sbatch --wrap.\n\n{line}\n").into_bytes(), &[][..])
         }

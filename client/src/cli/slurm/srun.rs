@@ -34,7 +34,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     submit::run(context, flags, command, matches.get_flag("label"))
 }
 
-/// Starts a command several times, and exits with the highest code.
+/// A shell script that runs a command once for each task, in parallel, and exits with the highest exit code.
 const TASKS: &str = r#"count=$1; shift; task=0; code=0
 while [ $task -lt $count ]; do
   SLURM_PROCID=$task SLURM_LOCALID=$task "$@" &
@@ -120,7 +120,7 @@ fn run_step(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
         }));
         started.push(child);
     }
-    // The signal of `sbatch --signal` is meant for the tasks.
+    // A signal from `sbatch --signal` is meant for the tasks, and must not end `srun` itself.
     for signal in [libc::SIGUSR1, libc::SIGUSR2] {
         // SAFETY: no handler is installed.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
