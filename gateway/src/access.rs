@@ -24,7 +24,7 @@ use crate::pool::Pool;
 use crate::problem::Problem;
 use crate::token::{AccessToken, TokenOwner};
 
-/// How long a token stays cached, and so stays valid after it was revoked.
+/// How long a token stays cached. A revoked token may be accepted for this long.
 const CACHE_TIME: Duration = Duration::from_secs(1);
 const CACHED_TOKENS_MAX: usize = 1024;
 /// The account that operators use in the ledger.
@@ -111,13 +111,13 @@ impl AccessControl {
         Ok(caller)
     }
 
-    /// Returns the cookie for a request with a token; without a token, one that removes the cookie.
+    /// Returns a `Set-Cookie` value that stores the request's token, or removes the cookie if there is no token.
     pub fn new_cookie(&self, headers: &HeaderMap) -> String {
         let sealed = bearer(headers).and_then(key::parse).and_then(|token| self.seal(AccessToken(token)));
         let (value, end) = sealed.map_or_else(|| (String::new(), "; Max-Age=0"), |sealed| (sealed, ""));
         let is_tls_at_proxy = headers.get(ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"https:"));
         let secure = if self.has_tls || is_tls_at_proxy { "; Secure" } else { "" };
-        // Without a path, the cookie holds for the directory of the request, which includes the prefix of a proxy.
+        // Without a path, the cookie applies to the directory of the request, which includes the prefix of a proxy.
         format!("{COOKIE_NAME}={value}; HttpOnly; SameSite=Strict{secure}{end}")
     }
 
@@ -125,13 +125,13 @@ impl AccessControl {
         Some(hex(&self.secret.public_key().seal(&mut OsRng, &token).ok()?))
     }
 
-    /// The token in a cookie, if a gateway of this cluster has made it.
+    /// Decrypts the token in a cookie. Returns `None` unless a gateway of this cluster created the cookie.
     fn open(&self, cookie: &str) -> Option<AccessToken> {
         let sealed: [u8; SEALED_SIZE] = from_hex(cookie)?;
         Some(AccessToken(self.secret.unseal(&sealed).ok()?.try_into().ok()?))
     }
 
-    /// Returns the owner of a token. The masters know only its public key.
+    /// Returns the owner of a token. The masters store only the public key derived from it.
     async fn caller(&self, pool: &Pool, token: AccessToken) -> Result<TokenOwner, Problem> {
         let cached = self.cache.lock().expect("no panic while locked").get(&token).copied();
         if let Some((_, caller)) = cached.filter(|(at, _)| self.clock.now().since(*at) < CACHE_TIME) {

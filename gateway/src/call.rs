@@ -74,7 +74,7 @@ pub struct Route {
     /// otherwise.
     pub parameters: &'static [ApiField],
     pub body: BodyKind,
-    /// The usual response, and further ones.
+    /// The usual response. `others` lists any alternatives.
     pub success: Option<Success>,
     pub others: &'static [Success],
     pub handler: Handler,
@@ -143,20 +143,20 @@ impl Route {
         self.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))
     }
 
-    /// For a handler that also reads from storage.
+    /// Marks the handler as one that also reads from storage.
     pub const fn reads_storage(self) -> Self {
         let Handler::Masters(handler) = self.handler else { panic!("the handler has another kind already") };
         Self { handler: Handler::Storage(handler), ..self }
     }
 
-    /// For the past events of the ledger: the same path also has the event stream.
+    /// Marks the route that lists past ledger events: its path also serves the event stream.
     pub const fn streams_events(self) -> Self {
         let Handler::Masters(handler) = self.handler else { panic!("the handler has another kind already") };
         Self { handler: Handler::Events(handler), ..self }
     }
 }
 
-/// A request whose token has the scope of the route.
+/// An authorized request: its token has the scope that the route needs.
 #[derive(Debug)]
 pub struct Call {
     /// The path of the request, without the query.
@@ -213,7 +213,7 @@ impl Call {
         }
     }
 
-    /// The field `researcher`: the account that pays. Only an operator may name another account than the caller's.
+    /// The field `researcher`: the account that pays. Only an operator may name an account other than the caller's.
     pub fn researcher(&self) -> Result<Option<String>, Problem> {
         let researcher = self.fields.text("researcher")?;
         let is_other = |name: &String| name.parse::<Name>().is_ok_and(|name| name != self.caller.account);

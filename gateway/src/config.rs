@@ -3,7 +3,7 @@
 //! ```toml
 //! cluster = "/etc/ziggurat/gateway"       # the directory `gateway` of a cluster directory; ZG_MASTERS overrides the
 //!                                         # masters' addresses
-//! # listen = "127.0.0.1:7700"             # any other address than a loopback one needs TLS or a proxy
+//! # listen = "127.0.0.1:7700"             # a non-loopback address needs TLS or a proxy
 //! # proxy = "https://example.org/zg"      # address at which a reverse proxy serves this gateway; see doc/nginx.conf
 //! # names = ["zg.example.org"]            # host names of this gateway, besides its address and localhost
 //! # certificate = "gateway.pem"           # TLS: certificate chain in PEM
@@ -76,8 +76,8 @@ impl Config {
         Ok(config)
     }
 
-    /// The directory for unfinished uploads. The default differs by cluster: the same account and key may name another
-    /// file in another cluster.
+    /// The directory for unfinished uploads. Each cluster has its own default, because the same account and idempotency
+    /// key may refer to different files in different clusters.
     pub fn upload_dir(&self) -> PathBuf {
         self.upload_dir.clone().unwrap_or_else(|| {
             let cluster = self.cluster.canonicalize().unwrap_or_else(|_| self.cluster.clone());

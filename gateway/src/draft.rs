@@ -19,13 +19,13 @@ use crate::problem::Problem;
 objects! {
     pub JOB_REQUEST "JobRequest" {
         "command"?: TEXTS, "The program, looked up on the worker, and its arguments";
-        "program"?: Text, "The script itself, if it is not installed on the workers. For other programs: base64:, followed by their bytes";
+        "program"?: Text, "Text of a script to run. For a binary: the prefix base64: and its encoded bytes";
         "program_file"?: Text, "Address of a stored file to run as the program";
         "image"?: Text, "Address of a stored archive from docker save: the command runs in this image";
         "name"?: Text, "Display name";
         "array"?: Text, "One chunk per number: 1-1000, 1-1000:2 or 1,3,5-8; with %N, at most N at a time";
         "entries"?: TEXTS, "Run one chunk per entry, available as $ZG_ENTRY";
-        "replace"?: Text, "Text in the command that is replaced by the entry, else by the chunk's number";
+        "replace"?: Text, "Text in the command to replace with the chunk's entry or, without entries, its number";
         "stdin"?: Text, "Address of a stored file to use as standard input";
         "stdout"?: Text, "Absolute path on the worker's machine: standard output is appended to this file. %{JOB} and %{CHUNK} are \
             replaced by numbers, and %% by a percent sign";
@@ -67,7 +67,7 @@ fn bytes(texts: Option<Vec<String>>) -> Vec<Vec<u8>> {
     texts.unwrap_or_default().into_iter().map(String::into_bytes).collect()
 }
 
-/// Reads a string, or a number that stands for one.
+/// Reads a field that may be a string or a number, and returns it as a string.
 fn quantity(fields: &JsonBody, name: &str) -> Result<Option<String>, Problem> {
     fields.read(name, "a string", |value| match value {
         Value::Number(number) => Some(number.to_string()),
@@ -79,7 +79,7 @@ fn number(fields: &JsonBody, name: &str) -> Result<Option<u32>, Problem> {
     fields.read(name, "a number from 0 to 4294967295", |value| value.as_u64()?.try_into().ok())
 }
 
-/// Reads a path. A relative one would have no meaning: the job has no directory that it was submitted from.
+/// Reads an absolute path. Relative paths are refused because a job submitted over HTTP has no submit directory.
 fn absolute_path(fields: &JsonBody, name: &str) -> Result<Vec<u8>, Problem> {
     match fields.text(name)?.unwrap_or_default() {
         path if path.is_empty() || path.starts_with('/') => Ok(path.into_bytes()),
@@ -196,7 +196,7 @@ pub fn read(connection: &mut Connection, fields: &JsonBody) -> Result<JobDraft, 
         if let Some(word) = input.strip_prefix("job:") {
             let results = FutureResults::parse(word);
             if results.is_partial {
-                return Err(Problem::field("input", format!("'{input}': only `zg submit` knows .finished")));
+                return Err(Problem::field("input", format!("'{input}': only `zg submit` supports .finished")));
             }
             let parent = connection.job(results.job)?;
             results.add_to(&mut draft.spec, &ParentJob::of(&parent))?;

@@ -3,7 +3,7 @@
 //!
 //! Each event has JSON data:
 //! - `status`, once a second: `status` and `nodes`
-//! - `job`: a job that has changed, even if only in its number of running chunks
+//! - `job`: a job that has changed, even if only its number of running chunks did
 //! - `jobs`: too many jobs have changed, so lists have to be read again
 //! - `ledger`: an event of the ledger, whose number is the event's id
 //! - `trouble`: the masters are not responding
@@ -31,7 +31,7 @@ const QUEUE_MAX: usize = 1024;
 /// Pause between two checks for changes.
 const INTERVAL: Duration = Duration::from_millis(250);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-/// Changes are detected in this many of the newest jobs, and in the same number of live jobs.
+/// Number of newest jobs, and of newest live jobs, that are checked for changes.
 const JOBS_MAX: u32 = 50;
 
 /// An encoded event.
@@ -58,7 +58,7 @@ impl FeedMessage {
     }
 }
 
-/// The changes in the cluster that are visible to one token.
+/// Polls the cluster for changes that are visible to one token, and broadcasts them to listeners.
 #[derive(Clone)]
 pub struct Feed {
     cluster: Arc<Cluster>,
@@ -97,8 +97,8 @@ impl Feed {
 
     fn subscribe(&self, last_seq: Option<u64>) -> Listener {
         let mut state = self.state();
-        // Resume after the first listener's last event. Starting at the newest event could skip events that occur after
-        // the listener's own read of past events.
+        // Resume after the first listener's last event. The listener reads past events by itself, so starting at the
+        // newest event could skip those that occur just after that read.
         state.last_seq = state.last_seq.or(last_seq);
         Listener(self.messages.subscribe())
     }
@@ -137,7 +137,7 @@ impl Feed {
     fn watch(&self, mut connection: Connection) -> Result<(), ClientError> {
         if let Some(last) = last_event(&mut connection)? {
             let mut state = self.state();
-            // A page may have the number of an event from an earlier cluster at the same address.
+            // A page's last event number may be too high, if it came from an earlier cluster at the same address.
             state.last_seq = Some(state.last_seq.unwrap_or(last).min(last));
         }
         let (mut status_sent_at, mut known) = (None, None);
@@ -174,7 +174,7 @@ fn changes(known: Option<&KnownJobs>, jobs: &KnownJobs) -> Vec<FeedMessage> {
     let Some(known) = known else { return vec![FeedMessage::jobs()] };
     let changed = jobs.iter().filter(|(id, job)| known.get(id) != Some(job));
     let mut messages: Vec<_> = changed.map(|(_, job)| FeedMessage::new("job", None, &shape::job(job))).collect();
-    // An old job has ended, or a job was deleted.
+    // A live job is no longer listed: it was deleted, or it has ended and is not among the newest.
     if known.values().any(|job| !job.state.is_terminal() && !jobs.contains_key(&job.job)) {
         messages.push(FeedMessage::jobs());
     }

@@ -141,7 +141,7 @@ pub const LIMIT: ApiField = optional("limit", FieldType::Number(1, LIMIT_MAX as 
 pub const AFTER: ApiField = after(NUMBER);
 pub const LAST: ApiField = optional("last", FieldType::Flag, "List the newest first");
 
-/// The key of the row after which a page begins.
+/// The `after` parameter of a list: the key of the last row of the previous page.
 pub const fn after(kind: FieldType) -> ApiField {
     optional("after", kind, "Continue after this row. The Link header of the previous page has the value")
 }

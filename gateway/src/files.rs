@@ -36,11 +36,11 @@ pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     reply::json(shape::file(&record(connection, file)?))
 }
 
-/// The content types of downloads. Only pictures have one of their own, because pages show them.
+/// The content types of downloads. Only pictures get a specific type, because the web page displays them.
 pub const CONTENT_TYPES: &[&str] =
     &["application/octet-stream", "image/png", "image/jpeg", "image/gif", "image/webp", "image/svg+xml"];
 
-/// How long a file that was stored under a name is kept at least, as by `zg file put`.
+/// Minimum time to keep a file that was stored under a name. `zg file put` uses the same value.
 const NAMED_SECONDS: u64 = 7 * 86_400;
 
 fn content_type(name: Option<&String>) -> &'static str {
@@ -68,7 +68,7 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
         return Err(problem.header(CONTENT_RANGE, format!("bytes */{length}")));
     };
     let wanted = match (first, count == record.length) {
-        // Without a piece, the file's hash is verified, too.
+        // Request the whole file rather than a range, so that its hash is verified.
         (0, true) => FileAddress { piece: None, ..address },
         _ => FileAddress { piece: Some((begin + first, count)), ..address },
     };
@@ -80,7 +80,7 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
         })?,
     };
     let mut response = reply::bytes(content_type(call.query.get("name")), body);
-    // A picture can contain scripts.
+    // An SVG picture can contain scripts.
     reply::set(&mut response, CONTENT_SECURITY_POLICY, "sandbox; default-src 'none'; style-src 'unsafe-inline'");
     reply::set(&mut response, ACCEPT_RANGES, "bytes");
     reply::set(&mut response, CONTENT_LENGTH, &count.to_string());
@@ -98,7 +98,8 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
 
 /// Parses a `Range` header into the first byte and the number of bytes.
 ///
-/// Returns `None` if it is not a single range of bytes, which is ignored, and `Some(None)` if the range is empty.
+/// Returns `None` if the header should be ignored because it is not a single byte range, and `Some(None)` if the range
+/// is empty.
 fn parse_range(range: &str, length: u64) -> Option<Option<(u64, u64)>> {
     let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
     let number = |text: &str| text.trim().parse::<u64>().ok();

@@ -28,12 +28,13 @@ use crate::signer::Signer;
 
 /// Pause between two checks for new tasks.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Keeps an image until its task is ready. From then on, the masters keep it for the task.
+/// How long an image is pinned, so that it is not deleted before its task is ready. After that, the task's reference
+/// keeps it.
 const PIN_SECONDS: u64 = 600;
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of an image's configuration in a registry.
 const CONFIG_SIZE_MAX: i64 = 8 << 20;
-/// Files, directories and links of an image.
+/// The maximum number of files, directories and links in an image.
 const ENTRIES_MAX: u64 = 1_000_000;
 /// The maximum length of the error message that a task stores, in bytes.
 const ERROR_SIZE_MAX: usize = 500;
@@ -54,7 +55,7 @@ struct Imported {
 }
 
 impl Importer {
-    /// Imports images on a thread of its own, as long as the process lives.
+    /// Starts a thread that imports images until the process exits.
     pub fn start(config: &Config, cluster: Cluster, runtime: Handle) {
         let (registries, docker_socket) = (config.registries.clone(), config.docker_socket.clone());
         let importer = Self { registries, docker_socket, size_max: config.upload_size_max, runtime };
@@ -112,7 +113,7 @@ impl Importer {
                 let record = connection.file(file)?.ok_or_else(|| format!("file {file} does not exist"))?;
                 let mut archive = NamedTempFile::new()?;
                 connection.read_to(FileAddress { file, piece: None }, &mut archive)?;
-                // Any other file is a program.
+                // A file that is not an archive is treated as a program.
                 let is_program = !image::is_archive(archive.as_file())?;
                 if !is_program {
                     self.check(&archive)?;
@@ -193,7 +194,7 @@ impl Importer {
         let (manifest, _, config) = client.pull_manifest_and_config(&reference, &auth).await.map_err(failed)?;
         let mut layers = Vec::new();
         for mut layer in manifest.layers {
-            // A manifest could name URLs within the gateway's network.
+            // Ignore a layer's own URLs: they could point into the gateway's internal network.
             layer.urls = None;
             let mut blob = NamedTempFile::new()?;
             let mut pieces = client.pull_blob_stream(&reference, &layer).await.map_err(failed)?;
@@ -207,7 +208,7 @@ impl Importer {
     }
 }
 
-/// Free bytes of the disk, without those reserved for other programs.
+/// Free disk space in bytes, excluding the space reserved for other programs.
 fn room(path: &Path) -> u64 {
     node::disk::free_bytes(path).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN)
 }

@@ -19,7 +19,7 @@ use crate::pool::Pool;
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
 
-/// Files up to this size are read into memory before they are sent, in bytes.
+/// Files of up to this many bytes are read into memory before they are sent.
 const SMALL_SIZE_MAX: u64 = 1 << 20;
 /// Maximum size of the response to `/states`: one byte per chunk.
 const STATES_MAX: u64 = 16 << 20;
@@ -68,7 +68,7 @@ pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
             let job = self::job(connection, call)?;
             job.array.positions(&numbers).ranges().map(|range| (job.job, range)).collect()
         }
-        // Cancel the latest job first, so that no job starts because another one was canceled.
+        // Cancel the jobs of a graph in reverse order. Otherwise canceling a job could start one that waits for it.
         None => connection.jobs_in(&job)?.iter().rev().map(|job| (job.job, ChunkRange::new(0, u32::MAX))).collect(),
     };
     let canceled: u64 = connection.cancel_each(&parts).map_err(Problem::of_change)?.iter().sum();
@@ -177,7 +177,7 @@ fn chunks_in_state(
 ) -> Result<Vec<ChunkRecord>, Problem> {
     let unknown = || Problem::new("state_unknown", format!("'{state}' is not a state of chunks"));
     let state = ChunkState::from_word(state).ok_or_else(unknown)?;
-    // The masters list no waiting chunks: these are the chunks in no other state.
+    // The masters do not list waiting chunks, so compute them by subtracting all other states.
     let mut wanted = ChunkSet::full(if state == ChunkState::Waiting { job.counts.total() as u32 } else { 0 });
     for record in connection.chunk_states(job.job)? {
         match state {
@@ -209,7 +209,7 @@ pub fn states(connection: &mut Connection, call: &Call) -> ApiResult {
     Ok(reply::bytes("application/octet-stream", states))
 }
 
-/// All files that a job has made, as a tar archive.
+/// Streams all output files of a job as a tar archive.
 pub fn results(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
     let job = job(connection, call)?;
     let name = format!("job-{}", job.number);
@@ -219,7 +219,7 @@ pub fn results(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResu
     };
     let selector: ResultSelector = selector.parse().map_err(|_| Problem::field("chunk", "invalid chunk selection"))?;
     let body = pool.stream(move |connection, writer| write_results(connection, &job, &selector, writer))?;
-    // Generated clients do not know the content type of tar.
+    // Generated clients do not support tar's own content type.
     let mut response = reply::bytes("application/octet-stream", body);
     reply::set(&mut response, CONTENT_DISPOSITION, &format!("attachment; filename={name}.tar"));
     Ok(response)
@@ -277,7 +277,7 @@ fn write_results(
 /// ended.
 ///
 /// If a worker is lost, the chunk runs again and normally writes the same output. If it writes something else, or if a
-/// program overwrites its output, the body ends incomplete: the client has to discard it and start again.
+/// program overwrites its output, the response is aborted, and the client has to discard it and start again.
 pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
     let stream = match call.query.get("stream").map(String::as_str) {
         None | Some("stdout") => OutputStream::Output,
@@ -292,7 +292,7 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
     let chunk = match attempt {
         Some(attempt) => {
             let chunk = connection.chunks_from(job.job, index, 1)?.pop().ok_or_else(unknown)?;
-            // The last attempt may still run.
+            // The last attempt may still be running, so it takes the default path below.
             Some((chunk, attempt)).filter(|(chunk, attempt)| *attempt != u64::from(chunk.attempt))
         }
         None => None,

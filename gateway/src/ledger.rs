@@ -312,7 +312,8 @@ fn command(connection: &mut Connection, call: &Call) -> ApiResult {
     submit(connection, kind, &[&message[..], &signature].concat())
 }
 
-/// Whether a path parameter is this argument of a command. The `gwid` of a path has another name in each command.
+/// Whether a path parameter is this argument of a command. The path parameter `gwid` matches any argument whose name
+/// ends in `workload_id`.
 fn is_argument(argument: &str, parameter: &str) -> bool {
     argument == parameter || (parameter == "gwid" && argument.ends_with("workload_id"))
 }

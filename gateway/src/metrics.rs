@@ -41,7 +41,7 @@ pub fn show(connection: &mut Connection, call: &Call) -> ApiResult {
     let workers = nodes.iter().filter(|node| node.role == Role::Worker);
     let cpus = workers.map(|node| (labels(node), f64::from(node.cpus_milli) / 1000.0));
     metrics.gauges("worker_cpus", "CPUs that the worker offers.", cpus);
-    // Prometheus asks for this content type. Generated clients refuse it.
+    // Prometheus requests the OpenMetrics content type. Generated clients reject it, so they get plain text.
     let is_wanted = call.header("accept").is_some_and(|types| types.contains("openmetrics-text"));
     Ok(reply::bytes(if is_wanted { CONTENT_TYPE } else { PLAIN }, metrics.finish()))
 }

@@ -217,7 +217,7 @@ fn path_argument(name: &'static str) -> ApiField {
 /// The schema of the arguments of a signed command.
 fn arguments_object(kind: Kind, arguments: &[action::ActionField]) -> Value {
     let mut schema = object_of(arguments.iter().map(|(name, of)| {
-        // The command line reads these from files, and has defaults of its own.
+        // Adapt the command line's help texts, which mention files and defaults that do not apply to the API.
         let about = match *name {
             "json" => "The reservation as JSON text",
             "content" => "Content of the stored file, in base64",
@@ -238,7 +238,7 @@ fn argument(kind: action::Type) -> Value {
     use action::Type;
     match kind {
         Type::U16 | Type::U32 => json!({ "type": "integer", "format": "int64" }),
-        // Many JSON readers are not exact above 2^53, so larger numbers are strings.
+        // Many JSON parsers lose precision above 2^53, so larger numbers are strings.
         Type::U64 | Type::Money => json!({ "anyOf": [{ "type": "integer", "format": "int64" }, { "type": "string" }] }),
         Type::Flag => json!({ "type": "boolean" }),
         Type::Word(words) => json!({ "type": "string", "enum": words }),
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_operation_has_an_id_of_its_own_a_response_and_described_parameters() {
+    fn every_operation_has_a_unique_id_a_response_and_described_parameters() {
         let (document, mut ids) = (document("/"), BTreeSet::new());
         for route in route::all() {
             assert!(ids.insert(route.id), "{} is there twice", route.id);

@@ -44,7 +44,7 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(60);
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the masters' answer to a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for storage: a client tries another node after 3 s.
+/// How long to wait for storage. This leaves time to try a second node, which happens after 3 s.
 const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type QueuedQuery = Box<dyn FnOnce(&mut Connection) + Send>;
@@ -203,7 +203,7 @@ fn run_queries(cluster: &Cluster, queue: &Mutex<Receiver<QueuedQuery>>, timeout:
                 (connection.timeout, connection.query_timeout) = (timeout, READ_TIMEOUT);
             }
         }
-        // Without a connection the query is dropped, which its sender notices.
+        // Without a connection the query is dropped, and its caller gets an error.
         let Some(connection) = &mut connection else { continue };
         query(connection);
     }

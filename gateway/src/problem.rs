@@ -11,7 +11,8 @@ use ledger::Rejection;
 use serde_json::{Map, Value, json};
 use wire::ErrorCode;
 
-/// The codes of each status, separated by spaces. Other codes that end in `_unknown` have 404, all others 400.
+/// The codes of each status, separated by spaces. An unlisted code maps to 404 if it ends in `_unknown`, and to 400
+/// otherwise.
 const STATUSES: &[(u16, &str)] = &[
     (400, "kind_unknown field_unknown"),
     (401, "unauthorized sender_unknown signature_invalid"),
@@ -76,7 +77,7 @@ impl Problem {
         Self::with_status(500, "internal", message)
     }
 
-    /// The error of a request that changes something.
+    /// Converts the error of a request that changes state.
     ///
     /// If the master stops responding, it may already have executed the request, so the outcome is unknown.
     pub fn of_change(error: ClientError) -> Self {
@@ -139,7 +140,7 @@ impl IntoResponse for Problem {
             response.headers_mut().insert(WWW_AUTHENTICATE, "Bearer".parse().expect("ASCII"));
         }
         for (name, value) in headers {
-            // A value with characters that no header may have is only in the message.
+            // Skip a header whose value has invalid characters.
             let _ = value.parse().map(|value| response.headers_mut().insert(name, value));
         }
         response

@@ -1,7 +1,7 @@
 //! A reverse proxy that serves the gateway under another address, perhaps below a path.
 //!
-//! The settings name that address. Headers such as `X-Forwarded-Host` are ignored, because any client can send them. The
-//! proxy may remove its path from requests or leave it.
+//! The settings name that address. Headers such as `X-Forwarded-Host` are ignored, because any client can send them.
+//! The proxy may forward requests with or without its path prefix.
 
 use axum::http::header::{LINK, LOCATION};
 use axum::http::{HeaderMap, Uri};

@@ -26,7 +26,7 @@ pub fn bytes(content_type: &'static str, bytes: impl Into<axum::body::Body>) -> 
     response
 }
 
-/// Sets a header, unless the value has characters that no header may have.
+/// Sets a header, unless the value has characters that are invalid in a header.
 pub fn set(response: &mut Response, name: HeaderName, value: &str) {
     if let Ok(value) = value.parse() {
         response.headers_mut().insert(name, value);

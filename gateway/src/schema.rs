@@ -1,6 +1,6 @@
 //! The types of responses, for the OpenAPI document.
 //!
-//! The tests of clusters check every response that they receive against these types, so that both stay equal.
+//! The cluster tests check every response against these types, which keeps the document accurate.
 
 pub mod engine;
 pub mod ledger;

@@ -115,8 +115,8 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses connections when three quarters of the file descriptors are in use: the rest is needed to serve the open
-/// ones.
+/// Refuses connections when three quarters of the file descriptors are in use: the rest are needed to serve open
+/// connections.
 #[derive(Clone)]
 struct Limit;
 
@@ -172,7 +172,7 @@ fn app(gateway: Arc<Gateway>) -> Router {
     Router::new().fallback_service(router).layer(middleware::from_fn_with_state(gateway, guard))
 }
 
-/// The paths of tasks end in a slash, as in Stevedore. A request without it is redirected.
+/// The paths of tasks end in a slash, as in the Stevedore API, which they imitate. A request without it is redirected.
 async fn not_found(uri: Uri) -> Problem {
     let path = uri.path();
     let is_task = ["/task", "/result"].iter().any(|first| {
@@ -192,7 +192,7 @@ async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: 
         *request.uri_mut() = uri;
     }
     let mut response = match gateway.access.check_origin(request.headers(), request.method()) {
-        // The links of the page are relative to its directory.
+        // The page uses relative links, which work only if its URL ends in a slash.
         Ok(()) if is_bare_prefix => {
             Problem::with_status(308, "moved", "the path ends in a slash").location("/").into_response()
         }

@@ -9,14 +9,15 @@ use serde_json::Value;
 
 use crate::problem::Problem;
 
-/// Maximum attempts to sign a command. It is signed again if another gateway's nonce arrives first.
+/// Maximum attempts to sign a command. All gateways share one account, so a command must be signed again if another
+/// gateway has used its nonce first.
 const TRIES_MAX: usize = 20;
 
 /// Held while a command is sent: nonces have to arrive in order.
 static SENDING: Mutex<()> = Mutex::new(());
 
-/// A secret that all gateways of the cluster share: the account's key. Without one, the secret key of this gateway's
-/// certificate.
+/// Returns a secret that all gateways of the cluster share: the key of the gateway account. If there is no such key,
+/// falls back to the secret key of this gateway's certificate.
 pub fn secret(cluster: &Cluster) -> Secret {
     let shared = GATEWAY_ACCOUNT.parse().ok().and_then(|account| key::load(&cluster.dir, account).ok());
     shared.or(cluster.certificate.secret).expect("a loaded cluster has a secret key")

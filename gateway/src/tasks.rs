@@ -122,7 +122,7 @@ fn task_json(row: &Value) -> Value {
     })
 }
 
-/// The default limit of these lists is the maximum.
+/// Returns the page size. Unlike other lists, these default to the maximum.
 fn limit(call: &Call) -> Result<u32, Problem> {
     if call.query.contains_key("limit") { call.limit() } else { Ok(LIMIT_MAX) }
 }
@@ -158,8 +158,9 @@ fn task(connection: &mut Connection, call: &Call) -> ApiResult {
 
 /// Returns the idempotency key for the ledger.
 ///
-/// The ledger stores the keys of runs by the account that signs, which is the gateway's for all callers. So the key is derived from
-/// the caller's account, too. Without a key, a new one is made, since a command whose answer was lost is signed again.
+/// The ledger stores keys per signing account, and the gateway signs for all callers. To keep callers apart, the key is
+/// combined with the caller's account. A request without a key gets a new one, because the gateway may sign the command
+/// again if the reply is lost.
 fn idempotency_key(call: &Call) -> Result<String, Problem> {
     derive_key(call.caller.account, call.idempotency_key().as_deref())
 }
@@ -205,10 +206,10 @@ fn remove(connection: &mut Connection, call: &Call) -> ApiResult {
     reply::json(json!({ "task_id": id }))
 }
 
-/// Executes an action on the task of the path for the caller, and returns the task's ID.
+/// Executes an action, on behalf of the caller, on the task that the path names, and returns the task's ID.
 fn change(connection: &mut Connection, call: &Call, kind: Kind, mut arguments: Value) -> Result<Value, Problem> {
     let (task, caller) = (task_row(connection, call)?, call.caller.account.to_string());
-    // The ledger checks the account, but does not know the scope of the token.
+    // The ledger checks the account, but cannot check the scope of the token.
     if task["owner"] != caller && call.caller.scope < Scope::Admin {
         let (id, owner) = (&task["task_id"], task["owner"].as_str().unwrap_or_default());
         let message = format!("only '{owner}', or an operator with an admin token, may change task {id}");

@@ -23,7 +23,7 @@ pub struct TokenOwner {
     /// True if the token acts for the operators.
     pub is_operator: bool,
     pub scope: Scope,
-    /// Zero = never.
+    /// When the token expires; zero = never.
     pub ends_at: WallTime,
     pub token: AccessToken,
 }

@@ -2,8 +2,8 @@
 //!
 //! A file can be sent in parts if it has a name: its UUID, or an idempotency key that the client chose. `Content-Range`
 //! gives the position of each part, as curl sends it when it resumes an upload. Received data stays in a file in
-//! `upload_dir` for up to a day. When the disk is full, the oldest ones are removed. The file is locked while a request
-//! writes to it, which also excludes other gateways that use the same directory.
+//! `upload_dir` for up to a day. When the disk is full, the oldest unfinished uploads are removed. The file is locked
+//! while a request writes to it, which also excludes other gateways that use the same directory.
 //!
 //! After a file is stored, its UUID is kept under the same name for a day: a client that did not receive the response
 //! can ask again, and need not send the file again.
@@ -23,13 +23,13 @@ use wire::{FileId, NodeId};
 use crate::body::next_piece;
 use crate::problem::Problem;
 
-/// Files that have not been written to for longer are removed.
+/// Files are removed after this long without a write.
 const AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// Unfinished uploads of an account, and UUIDs of stored files. If there are more of either kind, the oldest are removed.
+/// Maximum number of unfinished uploads per account, and of remembered UUIDs. Beyond it, the oldest are removed.
 const FILES_MAX: usize = 1_000;
 /// The extension of files that contain the UUID of a stored file.
 const STORED: &str = "stored";
-/// How often to open a file again that was removed between opening and locking it.
+/// Maximum attempts to open and lock a file, which another request may remove between the two steps.
 const TRIES_MAX: u32 = 4;
 
 /// The name of an upload. It depends on the account, so that no other account can find the upload.
@@ -178,14 +178,14 @@ impl UploadDir {
                 upload.remove();
                 return Err(too_large());
             }
-            // Other uploads write at the same time.
+            // Check again, because concurrent uploads use disk space too.
             self.make_room(1)?;
             upload.file.write_all(&piece).map_err(|error| self.failed(&error))?;
         }
         Ok(upload)
     }
 
-    /// The directory of an account. The number of its uploads does not limit those of others.
+    /// Returns the upload directory of an account. Each account has its own limit on the number of uploads.
     pub fn of(&self, account: Name) -> Result<Self, Problem> {
         self.make_dir().map_err(|error| self.failed(&error))?;
         Ok(Self { root: self.root.clone(), dir: self.dir.join(account.to_string()), size_max: self.size_max })
@@ -204,8 +204,9 @@ impl UploadDir {
         }
     }
 
-    /// Creates the directory, and checks that it belongs to this user alone: old files in it are removed. Below
-    /// /var/tmp another user could have created it first, or a link in its place.
+    /// Creates the directory, and checks that only this user can access it. This matters because the gateway deletes
+    /// old files there, and under /var/tmp another user could have created the directory first, or put a link in its
+    /// place.
     fn make_dir(&self) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         let found = fs::symlink_metadata(&self.dir)?;
@@ -284,7 +285,7 @@ impl UploadDir {
     }
 }
 
-/// Lists files with the time since they were written to, the oldest first: UUIDs of stored files, or unfinished uploads.
+/// Lists either the remembered UUIDs (`are_stored`) or the unfinished uploads, each with its age, oldest first.
 fn list(dir: &Path, are_stored: bool) -> Vec<(Duration, PathBuf)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let entries = entries.filter(|entry| entry.path().extension().is_some_and(|end| end == STORED) == are_stored);

@@ -36,7 +36,7 @@ pub(crate) struct ArchivePart<'a> {
 
 /// An entry of the archive.
 enum Member {
-    /// The offsets of the first byte and of the end.
+    /// The start and end offsets of the content.
     Bytes(u64, u64),
     /// The name of another entry. Older versions of Docker store repeated layers as links.
     Link(Vec<u8>),
@@ -206,7 +206,7 @@ impl<'a> Archive<'a> {
         }
     }
 
-    /// Returns the same names for an OCI layout.
+    /// Returns the names of the configuration and the layers in an OCI layout.
     fn oci_files(&self) -> Result<(String, Vec<String>), ImageError> {
         let own = architecture();
         let mut name = "index.json".to_owned();
@@ -252,7 +252,7 @@ impl<'a> Archive<'a> {
     }
 }
 
-/// Whether a file is a tar archive, or compressed and therefore meant to be one.
+/// Returns true if a file is a tar archive. A compressed file is assumed to contain one.
 pub fn is_archive(file: &File) -> io::Result<bool> {
     let whole = ArchivePart::whole(file)?;
     Ok(is_compressed(whole)? || is_tar(whole))
@@ -268,7 +268,7 @@ fn blob(digest: &str) -> String {
     format!("blobs/{}", digest.replacen(':', "/", 1))
 }
 
-/// This machine's processor, as images name it.
+/// This machine's CPU architecture, under the name that images use.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -33,7 +33,7 @@ fn is_zstd(magic: &[u8]) -> bool {
         || magic.len() >= 4 && magic[0] & 0xf0 == 0x50 && magic[1..4] == *b"\x2a\x4d\x18"
 }
 
-/// Decompresses all zstd frames of a file. The package decodes only a single one.
+/// Decompresses all zstd frames of a file. The `ruzstd` crate decodes only one frame at a time.
 struct ZstdReader<R> {
     from: R,
     decoder: FrameDecoder,

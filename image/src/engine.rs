@@ -1,7 +1,8 @@
 //! Runs containers in a Docker Engine, through its API.
 //!
-//! A container is a child of the engine, so it continues when the process that started it dies. Therefore its name
-//! contains the owner and the place where it runs, and it is removed when the next container starts in that place.
+//! A container is a child of the engine, so it keeps running if the process that started it dies. To clean up such
+//! leftovers, a container is named after its owner and its place (such as a worker's slot). Starting the next container
+//! in that place removes the old one.
 
 use std::fs;
 use std::future::pending;
@@ -203,7 +204,7 @@ pub async fn export(
     Ok(Some(Box::pin(docker.export_image(image).map(|piece| piece.map_err(|error| text(&error))))))
 }
 
-/// Each response has to begin within `timeout`.
+/// Connects to the engine. Each response must begin within `timeout`.
 async fn connect(socket: &Path, timeout: Duration) -> Result<Docker, Error> {
     let version = bollard::API_DEFAULT_VERSION;
     Docker::connect_with_unix(&socket.to_string_lossy(), timeout.as_secs(), version)?.negotiate_version().await
@@ -334,7 +335,7 @@ async fn attend(docker: &Docker, name: &str, streams: ContainerStreams) -> Resul
     usage.is_out_of_memory = state.and_then(|state| state.oom_killed) == Some(true);
     let _ = write_usage(&usage);
     match write_error {
-        // A program without a container would have received the error, and failed.
+        // Outside a container, the program itself would have received the write error and failed.
         Some(error) if code == 0 => {
             log(&format!("the output of the container is incomplete: {error}"));
             Ok(1)
@@ -350,7 +351,7 @@ fn write_usage(usage: &ContainerUsage) -> io::Result<()> {
 
 /// Appends a line to the container's standard error.
 fn log(message: &str) {
-    // Fails if the disk is full, which the exit code reports.
+    // This fails if the disk is full. The exit code still reports the failure.
     let _ = writeln!(io::stderr(), "zg: {message}");
 }
 

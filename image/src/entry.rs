@@ -1,7 +1,7 @@
 //! Entries of tar archives, read with bounded memory.
 //!
-//! The `tar` package reads names of any length into memory. `Limited` stops it after a number of bytes, except while the
-//! content of an entry is read.
+//! The `tar` crate reads names of any length into memory. `Limited` prevents this by limiting the bytes read for an
+//! entry's headers. The limit is lifted while the entry's content is read.
 
 use std::cell::Cell;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -37,7 +37,7 @@ impl TarEntry {
             let extension = extension?;
             let is_number = || extension.value().is_ok_and(|value| value.parse::<u64>().is_ok());
             match extension.key_bytes() {
-                // The package ignores invalid numbers.
+                // The `tar` crate would silently ignore an invalid number.
                 b"size" | b"uid" | b"gid" if !is_number() => {
                     return Err(malformed("an invalid number in an extended header"));
                 }
@@ -69,7 +69,7 @@ fn malformed(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Fails when no bytes are left that may be read.
+/// A reader that fails once more than `left` bytes have been read.
 pub(crate) struct Limited<'a, R> {
     pub(crate) from: R,
     pub(crate) left: &'a Cell<u64>,

@@ -16,7 +16,7 @@ pub enum ImageError {
 }
 
 impl ImageError {
-    /// Converts an error of reading: one with an error number is the machine's, any other means invalid bytes.
+    /// Classifies a read error. An OS error is a fault of this machine; any other means that the image is invalid.
     pub(crate) fn of_read(what: &str, error: io::Error) -> Self {
         match error.raw_os_error() {
             Some(_) => Self::Machine { what: what.to_owned(), source: error },

@@ -1,4 +1,4 @@
-//! Writes archives: of an image, in the format of `docker save`, and of a directory.
+//! Writes tar archives of images (in the format of `docker save`) and of directories.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tar::{Builder, EntryType, Header};
 
-/// Writes the archive of an image from its layers, the lowest first, and its configuration, as a registry returns them.
+/// Writes an image archive from the layers (lowest first) and the configuration that a registry returned.
 pub fn pack(name: &str, config: &str, layers: &mut [File], to: &mut File) -> io::Result<()> {
     let mut archive = Builder::new(to);
     let names: Vec<String> = (0..layers.len()).map(|number| format!("{number}.layer")).collect();

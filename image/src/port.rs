@@ -15,17 +15,17 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 use tokio::time::{sleep, timeout};
 
-/// Pause before looking again whether the container has started, or whether a connection can be accepted.
+/// Pause between checks for the container's start, and after a failed `accept`.
 const START_PAUSE: Duration = Duration::from_millis(50);
 
-/// An open port of this machine that leads to the same port of a container. It closes when it is dropped.
+/// A port on this machine that is forwarded to the same port in a container. It closes when it is dropped.
 #[derive(Debug)]
 pub struct Port {
     _open: Sender<()>,
 }
 
 impl Port {
-    /// Connections wait until `find` returns the id of a process in the container.
+    /// Listens on `address`. Connections wait until `find` returns the id of a process in the container.
     pub fn open(address: SocketAddr, find: impl Fn() -> Option<u32> + Send + 'static) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
@@ -43,7 +43,7 @@ impl Port {
                     None => {}
                 }
             };
-            // From here on, this thread connects within the container. The listener stays where it was opened.
+            // From here on, this thread's new sockets are in the container's network. The listener stays in the host's.
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
             runtime.block_on(forward(listener, closed))
         })?;
@@ -51,7 +51,7 @@ impl Port {
     }
 }
 
-/// Passes on connections until the port is closed.
+/// Forwards connections until the port is closed.
 async fn forward(listener: TcpListener, closed: Receiver<()>) -> io::Result<()> {
     let inside = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_addr()?.port()));
     let listener = tokio::net::TcpListener::from_std(listener)?;

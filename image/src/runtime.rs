@@ -17,7 +17,7 @@ pub const PATH_DEFAULT: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 #[derive(Clone, Debug)]
 pub struct BindMount {
     pub source: String,
-    /// Where the container sees it.
+    /// The mount point in the container.
     pub path: String,
     pub is_writable: bool,
 }
@@ -93,8 +93,8 @@ const ENOSYS: u32 = 38;
 const CLONE_NEWUSER: u64 = 0x1000_0000;
 
 impl Container<'_> {
-    /// The request that creates the container in a Docker Engine. `memory` is in bytes, 0 for no limit; `processes` is
-    /// the maximum number at the same time; without `has_input`, standard input is empty.
+    /// The request that creates the container in a Docker Engine. `memory` is in bytes, 0 for no limit; `processes`
+    /// limits the number of simultaneous processes; without `has_input`, standard input is empty.
     pub fn request(&self, image: &str, memory: u64, processes: u32, has_input: bool) -> Vec<u8> {
         let User { uid, gid, groups, home: _ } = self.user;
         let groups: Vec<String> = groups.iter().map(u32::to_string).collect();
@@ -195,7 +195,7 @@ fn seccomp() -> Value {
         "syscalls": [
             { "names": DENIED_CALLS, "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM },
             { "names": ["clone"], "action": "SCMP_ACT_ERRNO", "errnoRet": EPERM, "args": [new_user] },
-            // Its flags are in memory, which a filter cannot read. The C library falls back to `clone`.
+            // A filter cannot read the flags of `clone3`. On ENOSYS, the C library falls back to `clone`.
             { "names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS },
         ],
     })

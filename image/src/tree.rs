@@ -94,7 +94,7 @@ impl FileTree {
         self.layer += 1;
     }
 
-    /// Adds an entry. If it is a file, it gets the number `new_file`, and the result is true.
+    /// Adds an entry. Returns true if it is a regular file, which then gets the number `new_file`.
     pub(crate) fn add(&mut self, entry: &TarEntry, new_file: usize) -> Result<bool, String> {
         let mut path = components(&entry.name)?;
         let Some(name) = path.pop() else {
@@ -209,7 +209,7 @@ impl FileTree {
         Some(&at.children.get(last)?.node)
     }
 
-    /// Follows the links in `path`; also the last component if `follow_last`. The result need not exist.
+    /// Resolves the links in `path`, including the last component if `follow_last` is set. The result need not exist.
     fn resolve(&self, path: &[Vec<u8>], follow_last: bool) -> Result<Vec<Vec<u8>>, String> {
         // The components resolved so far, each with its directory if it is one.
         let mut at: Vec<(Vec<u8>, Option<&DirectoryNode>)> = Vec::new();

@@ -42,7 +42,7 @@ pub struct Image {
 
 /// Only this many bytes of `/etc/passwd` and `/etc/group` are read.
 const USERS_SIZE_MAX: u64 = 1 << 20;
-/// The maximum size of all names and link targets, which are in memory, in bytes.
+/// The maximum total size of all names and link targets, in bytes. They are held in memory.
 const NAMES_SIZE_MAX: u64 = 256 << 20;
 /// The unit of disk space, in bytes. Each name is assumed to need one block.
 const DISK_BLOCK_SIZE: u64 = 4096;
@@ -74,7 +74,7 @@ struct Unpacking {
 /// dropped. The archive may be compressed with gzip or zstd.
 pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<Image, ImageError> {
     let plain = decompressed(archive, into, limits.bytes_max)?;
-    // Both the copy and the files take room on the disk.
+    // The uncompressed copy of the archive counts against the disk space limit too.
     limits.bytes_max -= plain.as_ref().map_or(0, |(_, length)| *length);
     let archive = Archive::open(plain.as_ref().map_or(archive, |(file, _)| file))?;
     let description = archive.describe()?;
@@ -102,8 +102,8 @@ pub fn unpack(archive: &File, into: &Path, mut limits: UnpackLimits) -> Result<I
     Ok(image)
 }
 
-/// Returns an uncompressed copy of a compressed archive, with its length: its members are not read in order. The copy
-/// has no name, so it is deleted when it is closed.
+/// If the archive is compressed, returns an uncompressed copy and its length. The copy is needed because members are
+/// read out of order. It is unlinked, so it disappears when it is closed.
 fn decompressed(archive: &File, into: &Path, bytes_max: u64) -> Result<Option<(File, u64)>, ImageError> {
     let unread = |error| ImageError::of_read("the archive", error);
     let whole = ArchivePart::whole(archive).map_err(unread)?;
@@ -243,7 +243,7 @@ impl Unpacking {
         if self.can_chown {
             lchown(path, Some(uid), Some(gid))?;
         }
-        // The time matters: Python, for example, recompiles a module if it has changed.
+        // The time matters: Python, for example, recompiles a module whose modification time has changed.
         let mtime = UNIX_EPOCH.checked_add(Duration::from_secs(content.mtime)).unwrap_or(UNIX_EPOCH);
         File::open(path)?.set_times(FileTimes::new().set_modified(mtime))?;
         fs::set_permissions(path, Permissions::from_mode(mode))?;
@@ -273,7 +273,7 @@ impl Unpacking {
     }
 }
 
-/// Converts an error of writing below `root`: some names are invalid on any machine.
+/// Classifies an error from writing below `root`. An invalid name or too many links is a fault of the image.
 fn unwritten(root: &Path, path: &Path, error: io::Error) -> ImageError {
     if matches!(error.kind(), ErrorKind::InvalidFilename | ErrorKind::TooManyLinks) {
         let name = path.strip_prefix(root).unwrap_or(path);

@@ -1,6 +1,6 @@
 //! The user that the programs of an image run as.
 
-/// A user, by number: names are only valid in the image.
+/// A user, identified by numeric ids because names are valid only inside the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     pub uid: u32,

@@ -1,4 +1,5 @@
-//! Conversion between JSON and the packed encoding, by the names and types in the table of actions (contracts.md §1.2).
+//! Conversion between JSON and the packed encoding, using the names and types in the table of actions (contracts.md
+//! §1.2).
 
 use serde_json::{Map, Value};
 
@@ -158,7 +159,7 @@ fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
     }
 }
 
-/// A JSON number, or a string of digits above 2^53, where many JSON parsers lose precision.
+/// Converts a number to JSON. From 2^53 on, where many JSON parsers lose precision, it becomes a string of digits.
 pub fn number_json(number: u64) -> Value {
     const EXACT_MAX: u64 = (1 << 53) - 1;
     if number > EXACT_MAX { number.to_string().into() } else { number.into() }

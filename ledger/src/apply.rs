@@ -17,7 +17,7 @@ const REPLIES_MAX: usize = 16;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Admission {
     Propose,
-    /// The command was answered before. This is the same answer.
+    /// The command was already applied. This is its original reply.
     Answered(Reply),
     /// The command does not enter the log and does not use up its nonce.
     Refused(Reply),
@@ -28,7 +28,7 @@ impl Ledger {
     pub fn admit(&self, bytes: &[u8]) -> Admission {
         let checked = SignedCommand::decode(bytes).and_then(|command| {
             let answered = self.check_command(&command)?;
-            // A run is logged together with its job, and no job can be built for an invalid run.
+            // A task's run is logged together with its job. An invalid run has no job, so it must be refused here.
             if answered.is_none() && command.kind == Kind::RunTask as u16 {
                 self.check_run(command.account, &command.digest(), command.body)?;
             }
@@ -91,7 +91,7 @@ impl Ledger {
         self.applied(LedgerInput::Command(bytes.into()), reply)
     }
 
-    /// Starts the next block, with all transitions that are due.
+    /// Starts the next block, and performs all state transitions that are due.
     pub fn tick(&mut self, epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         self.next_block();

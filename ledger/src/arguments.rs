@@ -1,7 +1,7 @@
 //! Reads the packed arguments of actions.
 //!
-//! Errors have an order: a body of the wrong shape is `body_malformed` whatever its values are, and otherwise the first invalid
-//! value decides the error.
+//! A body of the wrong shape is always reported as `body_malformed`, whatever its values are. Otherwise the first
+//! invalid value determines the error.
 
 use std::ops::RangeInclusive;
 
@@ -19,7 +19,7 @@ pub(crate) fn unpack<'a, T>(body: &'a [u8], read: impl FnOnce(&mut ArgumentReade
     reader.invalid.map_or(Ok(arguments), Err)
 }
 
-/// After an error, continues and returns placeholders; `unpack` then returns the error.
+/// Reads arguments one by one. After an error it returns placeholder values, and `unpack` reports the error at the end.
 pub(crate) struct ArgumentReader<'a> {
     rest: &'a [u8],
     is_malformed: bool,
@@ -96,7 +96,7 @@ impl<'a> ArgumentReader<'a> {
         (0..if self.is_malformed { 0 } else { count }).map(|_| read(self)).collect()
     }
 
-    /// Smallest units of the market's token.
+    /// An amount of the market's token, in smallest units.
     pub(crate) fn amount(&mut self) -> u64 {
         let amount = self.u64();
         let overflow = || Rejection::new("amount_overflow", format!("{amount} units exceed the limit of 2^62 - 1"));

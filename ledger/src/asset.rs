@@ -70,7 +70,8 @@ impl Asset {
         Self { amount: units as i64, symbol: Symbol::MONEY }
     }
 
-    /// Parses an amount of `Symbol::MONEY` to smallest units. It may have fewer decimals, or be in smallest units already.
+    /// Parses an amount of `Symbol::MONEY` to smallest units. The text may omit decimals. A bare integer is already in
+    /// smallest units.
     pub fn money_units(text: &str) -> Result<u64> {
         if let Ok(units) = text.parse::<u64>() {
             return Ok(units);
@@ -79,7 +80,7 @@ impl Asset {
         Ok(require!(u64::try_from(amount).ok(), "asset_invalid", "amount {text} must not be negative"))
     }
 
-    /// The same amount with the decimals of a token.
+    /// Converts the amount to the number of decimals that `symbol` has.
     pub(crate) fn scaled(self, symbol: Symbol) -> Result<Self> {
         let digits = symbol.precision().checked_sub(self.symbol.precision());
         let digits = digits.filter(|_| self.symbol.code() == symbol.code());

@@ -23,7 +23,8 @@ pub(crate) fn sha256(parts: &[&[u8]]) -> Digest {
     hasher.finalize().into()
 }
 
-/// Verifies a signature strictly (RFC 8032 without cofactor), so that a message and a key have exactly one valid signature.
+/// Verifies a signature strictly (RFC 8032 without cofactor), so that nobody can alter a valid signature into a second
+/// valid one.
 pub(crate) fn is_signed_by(key: Option<PublicKey>, message: &[u8], signature: &SignatureBytes) -> bool {
     let key = key.and_then(|key| VerifyingKey::from_bytes(&key).ok());
     key.is_some_and(|key| key.verify_strict(message, &Signature::from_bytes(signature)).is_ok())

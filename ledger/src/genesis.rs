@@ -16,17 +16,18 @@ pub struct Genesis {
     pub operators: Vec<(Name, PublicKey)>,
     /// Accounts of gateways, which import the images of tasks.
     pub gateways: Vec<(Name, PublicKey)>,
-    /// Only operators act for a contract account without a key.
+    /// Name and optional key of the jobs contract. Without a key, only operators can act for a contract.
     pub jobs_contract: (Name, Option<PublicKey>),
     pub registry_contract: (Name, Option<PublicKey>),
     /// True if any key holder may register an account.
     pub is_registration_open: bool,
     pub market: MarketRules,
-    /// Starts the package `workloadmanager` at once. Otherwise an operator can start it later.
+    /// Enables reservations from the start. Otherwise an operator can enable them by starting the package
+    /// `workloadmanager`.
     pub has_reservations: bool,
     /// Deletes a reservation if a node has not provided its workloads when provisioning expires.
     pub cancels_unprovisioned: bool,
-    /// Farmers can confirm only payments that are in the ledger.
+    /// If true, a farmer can sign a reservation only after the customer has paid by a transfer in the ledger.
     pub needs_payment_proof: bool,
     /// Number of blocks after which metered work is recorded, even if its job is still running.
     pub meter_flush_ticks: u64,

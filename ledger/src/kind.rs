@@ -1,7 +1,7 @@
 //! The table of actions: number, name, arguments and results of each.
 //!
-//! Numbers and names are those of contracts.md. The contracts read packed arguments one after the other and do not use the names;
-//! clients, gateways and documentation are made from this table.
+//! Numbers and names are those of contracts.md. The contracts read packed arguments by position and do not use the
+//! names. Clients, gateways and the documentation are derived from this table.
 
 use serde_json::{Map, Value};
 

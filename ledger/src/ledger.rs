@@ -45,12 +45,12 @@ pub struct Ledger {
     pub(crate) jobs_contract: Name,
     pub(crate) registry_contract: Name,
     pub(crate) meter_flush_ticks: u64,
-    /// Number of Ticks so far.
+    /// The block height: the number of ticks so far.
     height: u64,
     pub(crate) epoch_us: u64,
     /// Hashes of the last blocks, the newest last.
     block_hashes: VecDeque<Digest>,
-    /// Digests of the commands since the last Tick.
+    /// Digests of the commands since the last tick.
     pub(crate) logged: Vec<Digest>,
     /// Number of the last event.
     pub(crate) seq: u64,
@@ -137,7 +137,7 @@ impl Ledger {
         self.hash
     }
 
-    /// Number of Ticks so far.
+    /// The block height: the number of ticks so far.
     pub fn height(&self) -> u64 {
         self.height
     }

@@ -4,6 +4,15 @@
 //! floating-point arithmetic, so everybody who applies the same inputs has the same balances. Amounts that would overflow are
 //! rejected.
 //!
+//! Terms used throughout:
+//!
+//! - A *block* is the period between two ticks, which come from the masters' log. The *height* counts the blocks.
+//! - The *epoch* is the ledger's time, in seconds since 1970.
+//! - A *tid* is the number of an account.
+//! - A uuid in *text order* has its bytes in the order in which it is written, unlike its packed form.
+//! - A *protocol* is a fund that pays workers and *dispatchers* (load balancers) for a researcher's jobs.
+//! - A *farm* is a set of nodes that their owner, the *farmer*, offers for reservations.
+//!
 //! The files form layers. Each uses only those below it:
 //!
 //! | layer | files |

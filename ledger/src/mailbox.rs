@@ -1,10 +1,11 @@
 //! Letters between clients and workers that know each other's key, but not each other's address (contracts.md §4.8).
 //!
-//! Letters are not part of the ledger. Only the leading master keeps them, in memory. When it fails they are lost, and senders that
-//! get no answer send again.
+//! Letters are not part of the ledger. Only the leader keeps them, in memory, so they are lost if it fails. A sender
+//! that gets no answer sends its letter again.
 //!
-//! A letter is sent like a command, as `ZGM1 ‖ cluster ‖ from ‖ to ‖ topic ‖ ttl ‖ payload ‖ signature`. The signed bytes have the
-//! SHA-256 of the payload in its place and no signature. Their SHA-256 is the letter's id.
+//! A letter is sent like a command, as `ZGM1 ‖ cluster ‖ from ‖ to ‖ topic ‖ ttl ‖ payload ‖ signature`. The signature
+//! covers the preceding fields, with the payload replaced by its SHA-256. The SHA-256 of these signed bytes is the
+//! letter's id.
 
 use std::collections::BTreeMap;
 

@@ -26,7 +26,7 @@ impl Rate {
         self.0
     }
 
-    /// The same rate with the decimals of a token.
+    /// Converts the rate to the number of decimals that `symbol` has.
     pub(crate) fn of(self, symbol: Symbol) -> Result<Self> {
         self.0.scaled(symbol).map(Self)
     }
@@ -57,7 +57,8 @@ impl FromStr for Rate {
     }
 }
 
-/// An earned amount with its exact fraction, in smallest units of a token × microseconds per hour.
+/// An earned amount, including fractions of a token's smallest unit. It is stored as smallest units multiplied by the
+/// number of microseconds in an hour, so that no rounding is needed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Due(u128);
 

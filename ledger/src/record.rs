@@ -30,7 +30,7 @@ pub enum LedgerInput<'a> {
     WorkerHeartbeats(Vec<Name>),
     /// This node joined the cluster with the account's invitation.
     NodeJoined(Name, [u8; 16]),
-    /// The outputs of accounts that run the job of an agreement were compared.
+    /// The outputs of an agreement's workers and testers were compared.
     Compared(Address, Vec<ComparedChunks>),
     /// The job of an agreement has ended.
     AgreementEnded(Address),

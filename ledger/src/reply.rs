@@ -26,7 +26,7 @@ impl Rejection {
     }
 }
 
-/// Returns a rejection with this code and message from the function.
+/// Returns early with a rejection that has this code and message.
 macro_rules! reject {
     ($code:literal, $($message:tt)+) => {
         return Err($crate::Rejection::new($code, format!($($message)+)))
@@ -69,7 +69,7 @@ pub struct Reply {
     pub outcome: Result<Vec<u8>, Rejection>,
 }
 
-/// Is rejected, is replayed, height, epoch, seq, code, message, result.
+/// The fields of an encoded reply: `is_rejected`, `is_replayed`, height, epoch, seq, code, message and result.
 type PackedReply = (bool, bool, u64, u64, u64, String, String, Vec<u8>);
 
 impl Reply {

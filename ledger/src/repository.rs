@@ -6,7 +6,7 @@ use crate::text::from_uuid;
 
 /// Checks an image reference and completes it: `latest` is the tag if it has neither tag nor digest.
 ///
-/// `file:` and a uuid name a program on the storage nodes instead of an image.
+/// A reference of the form `file:UUID` names a stored file: an image archive or a program.
 pub fn whole_repository(text: &str) -> Result<String> {
     ensure!(!text.is_empty(), "repository_missing", "repository is required");
     Ok(require!(complete(text), "repository_invalid", "not an image reference: {text}"))

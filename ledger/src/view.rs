@@ -26,7 +26,7 @@ use crate::{ContributorRole, EventValue, LedgerEvent, Mailbox, Name, Rejection, 
 /// Default number of rows per page.
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 1000;
-/// Bytes after which a page ends early: it has to fit into one message.
+/// A page ends early at this size in bytes, so that it fits into one message.
 const PAGE_SIZE_MAX: usize = 1 << 20;
 
 /// The answer to a request.

@@ -2,22 +2,22 @@
 //!
 //! ```toml
 //! dir = "/var/lib/ziggurat/storage"        # files, and the identity of this node
-//! name = "s1"                              # shown to people
+//! name = "s1"                              # display name
 //! # node = "6e4cd0a6-…"                    # uuid for a new directory; omit for a random one
 //! certificate = "keys/s1.key_secret"       # this node's certificate with its secret key (ZeroMQ certificate file)
 //! # certificates_dir = "keys"              # public certificates (*.key) of peers that may connect without the masters
 //! bind = "tcp://0.0.0.0:7201"              # control socket
 //! bulk_bind = "ipc:///run/zg/s1.bulk"      # socket for file contents (tcp:// or ipc://); omit to use `bind`
 //! # bulk_encryption = "off"                # sends file contents unencrypted, about ten times as fast; access and
-//!                                          # content are still checked, but anyone on the network can read along
+//!                                          # content are still checked, but anyone on the network can eavesdrop
 //! # endpoint = "tcp://10.0.0.5:7201"       # address that others connect to, if it differs from `bind`
 //! # bulk_endpoint = "…"                    # the same for the bulk socket
 //! # metrics = "127.0.0.1:9100"             # serves OpenMetrics at http://…/metrics; omit for none
 //! receipt_key = "receipt.key"              # 64 hexadecimal digits, the same for all storage nodes and masters
 //! # weight = 500                           # share of the files relative to other nodes; default: disk size in GiB
 //! # failure_domain = "rack 3"              # copies of a file go to different domains if possible
-//! # lease_s = 3600                         # seconds for which a file is not deleted after a peer was told that it is
-//!                                          # stored; workers rely on half an hour
+//! # lease_s = 3600                         # seconds for which a file is kept after it was reported to a peer as
+//!                                          # stored; workers need at least 1800
 //! # trash_s = 3600                         # seconds for which deleted files can be restored by hand, if there is room
 //!
 //! [[masters]]                              # every master, unless ZG_MASTERS lists them; none for a stand-alone node

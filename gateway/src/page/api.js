@@ -3,7 +3,7 @@
 // The token is kept in this tab's session storage. Downloads and events are requested by the browser itself, which
 // cannot add the token, so `POST /session` also sets a cookie that allows reading only.
 
-/** The URL of a path of the gateway, which a proxy may serve below a path of its own. */
+/** Converts a gateway path to a relative URL, because a proxy may serve the gateway under a prefix. */
 export const urlOf = (path) => path.replace(/^\//, '');
 
 const KEY = 'token';
@@ -23,7 +23,7 @@ export async function signIn() {
   const token = new URLSearchParams(location.hash.slice(1)).get('token');
   if (token) {
     sessionStorage.setItem(KEY, token);
-    // The address would show the token and stay in the browser's history.
+    // Remove the token from the address bar and from the browser's history.
     history.replaceState(null, '', location.pathname);
   }
   // Without a token, the cookie of another tab's session is enough to read.
@@ -52,7 +52,7 @@ async function send(method, path, { body, signal, headers } = {}) {
   throw new RequestError(response.status, error);
 }
 
-/** Shows the sign-in dialog, one for all requests that wait for it. */
+/** Shows the sign-in dialog. Concurrent requests share one dialog. */
 function askForToken() {
   const [field, message] = [dialog.querySelector('#token'), dialog.querySelector('[role=alert]')];
   signingIn ??= new Promise((signedIn) => {
@@ -102,7 +102,9 @@ export async function getPage(path, signal) {
 const RESUMED_SIZE_MIN = 2 ** 24;
 const [TRIES, PAUSE_MS] = [5, 3000];
 
-/** Uploads a file and calls `onProgress` with the share that was sent. A later upload of the same file resumes it, too. */
+/**
+ * Uploads a file and calls `onProgress` with the fraction sent so far. A later upload of the same file resumes it, too.
+ */
 export async function upload(file, onProgress) {
   const key = { 'Idempotency-Key': encodeURIComponent(`${file.name} ${file.size} ${file.lastModified}`) };
   if (file.size < RESUMED_SIZE_MIN) return sendFrom(0, file, {}, onProgress);
@@ -115,7 +117,7 @@ export async function upload(file, onProgress) {
       const range = `bytes ${state.received}-${file.size - 1}/${file.size}`;
       return await sendFrom(state.received, file, { ...key, 'Content-Range': range }, onProgress);
     } catch (error) {
-      // Other errors would occur again.
+      // Retrying does not help with other errors.
       if (![0, 408, 503].includes(error.status) || tries === TRIES) throw error;
       await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
     }

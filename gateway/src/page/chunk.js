@@ -11,13 +11,13 @@ import { numbering } from './wall.js';
 
 const { a, button, code, div, h1, h2, input, label, li, option, p, pre, search, section, select, ul } = html;
 
-/** Bytes of a log that are shown: its end. */
+/** Number of bytes shown from the end of a log. */
 const LOG_MAX = 256 * 1024;
-/** A log scrolls along while its end is at most this many pixels below the visible part. */
+/** A log scrolls automatically while its end is at most this many pixels below the visible part. */
 const NEAR_END = 40;
-/** Earlier attempts that can be chosen. */
+/** Maximum number of earlier attempts to offer. */
 const ATTEMPTS_MAX = 100;
-/** Files of which the beginning can be shown. */
+/** Maximum number of files that get a preview. */
 const PREVIEWS_MAX = 50;
 /** Pause before an interrupted log is requested again. */
 const PAUSE_MS = 1000;
@@ -45,7 +45,7 @@ const isAtEnd = (log) => log.scrollHeight - log.scrollTop - log.clientHeight < N
  */
 async function follow(log, screen, url, onCut, signal) {
   const { body } = await request('GET', `${url}&tail=${LOG_MAX}&follow=1`, { signal });
-  // After a pause the same log is received again: the reader stays at the same place.
+  // After an interruption the log is sent again from the start, so keep the user's scroll position.
   let scrollTop = isAtEnd(log) ? null : log.scrollTop;
   screen.clear();
   const [reader, decoder] = [body.getReader(), new TextDecoder()];

@@ -69,7 +69,7 @@ function update(old, fresh) {
   updateChildren(old, fresh);
 }
 
-/** Returns a function that runs `draw` before the next frame, once however often it is called. */
+/** Returns a function that runs `draw` before the next frame, only once no matter how often it is called. */
 export function oncePerFrame(draw) {
   let frame = 0;
   return () => {
@@ -89,7 +89,7 @@ export function table(label, columns, rows, id = () => undefined) {
   );
 }
 
-/** A list of `[term, value]` pairs without those whose value is empty. */
+/** A definition list of `[term, value]` pairs. Pairs with an empty value are left out. */
 export function definitions(pairs) {
   const { dd, div, dl, dt } = html;
   return dl(pairs.filter(([, value]) => value || value === 0).map(([term, value]) => div(dt(term), dd(value))));

@@ -9,15 +9,15 @@
 //
 // The gateway sends each change only once. All events except `status` therefore wait for earlier reads: see `beforeEvents`.
 //
-// A browser opens at most six connections to a host, for all tabs together, so a hidden tab closes its own.
+// A browser opens at most six connections to a host, for all tabs together, so a hidden tab closes its connection.
 
 import { getJson, getPage, signIn, urlOf } from './api.js';
 
 export const feed = new EventTarget();
 
-/** The gateway sends a status each second. */
+/** Reconnect after this long without a message. The gateway sends a status every second. */
 const SILENCE_MAX_MS = 8000;
-/** Switching quickly through tabs does not close the connection. */
+/** A hidden tab disconnects after this delay, so that switching tabs briefly keeps the connection. */
 const HIDDEN_MAX_MS = 1000;
 /** Events wait at most this long for a read, which could hang on a dead connection. */
 const DELAY_MAX_MS = 10_000;
@@ -36,8 +36,8 @@ let queue = Promise.resolve();
 const emit = (kind, detail) => feed.dispatchEvent(new CustomEvent(kind, { detail }));
 
 /**
- * Returns `reading`, a promise, and delays later events until it settles. Otherwise a view could miss an event before it
- * listens, or replace the data of an event with an older response.
+ * Delays later events until the promise `reading` settles, and returns that promise. Otherwise a view could miss an
+ * event that arrives before it starts listening, or overwrite an event's data with an older response.
  */
 export function beforeEvents(reading) {
   const timeout = new Promise((resolve) => setTimeout(resolve, DELAY_MAX_MS));
@@ -143,7 +143,9 @@ document.addEventListener('visibilitychange', () => {
   emit('visible');
 });
 
-/** Runs `action`, which holds a connection, while the page is visible: aborts it when the page is hidden, then restarts it. */
+/**
+ * Runs `action`, which holds a connection, only while the page is visible: it is aborted on hiding and restarted later.
+ */
 export async function whileVisible(signal, action) {
   while (!signal.aborted) {
     if (document.hidden) await new Promise((shown) => feed.addEventListener('visible', shown, { once: true, signal }));

@@ -1,6 +1,6 @@
 // Stored files, with upload and download.
 //
-// Storage names a file by the hash of its bytes; its other name is for people.
+// A file is identified by the hash of its content. Its name is only for display.
 
 import { downloadUrl, getPage, request, upload } from './api.js';
 import { attempt, confirmed, copyButton, html, pageLinks, placeholder, render, table } from './element.js';

@@ -8,17 +8,17 @@ import { count } from './text.js';
 
 const { div, h2, p, section } = html;
 
-/** Jobs that are drawn and listed. */
+/** Maximum number of jobs to draw and list. */
 const JOBS_MAX = 1000;
-/** Size of a job in the drawing, and the distances to the next ones, in pixels. */
+/** Width and height of a job's box, and the spacing of columns and rows, in pixels. */
 const [WIDTH, HEIGHT, COLUMN, ROW] = [170, 30, 230, 38];
-/** Letters that fit into a job. */
+/** Number of characters that fit into a box. */
 const LETTERS_MAX = 22;
 
-/** The jobs in `after`, such as `each:5`. */
+/** The numbers of a job's parents, from the entries of `after` such as `each:5`. */
 const parentsOf = ({ after }) => after.map((text) => Number(text.split(':')[1]));
 
-/** Places each job in the column after those that it follows, and near their height. */
+/** Places each job in the column to the right of its parents, close to their average height. */
 function layout(jobs) {
   const places = new Map();
   const columns = [];

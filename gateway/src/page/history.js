@@ -6,7 +6,7 @@ import { ago, count } from './text.js';
 
 const SPAN_MAX_S = 300;
 const SPAN_MIN_S = 60;
-/** Messages that were delayed arrive together: those that follow another sooner than this are skipped. */
+/** Delayed messages arrive in bursts. A message is skipped if it follows the last sample sooner than this. */
 const INTERVAL_MIN_S = 0.5;
 const WIDTH = 600;
 const HEIGHT = 120;
@@ -14,8 +14,8 @@ const HEIGHT = 120;
 const STORED = 'samples';
 
 /**
- * `{ at, rate, running, waiting, ended }` per status message; `rate` is the chunks completed per second until the next one. The
- * browser keeps them while a page is reloaded.
+ * `{ at, rate, running, waiting, ended }` per status message; `rate` is the chunks completed per second until the next
+ * one. The samples survive a reload of the page.
  */
 const samples = JSON.parse(localStorage.getItem(STORED) ?? '[]');
 addEventListener('pagehide', () => localStorage.setItem(STORED, JSON.stringify(samples)));
@@ -36,7 +36,7 @@ export function rate() {
   return last.reduce((sum, { rate }) => sum + rate, 0) / (last.length || 1);
 }
 
-/** The next of 1, 2, 5, 10, 20, 50, … */
+/** Rounds up to 1, 2, 5, 10, 20, 50, … */
 function roundUp(value) {
   const power = 10 ** Math.floor(Math.log10(Math.max(value, 1)));
   return [1, 2, 5, 10].find((digit) => digit * power >= value) * power;

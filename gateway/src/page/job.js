@@ -14,9 +14,9 @@ import { STATES, wall } from './wall.js';
 const { a, button, code, details, div, h1, h2, li, p, section, span, summary, ul } = html;
 
 const TIMELINE_CHUNKS = 1000;
-/** Failed chunks that are linked above the results. */
+/** Maximum number of links to failed chunks above the results. */
 const FAILED_LINKS = 12;
-/** Further inputs are loaded on demand. */
+/** Number of inputs loaded at first. The rest are loaded on demand. */
 const INPUTS_SHOWN = 12;
 
 /** Why the job waits, and what its failed chunks have in common. */
@@ -175,7 +175,7 @@ async function showChunks(main, job, after, signal) {
     const links = found.slice(0, FAILED_LINKS).map((number) => [' ', a({ href: link(number) }, `${number}`)]);
     render(failed, links.length > 0 && p({ class: 'note' }, 'Failed:', links, found.length > FAILED_LINKS && ' …'));
   };
-  /** Returns a function that passes a page of chunks to `use`, until all of them are completed and cannot change. */
+  /** Returns a function that loads a page of chunks and passes it to `use`. It does nothing once all are completed. */
   const chunkLoader = (limit, from, use) => {
     let isDone = false;
     return async () => {

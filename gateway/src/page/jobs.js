@@ -1,4 +1,4 @@
-// The list of jobs, newest first, with a search. The jobs of a graph are listed on its page, unless they are searched for.
+// The list of jobs, newest first, with a search. The jobs of a graph appear here only as search results.
 
 import { getPage } from './api.js';
 import { html, oncePerFrame, placeholder, render, stretched, svg, table } from './element.js';
@@ -8,7 +8,7 @@ import { ago, count, duration, elapsed, localTime, plural } from './text.js';
 const { a, code, div, h1, input, option, p, search, select, span, time } = html;
 
 const ROWS = 100;
-/** Rows per request of a search, most of which will not match. */
+/** Rows per request during a search. It is large because most rows will not match. */
 const SEARCHED_ROWS = 1000;
 /** The states shown in a progress bar, in order. Its background stands for waiting chunks. */
 const BAR_STATES = ['finished', 'running', 'failed', 'aborted', 'canceled'];
@@ -72,7 +72,7 @@ export function insertJob(jobs, job) {
   else jobs.splice(at, jobs[at].number === job.number ? 1 : 0, job);
 }
 
-/** Returns a function that tells whether a job has this state and matches all words of `text`. */
+/** Returns a function that tests whether a job has this state and matches all words of `text`. */
 function matcher(text, state) {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
   return (job) => {
@@ -164,7 +164,7 @@ export async function open(main, { query, signal }) {
     }
     jobs.length = Math.min(jobs.length, ROWS);
     drawSoon();
-    // The progress of a graph is that of its jobs.
+    // A graph's progress depends on its jobs, so reload when one of them changes.
     if (changed.some(({ graph }) => graph !== null)) reload();
   }
 

@@ -32,7 +32,7 @@ const LISTS = [
     'market/workers',
     'Workers for sale',
     ['account', 'name', 'price', 'max_length', 'busy', 'uptime', 'reputation'],
-    'zg market register NAME --price '0.001 ZIG' --max-length 100',
+    "zg market register NAME --price '0.001 ZIG' --max-length 100",
   ],
   [
     'market/agreements',
@@ -82,7 +82,7 @@ async function showAccount(main, name, signal) {
       { class: 'figures' },
       balances.map(({ contract, balance }) => div(strong(balance), span(`issued by ${contract}`))),
     ),
-    ...(history.length ? [h2('Earned lately'), table('Earned lately', HISTORY, history)] : []),
+    ...(history.length ? [h2('Recent earnings'), table('Recent earnings', HISTORY, history)] : []),
     pre(JSON.stringify(account, null, 2)),
   );
 }

@@ -1,4 +1,4 @@
-// Shows a log as a terminal does: with colours, and with lines that a program writes again after a carriage return.
+// Shows a log as a terminal does: with colours, and with a carriage return overwriting the current line.
 
 import { html } from './element.js';
 
@@ -9,7 +9,7 @@ const PARTS = /\x1b\[([\d;]*)m|\x1b(?:\[[\d;?]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\
 /** The beginning of a control sequence at the end of a text. */
 const INCOMPLETE = /\x1b(?:\[[\d;?]*|\][^\x07\x1b]*)?$/;
 
-/** The attributes of text after the sequence with these `codes`. */
+/** Applies the `codes` of a colour sequence to a style, and returns the new style. */
 function styled({ colour, bold }, codes) {
   const numbers = codes.split(';').map(Number);
   for (let at = 0; at < numbers.length; at += 1) {
@@ -29,7 +29,7 @@ function styled({ colour, bold }, codes) {
   return { colour, bold };
 }
 
-/** Writes to the element `log`, which keeps at most `lengthMax` characters: the last ones. */
+/** Writes to the element `log`, keeping only the last `lengthMax` characters. */
 export function terminal(log, lengthMax) {
   let [rest, line, style, sought] = ['', null, {}, ''];
   let [length, hasReturned] = [0, false];
@@ -74,7 +74,7 @@ export function terminal(log, lengthMax) {
         log.firstChild.remove();
       }
     },
-    /** Shows only lines that contain this text, in capitals or not. */
+    /** Shows only lines that contain this text, ignoring case. */
     search(text) {
       sought = text.toLowerCase();
       [...log.children].forEach(filter);

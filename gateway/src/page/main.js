@@ -61,7 +61,7 @@ async function openView() {
     link.ariaCurrent = isCurrent ? 'page' : null;
   }
   (main.querySelector('[data-first]') ?? main).focus({ preventScroll: true });
-  // The next page of a list that is part of a view starts at the list.
+  // After paging through a list within a view, scroll to the list rather than to the top.
   const list = query?.startsWith('after=') && main.querySelector('#results');
   if (list && !scrollPositions.has(location.hash)) list.scrollIntoView();
   else if (shown !== location.hash) scrollTo(0, scrollPositions.get(location.hash) ?? 0);

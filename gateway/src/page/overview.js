@@ -75,7 +75,7 @@ function warnings(status) {
   ].filter(Boolean);
 }
 
-/** Summed over the workers, whose own counts include chunks that run only for a moment. */
+/** Sums the workers' own counts, because these also include very short chunks. */
 const runningChunks = (nodes) => nodes.reduce((sum, { chunks_running: running }) => sum + running, 0);
 
 const figure = (value, label, kind) => div({ class: kind }, strong(value), span(label));
@@ -131,7 +131,7 @@ export async function open(main, { signal }) {
     drawJobsSoon();
   });
   const onJobs = (changed) => {
-    // The progress of a graph is that of its jobs.
+    // A graph's progress depends on its jobs, so reload when one of them changes.
     if (changed.some(({ graph }) => graph !== null)) return reload();
     for (const job of changed) if (job.number >= (newest.at(-1)?.number ?? 0)) insertJob(newest, job);
     newest.length = Math.min(newest.length, JOBS_SHOWN);

@@ -1,4 +1,4 @@
-// Shows files that jobs have made: pictures, tables and text in place.
+// Inline previews of output files: pictures, tables and text.
 
 import { downloadUrl, request } from './api.js';
 import { attempt, html, table } from './element.js';
@@ -8,7 +8,7 @@ const { a, details, div, figcaption, figure, img, p, pre, summary } = html;
 
 const PICTURE = /\.(png|jpe?g|gif|webp|svg)$/i;
 const TABLE = /\.(csv|tsv)$/i;
-/** Bytes of a text that are shown: its beginning. */
+/** Number of bytes shown from the start of a text file. */
 const TEXT_MAX = 256 * 1024;
 const ROWS_MAX = 200;
 
@@ -27,7 +27,7 @@ export function gallery(outputs) {
   return outputs.some(isPicture) && div({ class: 'gallery' }, outputs.filter(isPicture).map(picture));
 }
 
-/** The rows of a text with separated values. A quoted value may contain separators, line ends and doubled quotes. */
+/** Parses CSV or TSV text into rows. A quoted value may contain separators, line ends and doubled quotes. */
 export function parseTable(text, separator) {
   const rows = [[]];
   const value = new RegExp(`("(?:[^"]|"")*"?|[^${separator}\\r\\n]*)(${separator}|\\r?\\n|\\r|$)`, 'y');

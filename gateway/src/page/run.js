@@ -28,9 +28,9 @@ const RARE = [
   ['env', 'Environment', 'MODE=fast', 'Variables, one per line', pairs],
 ];
 const FIELDS = [...COMMON, ...RARE];
-/** Shows the fields of the request that have no field of their own. */
+/** A JSON text area for request fields that have no form field of their own. */
 const OTHER = ['other', 'Other fields', '{ "priority": 5 }', 'Any fields of POST /api/v1/jobs, as JSON', JSON.parse];
-/** Fields that are no options of `zg submit`. */
+/** Fields for which `zg submit` has no flag. */
 const IN_FILE = ['entries', 'program', 'program_file'];
 
 const asText = (value) => {
@@ -125,7 +125,7 @@ export async function open(main, { query, signal }) {
       }
     });
 
-  // Sending the request twice submits one job.
+  // With this idempotency key, sending the request twice submits only one job.
   const id = crypto.randomUUID();
   whole.onsubmit = (event) => {
     event.preventDefault();

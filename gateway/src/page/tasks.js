@@ -8,7 +8,7 @@ import { count, duration, pairs, quoted, size, words } from './text.js';
 
 const { a, button, code, div, form, h1, h2, input, p, section, span, textarea } = html;
 
-/** The state of a job that has the meaning and the colour of a status. */
+/** Maps each status of a task or run to the equivalent job state, which sets its colour. */
 const STATES = {
   QUEUED: 'waiting',
   SUBMITTED: 'waiting',

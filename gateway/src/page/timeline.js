@@ -7,7 +7,7 @@ const { div, p, span } = html;
 
 const WIDTH = 1000;
 const LANE_HEIGHT = 8;
-/** The lanes of a node with many are compressed, so that all nodes fit on the screen. */
+/** A node's lanes are compressed to this total height, so that all nodes fit on the screen. */
 const HEIGHT_MAX = 96;
 
 /** Puts each chunk into the first lane that is free when it starts. */

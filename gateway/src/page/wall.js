@@ -1,7 +1,7 @@
 // The chunks of a job as a wall of bricks.
 //
-// If there are more chunks than bricks fit, each brick stands for a range of chunks, and a click shows that range as a
-// second wall below.
+// If there is not enough room for one brick per chunk, each brick stands for a range of chunks, and a click shows that
+// range as a second wall below.
 
 import { html, render } from './element.js';
 import { feed } from './feed.js';
@@ -49,7 +49,7 @@ export function numbering(array) {
   };
 }
 
-/** The next of 1, 2, 5, 10, 20, …, so that ranges start at round numbers. */
+/** Rounds up to 1, 2, 5, 10, 20, …, so that ranges start at round numbers. */
 function roundUp(least) {
   const power = 10 ** Math.floor(Math.log10(least));
   return [1, 2, 5, 10].find((digit) => digit * power >= least) * power;
@@ -200,7 +200,7 @@ export function wall(numbers, link, signal) {
   };
   feed.addEventListener('theme', draw, { signal });
   const resizing = new ResizeObserver(() => {
-    // The bricks are divided anew.
+    // Resizing changes which chunks each brick stands for, so clear the selection.
     selected = -1;
     draw();
   });

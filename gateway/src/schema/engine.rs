@@ -22,7 +22,7 @@ objects! {
         "id": Text, "UUID";
         "number": Integer, "Jobs are numbered in the order of their submission";
         "name": Text, "Display name; may be empty";
-        "state": JOB_STATE, "Once ended, the first state that any chunk has: canceled, aborted, failed, finished";
+        "state": JOB_STATE, "Once ended, the first of canceled, aborted, failed and finished that any chunk is in";
         "exit": Nullable(&Integer), "0 if all chunks have finished, otherwise 1. Null until the job has ended";
         "chunks": CHUNK_COUNTS, "Number of chunks in each state";
         "submitted_at": Nullable(&Time), "Time of the submission";

@@ -6,7 +6,7 @@ use ledger::{Category, NextAction, ResultState};
 use crate::field::FieldType::{self, AnyObject, Either, Flag, Integer, List, Map, Nullable, Pattern, Text, Word};
 use crate::field::objects;
 
-/// A number that is a string above 2^53, where many JSON readers are not exact.
+/// An integer, sent as a string if it exceeds 2^53, where many JSON parsers lose precision.
 pub const LARGE: FieldType = Either(&[Integer, Text]);
 pub const WORKLOAD_ID: FieldType = Pattern("^[1-9][0-9]{0,8}-[1-9][0-9]{0,8}$");
 /// Has `seq`, `height`, `epoch` and `kind`, and further fields that depend on the kind.

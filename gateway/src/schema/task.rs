@@ -34,7 +34,7 @@ objects! {
         "id": Integer, "The same as result_id";
         "result_id": Integer, "Number of the result";
         "task_id": Integer, "Number of the task";
-        "command": TEXTS, "The command. Empty = that of the image";
+        "command": TEXTS, "The command. If empty, the image's default is used";
         "parameters": PAIRS, "Environment variables";
         "times": Integer, "Number of executions";
         "status": RUN_STATUS, "State of all executions together";
@@ -48,7 +48,7 @@ objects! {
     pub DETAIL "TaskDetail" {
         "id": Integer, "The same as detail_id";
         "result_id": Integer, "Number of the result";
-        "detail_id": Integer, "Number of the execution among those of all results";
+        "detail_id": Integer, "Number of the execution, unique across all results";
         "task_id": Integer, "Number of the task";
         "chunk": Integer, "Number of the execution in its result, from 0";
         "attempt": Integer, "Number of the last attempt, from 1";

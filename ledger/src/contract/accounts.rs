@@ -117,7 +117,8 @@ impl Ledger {
         Ok((account, code))
     }
 
-    /// The account whose machine this command offers, if that account has no bound node.
+    /// If this command offers a machine (in the market or in a farm) for an account with no bound node, returns that
+    /// account.
     pub fn seller_without_node(&self, command: &[u8]) -> Option<Name> {
         let command = SignedCommand::decode(command).ok()?;
         // A farmer may offer the node of another account.

@@ -1,9 +1,9 @@
 //! Agreements from their purchase to the settlement: acknowledgement, testing, payment (contracts.md §4.4 to §4.6).
 //!
-//! The masters run the client's job on the purchased workers, and a random sample of its chunks on the testers. They
-//! compare the outputs and report here which accounts agreed with the majority. An account whose outputs differ is not
-//! paid, and forfeits its deposit up to the amount that the worker could have earned. That money is destroyed, so a
-//! false accusation earns nothing.
+//! An agreement is a purchase of worker time. The masters run the client's job on the purchased workers, and a random
+//! sample of its chunks on testers, which are other workers drawn at random. The masters compare the outputs and report
+//! here which accounts agreed with the majority. An account whose outputs differ is not paid, and forfeits its deposit
+//! up to the amount that the worker could have earned. That money is destroyed, so a false accusation earns nothing.
 
 use crate::arguments::unpack;
 use crate::crypto::sha256;
@@ -127,7 +127,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Handles missed acknowledgements, then draws new testers, then settles, each in the order of purchase.
+    /// Handles missed acknowledgements, then draws new testers, then settles expired agreements. Each step processes
+    /// the agreements in the order of purchase.
     pub(crate) fn tick_market(&mut self) {
         let (height, ack_blocks) = (self.height(), self.market.rules.ack_blocks);
         let open: Vec<(u64, Address)> = self.market.open.iter().map(|(number, address)| (*number, *address)).collect();

@@ -1,4 +1,4 @@
-//! Reserved containers: the list for the masters, the results, and the payment of farmers.
+//! Reserved containers: which ones the masters must run, their results, and the payment of farmers (the nodes' owners).
 //!
 //! The masters run each container as a job on its node, and report its state here. The customer's money is locked when
 //! the reservation is registered. Farmers are paid for the time that the containers ran, and the rest is refunded.
@@ -25,8 +25,8 @@ const SILENCE_MAX_US: u64 = 10_000_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ActiveWorkload {
     pub id: WorkloadId,
-    /// Uuid of the container's job. It is unpredictable until all farmers have signed, so no other job can take it
-    /// first.
+    /// Uuid of the container's job. It is unpredictable until all farmers have signed, so nobody can submit another job
+    /// with this uuid first.
     pub job: [u8; 16],
     pub category: Category,
     /// True if the workload has to be deleted.

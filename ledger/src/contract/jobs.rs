@@ -11,7 +11,7 @@ use crate::table::shards::JobRow;
 use crate::{Asset, Name, Result};
 
 impl Ledger {
-    /// The connected registry contract; `x` = none.
+    /// The connected registry contract, or the placeholder name `x` if there is none.
     pub(crate) fn connected_registry(&self) -> Name {
         if self.jobs.is_connected { self.registry_contract } else { no_registry() }
     }
@@ -20,13 +20,14 @@ impl Ledger {
         self.jobs.contributions.get(&(role, contributor, researcher)).copied()
     }
 
-    /// Contributions with contributor and researcher.
+    /// All contributions in this role, each with its contributor and researcher.
     pub fn contributions(&self, role: ContributorRole) -> impl Iterator<Item = (Name, Name, Contribution)> {
         let (first, last) = ((role, Name(0), Name(0)), (role, Name(u64::MAX), Name(u64::MAX)));
         self.jobs.contributions.range(first..=last).map(|((_, who, researcher), it)| (*who, *researcher, *it))
     }
 
-    /// Precondition J of contracts.md §3.2.
+    /// Fails unless `sender` may act for the jobs contract and a registry is connected (precondition J of contracts.md
+    /// §3.2).
     pub(crate) fn expect_jobs_authority(&self, sender: Name) -> Result<()> {
         self.expect_authority(sender, self.jobs_contract)?;
         self.expect_connected()
@@ -42,7 +43,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Precondition K of contracts.md §3.2.
+    /// Fails unless the researcher has a protocol (precondition K of contracts.md §3.2).
     fn expect_researcher(&self, researcher: Name) -> Result<()> {
         self.registry.main_of(researcher).map(drop)
     }
@@ -93,7 +94,8 @@ impl Ledger {
         self.add_job(JobRow { worker, time, researcher }, Metered { role, protocol, contributor, job }, time)
     }
 
-    /// Adds a row, and credits its worker with `duration`. Only metering uses a key that is not the duration.
+    /// Adds a row, and credits its worker with `duration`. `row.time` is the row's key. It equals `duration`, unless
+    /// metering found that key taken.
     pub(crate) fn add_job(&mut self, row: JobRow, of: Metered, duration: u64) -> Result<()> {
         let JobRow { worker, time, researcher } = row;
         expect_time(duration)?;

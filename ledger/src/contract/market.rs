@@ -134,8 +134,8 @@ impl Ledger {
         }
     }
 
-    /// True if the next block needs to know which workers of the market are up: while there are agreements, and otherwise
-    /// twice in each window.
+    /// True if the masters should report which market workers are up: in every block while agreements are open, and
+    /// otherwise twice per heartbeat window.
     pub fn wants_heartbeats(&self) -> bool {
         !self.market.open.is_empty() || self.height().is_multiple_of((self.market.rules.heartbeat_window / 2).max(1))
     }
@@ -224,7 +224,7 @@ impl Ledger {
         Ok(Deal { workers: chosen, price: price as u64, cost: cost as u64, end })
     }
 
-    /// The cheapest workers that fit a purchase. Among equal prices, the better reputation is first.
+    /// The cheapest workers that fit a purchase. Ties are broken by reputation.
     fn cheapest_workers(&self, purchase: &Purchase, count: usize) -> Vec<Name> {
         let fit = self.market.workers.iter().filter(|(name, _)| self.check_worker(**name, purchase).is_ok());
         let rank = |(name, worker): (&Name, &MarketWorker)| {

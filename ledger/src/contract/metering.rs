@@ -10,7 +10,8 @@ use crate::table::jobs::{ContributorRole, Metered, MeteredWork, TIME_MAX};
 use crate::table::shards::JobRow;
 
 impl Ledger {
-    /// Credits a chunk's CPU time to the accounts of its worker and its dispatcher. They need no registration.
+    /// Credits a chunk's CPU time to the accounts of its worker and its dispatcher. The accounts need not be registered
+    /// as contributors.
     pub fn meter(&mut self, work: &MeteredWork, epoch_us: u64) -> Applied {
         let MeteredWork { job, owner, researcher, worker, worker_owner, dispatcher, cpu_us } = *work;
         let Some(payer) = self.protocol(owner, researcher) else { return self.unchanged(Ok(())) };
@@ -71,8 +72,8 @@ impl Ledger {
         }
     }
 
-    /// A row's time is also its key. If that key is taken, the row gets the next free one; the worker is still credited
-    /// with `time`.
+    /// Records a worker's metered time as a row. A row's time is also its key. If that key is taken, the row gets the
+    /// next free one; the worker is still credited with `time`.
     fn record_job(&mut self, of: Metered, time: u64) -> Result<()> {
         let (worker, researcher) = (of.contributor, of.protocol.1);
         let key = (time..=TIME_MAX).find(|key| !self.jobs.shards.has(worker, *key)).unwrap_or(TIME_MAX);

@@ -21,7 +21,7 @@ impl Ledger {
         Ok((owner, self.registry.find(owner, researcher)?))
     }
 
-    /// The owner and the researcher of the protocol that this command deletes.
+    /// If this command deletes a protocol, returns the protocol's owner and researcher.
     pub fn deleted_protocol(command: &[u8]) -> Option<(Name, Name)> {
         let command = SignedCommand::decode(command).ok()?;
         let is_deletion = command.kind == crate::Kind::DeleteProtocol as u16;

@@ -90,7 +90,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Returns id, epoch and next action.
+    /// Registers a reservation and locks its cost. Returns its id, its time of registration, and its next action.
     pub(crate) fn register_reservation(&mut self, sender: Name, body: &[u8]) -> Result<(u32, u64, NextAction)> {
         let (json, customer_tid, customer_signature) =
             unpack(body, |from| (from.long_text(256 << 10), from.u32(), from.optional(|from| from.array())))?;

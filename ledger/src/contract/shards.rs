@@ -21,8 +21,8 @@ impl Ledger {
         self.jobs.shards.content(shard)
     }
 
-    /// Shards with more than `rows_max` rows in memory. Empty while no registry is connected: they cannot be moved
-    /// then.
+    /// Shards with more than `rows_max` rows in memory. Returns none while no registry is connected, because shards
+    /// cannot be moved to files then.
     pub fn long_shards(&self, rows_max: usize) -> impl Iterator<Item = u16> {
         let is_connected = self.jobs.is_connected;
         let long = self.jobs.shards.hot.iter().filter(move |(_, rows)| is_connected && rows.len() > rows_max);
@@ -44,7 +44,7 @@ impl Ledger {
         stored_shard(command.body).ok()
     }
 
-    /// True if this file has rows of a shard.
+    /// True if this file is a cold segment of some shard.
     pub fn has_segment(&self, file: [u8; 16]) -> bool {
         self.jobs.shards.in_use().any(|(_, _, segments)| segments.iter().any(|segment| segment.file == file))
     }

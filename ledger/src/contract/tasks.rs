@@ -26,7 +26,7 @@ impl Ledger {
         Ok(require!(self.tasks.runs.get(&id), "result_unknown", "no result {id}"))
     }
 
-    /// True if this is the job of a run.
+    /// True if this job was created by running a task.
     pub fn has_run(&self, job: [u8; 16]) -> bool {
         self.tasks.runs_by_job.contains_key(&job)
     }
@@ -52,7 +52,7 @@ impl Ledger {
         self.tasks.tasks.values().find(is_it).and_then(|task| Some((task.digest?, task.size)))
     }
 
-    /// The image in a signed command that registers one.
+    /// The images that a signed command names, if it creates or refreshes a task, or registers a reservation.
     pub fn images_in(command: &[u8]) -> Vec<String> {
         let Ok(command) = SignedCommand::decode(command) else { return Vec::new() };
         if command.kind == Kind::RegisterReservation as u16 {
@@ -85,7 +85,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Registers an image and returns the task's id. The same request again retries a failed import.
+    /// Registers an image and returns the task's id. Repeating the request retries a failed import.
     pub(crate) fn create_task(&mut self, sender: Name, body: &[u8]) -> Result<u64> {
         let (repository, name, key, other) = creation(body)?;
         let sender = self.acting_for(sender, other)?;
@@ -217,7 +217,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Adds a run. Returns its id and that of its first detail.
+    /// Adds a run. Returns its id and the id of its first execution (a "detail" in the API).
     pub(crate) fn run_task(&mut self, sender: Name, command: &Digest, body: &[u8]) -> Result<(u64, u64)> {
         let run = self.check_run(sender, command, body)?;
         if let Some(id) = self.tasks.runs_by_key.get(&run.key) {
@@ -284,7 +284,7 @@ fn refresh(body: &[u8]) -> Result<(u64, String, Option<Name>)> {
     unpack(body, |from| (from.u64(), from.any_text().to_owned(), from.optional(|from| from.name())))
 }
 
-/// True if the task has this complete repository, or may return to it after a failed refresh.
+/// True if the task uses the image reference `whole`, or would revert to it if its refresh failed.
 fn has_image(task: &Task, whole: &str) -> bool {
     std::iter::once(&task.repository)
         .chain(&task.previous)

@@ -16,7 +16,7 @@ pub(crate) const ROLES: u16 = 31;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Account {
-    /// 1, 2, 3 … in the order of creation.
+    /// The account's number, counted from 1 in the order of creation.
     pub tid: u32,
     /// Never changes. `None` = a contract account for which only operators act.
     pub pubkey: Option<PublicKey>,

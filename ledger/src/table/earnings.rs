@@ -26,8 +26,8 @@ pub(crate) enum Work {
     /// Blocks at a price in smallest units. Zero blocks = an output was wrong, and `lost` units of the deposit were
     /// destroyed.
     Agreement { agreement: Address, blocks: u64, price: u64, lost: u64 },
-    /// A container's CPU time in microseconds, and the amount paid in smallest units, capped at the reserved time's
-    /// cost.
+    /// A container's CPU time in microseconds, and the amount paid in smallest units. The amount never exceeds the
+    /// reservation's escrow.
     Reservation { reservation: u32, time: u64, rate: Rate, paid: i64 },
 }
 

@@ -47,7 +47,8 @@ pub struct MarketWorker {
     /// Kind of work; empty = any.
     pub app_type: String,
     pub is_tester: bool,
-    /// The stake for wrong outputs, in smallest units. Also the most that the worker can earn from one agreement.
+    /// Money that the worker can forfeit for wrong outputs, in smallest units. Also the most that the worker can earn
+    /// from one agreement.
     pub deposit: u64,
     /// Block height of the registration.
     pub registered_at: u64,

@@ -54,7 +54,7 @@ pub struct WorkloadResult {
 pub struct Reservation {
     /// The exact text that was signed.
     pub json: String,
-    /// The same, parsed.
+    /// The parsed form of `json`.
     pub data: ReservationData,
     pub customer_tid: u32,
     pub customer_signature: Option<SignatureBytes>,
@@ -88,7 +88,7 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
-    /// Smallest units for this many microseconds.
+    /// The cost of running the container for `time_us` microseconds, in smallest units.
     pub(crate) fn cost(&self, time_us: u64) -> i64 {
         self.price.earned(time_us.saturating_mul(self.cpus)).units()
     }
@@ -114,7 +114,7 @@ impl Reservation {
         self.data.workloads.iter().all(|workload| workload.nodes.iter().all(|node| has_state(workload, node)))
     }
 
-    /// Returns the next step if the current one is complete. Only a Tick can expire a reservation.
+    /// Returns the next step if the current one is complete. Only a tick can expire a reservation.
     pub(crate) fn next(&self, epoch: u64, is_tick: bool, cancels_unprovisioned: bool) -> Option<NextAction> {
         let signed = |purpose: Purpose| &self.signatures[purpose as usize];
         let has_quorum = |request: &SigningRequest, purpose| signed(purpose).len() >= request.quorum_min as usize;
@@ -131,7 +131,7 @@ impl Reservation {
             }
             NextAction::Deploy => {
                 let is_signed = delete.quorum_min > 0 && has_quorum(delete, Purpose::Delete);
-                // A Tick looks at a deployed reservation twice: when provisioning should be complete, and at its end.
+                // Ticks check a deployed reservation twice: when provisioning should be complete, and at its end.
                 let is_over = epoch >= *expiration_reservation
                     || cancels_unprovisioned
                         && epoch >= *expiration_provisioning

@@ -92,7 +92,7 @@ impl Shards {
         Ok(())
     }
 
-    /// The rows in memory as they are hashed and stored: for each bucket their number, then the rows.
+    /// Encodes a shard's in-memory rows for hashing and storage: for each bucket, the row count and then the rows.
     pub(crate) fn content(&self, shard: u16) -> Vec<u8> {
         let mut buckets = vec![Vec::new(); BUCKETS.into()];
         for (bucket, worker, time) in self.hot.get(&shard).into_iter().flatten() {

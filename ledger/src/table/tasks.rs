@@ -47,7 +47,7 @@ pub struct Task {
     pub owner: Name,
     pub name: String,
     pub status: TaskStatus,
-    /// BLAKE3 hash of the stored image. During a refresh, that of the previous one.
+    /// BLAKE3 hash of the stored image. During a refresh, this is still the previous image.
     pub digest: Option<Digest>,
     pub size: u64,
     /// The stored file is a program that runs without a container.
@@ -55,7 +55,7 @@ pub struct Task {
     pub error: String,
     /// During a refresh, the repository of the previous image. The task returns to it if the import fails.
     pub(crate) previous: Option<String>,
-    /// Number of times that the image was requested.
+    /// Number of imports requested so far, including retries and refreshes.
     pub imports: u64,
     /// Seconds since 1970.
     pub created: u64,

@@ -78,7 +78,7 @@ impl Tokens {
 
     /// Moves an amount from a balance into escrow.
     pub(crate) fn lock(&mut self, contract: Name, from: Name, quantity: Asset) {
-        // Zero is skipped: the token may not exist then, and must not get rows.
+        // Skip zero amounts: their token may not exist yet, and must not get balance rows.
         if quantity.amount > 0 {
             self.add(contract, from, Asset { amount: -quantity.amount, ..quantity });
             *self.locked.entry((contract, quantity.symbol.code())).or_default() += quantity.amount;

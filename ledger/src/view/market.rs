@@ -13,7 +13,7 @@ use crate::{Address, Agreement, AgreementWorker, Asset, Digest, Mailbox, MarketW
 const STATES: [&str; 4] = ["CREATED", "ACTIVE", "EXPIRED", "SETTLED"];
 
 impl Ledger {
-    /// The filters match workers as a purchase does.
+    /// Lists offers. The filters match workers in the same way as a purchase does.
     pub(super) fn market_workers_page(&self, mut query: Query) -> Result<View> {
         let (length, price) = (query.take("min_length", value::<u64>)?, query.take("max_price", Asset::money_units)?);
         let (app_type, is_idle) = (query.take("app_type", value::<String>)?, query.take("idle", value::<bool>)?);

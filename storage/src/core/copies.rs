@@ -1,8 +1,8 @@
 //! Copies each file to other storage nodes.
 //!
-//! A client gets its receipts when the copies exist. If a node does not accept a copy, the next one is asked, and later
-//! clients do not wait for that node until it is available again. The masters see from the receipts which files have
-//! too few copies, and send them in `copy_files` when enough nodes are available.
+//! A client gets its receipts once the copies exist. If a node does not accept a copy, the next node is tried, and
+//! later uploads skip the failed node until it is available again. The masters use the receipts to find files with too
+//! few copies, and list those files in `copy_files` when enough nodes are available.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use super::{Storage, Timer};
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Storage {
-    /// A file is durable on this node. Makes the further copies, or replies at once if the file is itself a copy.
+    /// Called when a file is durable on this node. Starts copying it, or replies at once if the file is itself a copy.
     pub(super) fn on_sealed(&mut self, client: AwaitedReceipts, is_copy: bool) {
         if is_copy {
             return self.send_receipts(&client, &[]);
@@ -25,7 +25,7 @@ impl Storage {
         self.continue_copies(AwaitedCopies { client, asked: Vec::new(), stored_by: Vec::new() });
     }
 
-    /// Sends the file to the next node, or the receipts to the client if there are enough copies or no more nodes.
+    /// Sends the file to the next node. If there are enough copies or no nodes are left, sends the client its receipts.
     fn continue_copies(&mut self, mut copies: AwaitedCopies) {
         let file = copies.client.sealed.file;
         let is_complete = copies.stored_by.len() + 1 >= self.copy_targets.copies;
@@ -63,8 +63,8 @@ impl Storage {
         files
     }
 
-    /// Checks whether unavailable nodes are back, with an empty list of files. Otherwise no file would be sent to them
-    /// while others are available.
+    /// Probes each unavailable node by copying an empty list of files to it. Without the probe, a node that has
+    /// recovered would get no files as long as other nodes are available.
     pub(super) fn on_unavailable_due(&mut self) {
         let targets = &self.copy_targets;
         let is_unavailable = |node: &&NodeRecord| targets.unavailable.contains(&node.node);
@@ -102,8 +102,8 @@ impl Storage {
         self.send(*to, &fixed, &body.bytes);
     }
 
-    /// The leader lists files with too few copies. It repeats this, so a list is ignored while another one is in
-    /// progress.
+    /// Handles the leader's list of files with too few copies. A list that arrives while another is being copied is
+    /// ignored, because the leader sends it again.
     pub(super) fn on_copy_files(&mut self, from: PeerId, num_files: u32, body: &[u8]) {
         let Ok(files) = Reader::new(body).slice::<FileId>(num_files as usize) else { return };
         let is_busy = self.pending.values().any(|order| matches!(order, PendingOrder::BackgroundCopy { .. }));

@@ -18,7 +18,7 @@ pub struct CopyTargets {
     pub others: Vec<NodeRecord>,
     /// The failure domain of this node.
     failure_domain: String,
-    /// Nodes that did not accept the last copy. Clients do not wait for them.
+    /// Nodes that did not accept the last copy. They are skipped while a client waits for receipts.
     pub unavailable: BTreeSet<NodeId>,
 }
 
@@ -39,8 +39,8 @@ impl CopyTargets {
         self.others = others;
     }
 
-    /// The next node for a copy of `file`, after those in `asked`. Prefers available nodes, then nodes that are not
-    /// draining, then nodes in a failure domain without a copy.
+    /// Chooses the next node for a copy of `file`, excluding those in `asked`. Prefers available nodes, then nodes that
+    /// are not draining, then nodes in a failure domain without a copy.
     pub fn next(&self, file: FileId, asked: &[NodeId]) -> Option<&NodeRecord> {
         fn domain(node: &NodeRecord) -> &String {
             &node.placement.failure_domain
@@ -66,7 +66,7 @@ impl CopyTargets {
     }
 }
 
-/// The nodes with the highest scores store the file. Each node wins in proportion to its weight.
+/// The nodes with the highest scores store the file. A node's chance of ranking first is proportional to its weight.
 fn score(file: FileId, node: &NodeRecord) -> f64 {
     let hash = hash_bytes(&[file.0, node.node.0].concat());
     let (first, _) = hash.0.split_first_chunk().expect("a hash has 32 bytes");

@@ -1,4 +1,4 @@
-//! The orders to the disk threads, and their results.
+//! Orders (operations that the core requests from the disk threads) and their results.
 
 use content::{Ask, ServeRefusal};
 use wire::record::NodeRecord;
@@ -37,14 +37,14 @@ pub enum DiskOrder {
     Check { file: FileId },
     /// Copy files to another storage node. With `is_awaited`, a client waits for the copy.
     Copy { to: NodeRecord, files: Vec<FileId>, is_awaited: bool },
-    /// Compare the stored files between `after` (exclusive) and `last` (inclusive) with the masters' list. `group` is
-    /// the masters' group: a store belongs to the first one that it was compared with.
+    /// Compare the stored files between `after` (exclusive) and `last` (inclusive) with the masters' list. `group`
+    /// identifies the group of masters. The first comparison binds the store to that group.
     Compare { group: u64, after: FileId, last: FileId, files: Vec<FileId> },
     /// Move files to the trash.
     Discard { files: Vec<FileId> },
     /// Delete files that have been in the trash for `age`.
     EmptyTrash { age: Duration },
-    /// Check the first file after this one, in the order of ids.
+    /// Check the file with the next higher id than `after`.
     Scrub { after: FileId },
 }
 
@@ -61,22 +61,22 @@ pub enum DiskOutput {
     Committed(Sealed),
     /// The upload is deleted.
     Aborted,
-    /// The shell has the content.
+    /// The content was read. The shell holds the bytes.
     Read { file_length: u64 },
-    /// One bit for each file, lowest first, and the files that are damaged.
+    /// One bit per requested file (lowest bit first), set if the file is stored, and the files found to be damaged.
     Had { bits: Vec<u8>, damaged: Vec<FileId> },
-    /// A damaged file is no longer in the store.
+    /// The file was checked. If it was damaged, it has been removed from the store.
     Checked { is_right: bool },
-    /// The files that the other node now has. It is unavailable if it did not answer, or had no room.
+    /// The files that the other node now has. `is_unavailable` is true if that node did not answer or had no room.
     Copied { files: Vec<Sealed>, is_unavailable: bool },
     /// Listed files that are not in the store, and stored files that are not listed. If there are many differences, the
-    /// next comparison finds the others.
+    /// lists are truncated, and the next comparison finds the rest.
     Compared { missing: Vec<FileId>, unlisted: Vec<FileId> },
     /// The files are in the trash.
     Discarded,
     /// Old files in the trash are deleted. `is_full` is true if the disk still has no room for new input files.
     TrashEmptied { is_full: bool },
-    /// The checked file; nil if there was no further one.
+    /// The file that was checked; nil if the end of the store was reached.
     Scrubbed { file: FileId, length: u64, is_right: bool },
 }
 
@@ -85,7 +85,7 @@ pub enum DiskOutput {
 pub enum DiskError {
     /// The stored copy has to be checked first.
     Unchecked(FileId),
-    /// The peer gets this error.
+    /// The order failed with this error, which is sent to the peer.
     Refused(ServeRefusal),
 }
 

@@ -1,7 +1,7 @@
-//! Leases: a file is not deleted for some time after a peer was told that it is stored.
+//! Leases: once a file has been reported to a peer as stored, it is protected from deletion for some time.
 //!
-//! The peer may be about to record the file with the masters. Until then, the masters do not know that the file is
-//! needed.
+//! The peer may be about to record the file with the masters. Until it does, the masters consider the file
+//! unreferenced.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +10,14 @@ use wire::{Duration, FileId, Instant};
 /// Beyond this number, one lease for all files replaces the individual ones. This limits memory to a few hundred MB.
 const LEASES_MAX: usize = 4_000_000;
 
-/// Leased files. Each lease lasts for one to two lease times.
+/// Leased files. Leases expire in two generations, so each lasts between one and two lease periods.
 #[derive(Debug, Default)]
 pub struct Leases {
     young: BTreeSet<FileId>,
     old: BTreeSet<FileId>,
     /// When the young leases become old.
     turn_at: Instant,
-    /// Until then, all files are leased.
+    /// All files are leased until this time.
     all: Instant,
 }
 

@@ -1,8 +1,8 @@
 //! The decisions of a storage node: uploads, reads, copies and deletions.
 //!
-//! File contents never pass through the core. A received block is a number, and content read from disk is identified by
-//! the ticket of its order; the shell keeps the bytes. Every result of the disk comes back with the ticket, and replies
-//! that depend on it are sent only then.
+//! File contents never pass through the core. The shell keeps the bytes, and the core sees only their length. Each disk
+//! operation (an order) has a ticket, which comes back with the result. A reply that depends on an order is sent only
+//! after the result has arrived.
 
 #![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
@@ -42,9 +42,9 @@ use upload_table::UploadTable;
 pub struct StorageLimits {
     /// Simultaneous uploads. Further ones are refused with `busy`.
     pub uploads_max: usize,
-    /// Blocks in flight of one upload.
+    /// Blocks in flight per upload.
     pub blocks_per_upload_max: u32,
-    /// Blocks in flight of all uploads.
+    /// Blocks in flight across all uploads.
     pub blocks_in_flight_max: u32,
     /// Files that wait to be checked.
     pub checks_max: usize,
@@ -56,7 +56,7 @@ pub struct StorageLimits {
     pub upload_idle_timeout: Duration,
     /// Bytes.
     pub file_size_max: u64,
-    /// A file is not deleted for this long after a peer was told that it is stored.
+    /// How long a file is protected from deletion after it was reported to a peer as stored.
     pub lease: Duration,
     /// Deleted files stay in the trash for this long, if there is room.
     pub trash_time: Duration,
@@ -106,7 +106,8 @@ pub struct CoreConfig {
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
     /// The first frame of a message, and the length of the second one in bytes (0 = none). The shell drops the second
-    /// frame after this event, unless an action uses it. `key` is that of an account, or zero for peers with a certificate.
+    /// frame after this event, unless an action uses it. `key` is the key of the sender's account, or zero for peers
+    /// with a certificate.
     Received { from: PeerId, key: ClientKey, frame: &'a [u8], payload: u64 },
     /// The disk has finished an order.
     Performed { ticket: DiskTicket, result: DiskResult },
@@ -129,7 +130,7 @@ pub enum Action {
     Connect { address: MasterAddress },
     /// Close the connection to a master.
     Disconnect { peer: PeerId },
-    /// Admit exactly these keys, and keep the contacts for the next start.
+    /// Accept connections from exactly the keys in `contacts`, and save `contacts` for the next start.
     Remember { contacts: Contacts },
 }
 
@@ -152,7 +153,7 @@ enum Timer {
     IdleUploads,
     /// Clean up the trash.
     Trash,
-    /// Check the next file, to find damage while other copies exist.
+    /// Check the next file, to find damage while intact copies still exist elsewhere.
     Scrub,
     /// Check whether unavailable storage nodes are back.
     Unavailable,
@@ -183,14 +184,14 @@ struct DropRequest {
 #[derive(Debug, Default)]
 struct Reconciler {
     leases: Leases,
-    /// Short leases, which protect files that users delete.
+    /// Shorter leases, used instead of `leases` for files that a user has deleted.
     short_leases: Leases,
     dropping: Option<DropRequest>,
-    /// The disk compares a page of the masters' list.
+    /// True while the disk compares a page of the masters' file list with the store.
     is_comparing: bool,
     /// Files that became durable during the comparison, which may have missed them.
     stored_meanwhile: BTreeSet<FileId>,
-    /// Missing and damaged files that the masters do not know of yet.
+    /// Missing and damaged files not yet reported to the masters.
     damaged: BTreeSet<FileId>,
     /// The file that was scrubbed last.
     scrubbed: FileId,
@@ -271,7 +272,7 @@ impl Storage {
         }
         self.masters.tick(now, &mut self.actions);
         if self.leader() != leader {
-            // Files that were confirmed to clients since the last leader was lost may not be recorded yet.
+            // While there was no leader, clients could not record the files that they stored.
             self.renew_all_leases();
         }
         actions.append(&mut self.actions);

@@ -27,7 +27,7 @@ pub struct AwaitedCopies {
     pub stored_by: Vec<NodeId>,
 }
 
-/// An order to the disk that is not finished, with the data to continue afterwards.
+/// An order to the disk that is not finished, with the state needed to handle its result.
 #[derive(Clone, Debug)]
 pub enum PendingOrder {
     Begin { key: UploadKey, request: u64 },

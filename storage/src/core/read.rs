@@ -34,7 +34,8 @@ impl Storage {
         }
     }
 
-    /// The refusal for the peer. If the stored copy may have been modified, it is checked, and the peer can try again.
+    /// Converts a disk error to a refusal for the peer. If the stored copy may have been modified, starts a check,
+    /// after which the peer can try again.
     pub(super) fn refusal_of(&mut self, error: DiskError) -> ServeRefusal {
         match error {
             DiskError::Unchecked(file) => {
@@ -45,7 +46,7 @@ impl Storage {
         }
     }
 
-    /// Files that the sender may not read count as missing.
+    /// Answers which of the listed files are stored. Files that the sender may not read are reported as missing.
     pub(super) fn on_have_request(
         &mut self,
         from: PeerId,

@@ -11,16 +11,16 @@ use super::{Action, Storage};
 
 /// How long an answer stays in the cache.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
-/// Messages that wait for an answer.
+/// Maximum number of messages that wait for an answer from the masters.
 const WAITING_MAX: usize = 4_096;
 /// Maximum number of files in one request of an account. All must fit into one query to the masters.
 const FILES_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// The answers of the masters, with their time.
+    /// Cached answers: whether the key may read the file, and when the answer arrived.
     known: BTreeMap<(ClientKey, FileId), (bool, Instant)>,
-    /// By the number of the request to the masters.
+    /// Messages that wait for an answer, keyed by the request number of the query.
     waiting: BTreeMap<u64, WaitingMessage>,
 }
 
@@ -57,7 +57,8 @@ fn files_of(message: &ToStorage<'_>) -> Vec<FileId> {
 }
 
 impl Storage {
-    /// The files of a message that its sender may read. `None` if the message waits for an answer of the masters.
+    /// Returns those files in a message that its sender may read. Returns `None` if the masters must be asked first;
+    /// the message is then queued, or refused with `busy`.
     pub(super) fn readable(
         &mut self,
         from: PeerId,
@@ -69,7 +70,7 @@ impl Storage {
         self.readers.known.retain(|_, (_, at)| now.since(*at) < ANSWER_TIME);
         self.readers.waiting.retain(|_, waiting| now.since(waiting.since) < ANSWER_TIME);
         let known = |file: &FileId| self.readers.known.get(&(key, *file)).map(|(may_read, _)| *may_read);
-        // In order, and without repetitions.
+        // Sorted, without duplicates.
         let unknown: BTreeSet<FileId> = files.iter().filter(|file| known(file).is_none()).copied().collect();
         if unknown.is_empty() {
             return Some(files.into_iter().filter(|file| known(file) == Some(true)).collect());

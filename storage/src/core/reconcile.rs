@@ -1,9 +1,9 @@
 //! Deletes unreferenced files, and reports missing and damaged ones.
 //!
 //! The leader sends its list of the files on this node page by page. A file that is marked as unreferenced, or that is
-//! not listed, is deleted unless it has a lease. The masters have to agree first, and until the file is deleted, no
-//! peer is told that it is stored. Files that are missing or damaged are reported as lost, so that they are copied
-//! again from other nodes.
+//! not listed, is deleted unless it has a lease. The masters must agree first. While the deletion is pending, the file
+//! is not reported to any peer as stored. Files that are missing or damaged are reported as lost, so that they are
+//! copied again from other nodes.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +13,9 @@ use super::disk::{DiskOrder, DiskOutput, DiskResult};
 use super::pending::PendingOrder;
 use super::{DropRequest, Storage, Timer};
 
-/// Files in one `drop_files`.
+/// Maximum number of files in one `drop_files`.
 const DROPPED_FILES_MAX: usize = 1_024;
-/// Lease of files that users delete. A peer that was told of the file usually records it within this time.
+/// Lease period for files that a user has deleted. A peer usually records a file within this time of storing it.
 const SHORT_LEASE: Duration = Duration::from_secs(20);
 /// Time between cleanups of the trash.
 pub(super) const TRASH_INTERVAL: Duration = Duration::from_secs(60);
@@ -23,18 +23,19 @@ pub(super) const TRASH_INTERVAL: Duration = Duration::from_secs(60);
 const FULL_TRASH_INTERVAL: Duration = Duration::from_secs(5);
 /// Average bytes per second that are read to find damaged files.
 const SCRUB_RATE: u64 = 16 << 20;
-/// Minimum time between two files.
+/// Minimum pause between scrubbing two files.
 const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
 impl Storage {
-    /// Renews the leases of all files. Needed after a start, and when the masters were unavailable: peers may have been
-    /// told of any file, and could not record it.
+    /// Renews the leases of all files. Needed after a restart or an outage of the masters, when any file may have been
+    /// reported to a peer that has not yet been able to record it.
     pub(super) fn renew_all_leases(&mut self) {
         self.reconciler.leases.renew_all(self.config.limits.lease, self.now);
         self.reconciler.short_leases.renew_all(self.config.limits.lease.min(SHORT_LEASE), self.now);
     }
 
-    /// Renews the lease of a file before a peer is told that it is stored. Returns false if the file is being deleted.
+    /// Renews the lease of a file before it is reported to a peer as stored. Returns false if the file is being
+    /// deleted.
     pub(super) fn renew_lease(&mut self, file: FileId) -> bool {
         if self.reconciler.dropping.as_ref().is_some_and(|dropping| dropping.files.contains(&file)) {
             return false;
@@ -44,11 +45,11 @@ impl Storage {
         true
     }
 
-    /// The leader sent a page of its list of files on this node.
+    /// Handles one page of the leader's list of the files on this node.
     pub(super) fn on_reconcile_files(&mut self, from: PeerId, page: &ReconcileFiles, body: &[u8]) {
         let (ids, _) = body.as_chunks::<16>();
         let count = page.num_files as usize;
-        // An ignored page comes again in the next round.
+        // An ignored page is sent again in the next pass over the list.
         if self.leader() != Some(from) || self.reconciler.is_comparing || ids.len() < count {
             return;
         }
@@ -83,7 +84,7 @@ impl Storage {
         }
     }
 
-    /// A file has become durable. Earlier reports of damage are obsolete.
+    /// Called when a file has become durable. Discards any unsent report that it is damaged.
     pub(super) fn on_stored(&mut self, file: FileId) {
         self.reconciler.damaged.remove(&file);
         if self.reconciler.is_comparing {
@@ -91,7 +92,7 @@ impl Storage {
         }
     }
 
-    /// The disk found a missing or damaged file.
+    /// Reports a missing or damaged file to the masters.
     pub(super) fn on_damaged(&mut self, file: FileId) {
         self.counts.damaged_files += u64::from(self.reconciler.damaged.insert(file));
         self.report_damaged();
@@ -133,7 +134,7 @@ impl Storage {
         self.send(to, &fixed, &body);
     }
 
-    /// The masters have committed a request.
+    /// Completes the pending `drop_files` once the masters have committed it.
     pub(super) fn on_request_committed(&mut self, request: u64) {
         let Some(dropping) = self.reconciler.dropping.as_mut().filter(|dropping| dropping.request == request) else {
             return;
@@ -147,7 +148,7 @@ impl Storage {
         }
     }
 
-    /// The masters have refused a request. If the refusal is final, the files stay.
+    /// Handles a refusal of `drop_files`. If it is final, the request is abandoned and the files are kept.
     pub(super) fn on_request_refused(&mut self, request: u64, code: ErrorCode) {
         let is_final = !matches!(
             code,
@@ -178,7 +179,7 @@ impl Storage {
         };
         self.counts.scrubbed_files += u64::from(!file.is_nil());
         self.counts.scrubbed_bytes += length;
-        // A nil file starts the next round.
+        // After the last file, `file` is nil, which restarts the scrub from the beginning.
         self.reconciler.scrubbed = file;
         let pause = Duration::from_millis(length.saturating_mul(1_000) / SCRUB_RATE).max(SCRUB_PAUSE);
         self.timers.set(Timer::Scrub, self.now + pause);

@@ -36,7 +36,7 @@ impl Storage {
         self.masters.leader().filter(|_| self.is_registered())
     }
 
-    /// True once a leader has welcomed this boot.
+    /// True once a leader has accepted the registration of this process.
     pub fn is_registered(&self) -> bool {
         self.masters.is_registered()
     }
@@ -47,7 +47,7 @@ impl Storage {
         }
     }
 
-    /// Sends a heartbeat to the leader, or to every master while none is known to lead.
+    /// Sends a heartbeat to the leader, or to every master while the leader is unknown.
     pub(super) fn on_heartbeat_due(&mut self) {
         if self.is_registered() {
             let (boot, is_full) = (self.config.boot, self.is_full.into());

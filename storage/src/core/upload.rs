@@ -1,8 +1,7 @@
 //! Uploads, from `put_begin` to the receipts.
 //!
-//! Credit limits memory: each grant and acknowledgement says how many blocks the sender may have in flight, and the sum
-//! never exceeds the limits of this node. Repeated messages are answered from the table or by the disk, and have no
-//! further effect.
+//! Credit limits memory: each grant and acknowledgement states how many blocks the sender may have in flight, and the
+//! sum never exceeds the limits of this node. A repeated message is answered again, but has no further effect.
 
 use content::ServeRefusal;
 use wire::limit::BLOCK_SIZE;
@@ -13,7 +12,7 @@ use super::pending::{AwaitedReceipts, PendingOrder, UploadKey};
 use super::upload_table::{Upload, UploadState};
 use super::{Storage, Timer, busy, refusal};
 
-/// `put_begin.class` of results of chunks.
+/// The value of `put_begin.class` for chunk results.
 const CLASS_RESULT: u16 = 1;
 /// `put_begin.file_length` if the length is not known yet.
 const LENGTH_UNKNOWN: u64 = u64::MAX;
@@ -39,7 +38,7 @@ impl Storage {
                 upload.peer = from;
             }
             return match (upload.state, is_same) {
-                // The grant follows when the disk is ready. `busy` tells the sender that this node is alive.
+                // The grant follows when the disk is ready. Until then, `busy` shows that this node is alive.
                 (UploadState::Beginning, true) => Err(busy("disk space is being reserved")),
                 (UploadState::Checking { .. }, true) => Err(busy("the stored copy is being checked")),
                 (UploadState::Open | UploadState::Committing, true) => {
@@ -230,7 +229,7 @@ impl Storage {
                     upload.state = UploadState::Committing;
                     upload.number
                 }
-                // The reply follows when the disk is done. `busy` tells the sender that this node is alive.
+                // The reply follows when the disk is done. Until then, `busy` shows that this node is alive.
                 UploadState::Committing => return Err(busy(COMMITTING)),
                 UploadState::Beginning | UploadState::Checking { .. } => {
                     return Err(busy("the upload has not begun yet"));
@@ -253,8 +252,8 @@ impl Storage {
         Ok(())
     }
 
-    /// If a commit of this upload waits for the disk or for copies, its reply will go to `to`. Returns false if there
-    /// is none.
+    /// Redirects the reply to a pending commit of this upload to `to`. Returns false if no commit is waiting for the
+    /// disk or for copies.
     fn redirect_commit(&mut self, key: UploadKey, to: PeerId) -> bool {
         for order in self.pending.values_mut() {
             let (pending, peer) = if let PendingOrder::Commit { key, to, .. } = order {

@@ -31,7 +31,7 @@ pub struct Upload {
     pub is_result: bool,
     /// The sender must not learn whether this content is stored already.
     pub is_secret: bool,
-    /// The key of the account that sends it; zero = a node or operator.
+    /// The key of the uploading account; zero = a node or operator.
     pub account: ClientKey,
     pub state: UploadState,
     /// Length of the prefix that is on disk, in bytes.
@@ -69,7 +69,7 @@ impl UploadTable {
     pub fn check_invariants(&self, writes: &BTreeMap<u64, u32>, checks: &BTreeSet<FileId>, blocks_per_upload_max: u32) {
         for upload in self.open.values() {
             let is_checking = matches!(upload.state, UploadState::Checking { .. });
-            assert!(!is_checking || checks.contains(&FileId::of(upload.hash)), "the upload waits for no check");
+            assert!(!is_checking || checks.contains(&FileId::of(upload.hash)), "no check is pending for the upload");
             assert_eq!(upload.blocks_in_flight, writes.get(&upload.number).copied().unwrap_or(0));
             assert!(upload.blocks_in_flight <= blocks_per_upload_max);
             assert!(upload.number <= self.last_number);

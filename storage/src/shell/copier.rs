@@ -10,12 +10,12 @@ use wire::{Duration, ErrorCode, FileId, NodeId};
 
 use crate::core::{DiskOutput, Sealed};
 
-/// A copy without progress is given up after this time.
+/// A copy fails after this long without progress.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The other node sends no messages while it verifies and syncs a file, so the timeout grows by one second for this
-/// many bytes.
+/// The other node sends no messages while it verifies and syncs a file, so the timeout grows with the file size: one
+/// second per this many bytes.
 const BYTES_PER_SECOND: u64 = 128 << 20;
-/// Time after which a list of files is interrupted, so that the masters learn of the copies made so far.
+/// Copying a list of files stops after this time, so that the copies made so far can be reported to the masters.
 const LIST_TIME: Duration = Duration::from_secs(2);
 
 /// The state of one thread.
@@ -32,8 +32,8 @@ impl Copier {
         Self { holders: Holders::new(ourselves), store, unavailable, clock: Clock::new() }
     }
 
-    /// Copies the files to the other node, as many as there is time for. If a client waits and the node has recently
-    /// failed, returns at once.
+    /// Copies files to the node `to` for up to `LIST_TIME`. Returns at once if a client is waiting and that node has
+    /// failed recently.
     pub(super) fn copy(&mut self, to: &NodeRecord, files: &[FileId], is_awaited: bool) -> DiskOutput {
         let unavailable = self.unavailable.clone();
         let unavailable = || unavailable.lock().unwrap_or_else(PoisonError::into_inner);

@@ -3,7 +3,7 @@
 //! There are several, so that reads do not wait for an fsync, and nothing waits until a large file is checked or
 //! copied:
 //!
-//! - one thread performs all changes of the store, in order. It takes all orders that wait at the same time, so that
+//! - one thread makes all changes to the store, in order. It takes the queued orders as one batch, so that
 //!   the commits among them share their fsyncs.
 //! - one thread reads,
 //! - one thread checks whole files,
@@ -24,10 +24,10 @@ use crate::core::{DiskError, DiskOrder, DiskOutput, DiskResult, DiskTicket, Seal
 
 /// Maximum number of orders whose commits share an fsync.
 const GROUP_MAX: usize = 64;
-/// Results that the shell has not fetched yet.
+/// Maximum number of results that the shell has not fetched yet.
 const FINISHED_MAX: usize = 256;
 
-/// Files of each kind in the result of one comparison.
+/// Maximum number of missing files, and of unlisted files, that one comparison returns.
 const COMPARED_MAX: usize = 1_024;
 
 /// Threads for copies that clients wait for. The other node combines the fsyncs of files that arrive together.
@@ -113,8 +113,8 @@ impl StoreThreads {
         self.finished.try_recv().ok()
     }
 
-    /// Waits until the writing and the reading thread have finished their current order. Checks and copies may be
-    /// interrupted: they change nothing here before their end.
+    /// Waits until the writing and the reading thread have finished their current order. Checks and copies can safely
+    /// be interrupted, because they do not change the store until they finish.
     pub(super) fn close(self) {
         let Self { writer, reader, finished, threads, .. } = self;
         // Without a receiver for results, each thread stops after its current order.
@@ -135,7 +135,7 @@ fn read(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder
     }
 }
 
-/// Performs orders until the channel closes. Commits are performed together, after the other orders that wait.
+/// Performs orders until the channel closes. Commits are performed together, after the other orders of the same batch.
 fn write(store: &Store, jobs: &Receiver<DiskJob>, finished: &Outbox<FinishedOrder>) {
     while let Ok(first) = jobs.recv() {
         let mut commits: Vec<(DiskTicket, Commit)> = Vec::new();
@@ -245,7 +245,7 @@ fn refused(refusal: ServeRefusal) -> DiskError {
     DiskError::Refused(refusal)
 }
 
-/// Checks the content of a file. A damaged file is no longer in the store afterwards.
+/// Checks the content of a file. A damaged file is removed from the store.
 fn is_right(store: &Store, file: FileId) -> bool {
     match store.check(file) {
         Ok(_) => true,
@@ -283,7 +283,7 @@ fn compare(store: &Store, group: u64, after: FileId, last: FileId, listed: &[Fil
     DiskOutput::Compared { missing, unlisted }
 }
 
-/// The answer to the begin of an upload if the store already has the content.
+/// Looks for a stored copy of the content. If there is one, returns the result for `DiskOrder::Begin`.
 fn find_copy(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> {
     let file = FileId::of(hash);
     match store.sealed(file) {
@@ -299,8 +299,8 @@ fn find_copy(store: &Store, hash: Hash, is_checked: bool) -> Option<DiskResult> 
 }
 
 fn begin(store: &Store, upload: u64, length: Option<u64>, is_result: bool) -> DiskResult {
-    // When storage nodes run out of space, workers start no chunks and masters record no files. So only results may use
-    // the last free space.
+    // When storage nodes run out of space, workers start no chunks and masters record no files. So the last free space
+    // is reserved for the results of running chunks.
     let needed = node::disk::STORAGE_FREE_BYTES_MIN.saturating_add(length.unwrap_or(0));
     let mut free = node::disk::free_bytes(store.dir());
     if free < needed {
