@@ -1,4 +1,4 @@
-"""Compares 10,000 calls of a millisecond with Dask, in turns, on the CPUs of this machine.
+"""Times 10,000 calls of one millisecond each, alternately on Ziggurat and on Dask, using this machine's CPUs.
 
 Start a cluster with `zg dev --workers N`, N being the number of CPUs, and set ZG_URL and ZG_TOKEN. Needs `distributed`.
 """

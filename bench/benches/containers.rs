@@ -22,7 +22,8 @@ const BUSYBOX: &str = "/bin/busybox";
 /// Time limit for the start of the first container.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Some machines have both versions of control groups, which crun refuses. So they are hidden, as by a worker.
+/// The baseline's loop. It hides the control groups, as a worker does, because crun refuses to run on machines that
+/// mount both cgroup versions.
 const LOOP: &str = "set -e
 mount -t tmpfs none /sys/fs/cgroup
 for run in $(seq $1); do

@@ -49,7 +49,7 @@ impl Pattern {
         Self { name: "throughput: 64 round trips at a time", window: 64.min(64 * MIB / size), answered: 1 }
     }
 
-    /// Number of messages in one round, which takes some ten milliseconds.
+    /// Number of messages in one round, chosen so that a round takes tens of milliseconds.
     fn messages(&self, size: usize) -> usize {
         let budget = if self.window == 1 { 16 * MIB } else { 128 * MIB };
         let messages = (budget / size).clamp(64, if self.window == 1 { 1_000 } else { 20_000 });
@@ -59,7 +59,7 @@ impl Pattern {
 
 const PATTERNS: [fn(usize) -> Pattern; 3] = [Pattern::latency, Pattern::stream, Pattern::trips];
 const ANSWER_SIZE: usize = 64;
-/// The same as in the roles.
+/// The same limit as in the shells of the roles.
 const MESSAGES_PER_TURN_MAX: usize = 256;
 
 struct RawPair {
@@ -200,7 +200,7 @@ impl OurPair {
     }
 }
 
-/// A node id as in the header.
+/// Returns a node id as it is encoded in a message header.
 fn sender_bytes(node: NodeId) -> [u8; 16] {
     let frame = FileRequest::DEFAULT.seed_frame(node, b"");
     frame[1..17].try_into().expect("sixteen bytes")

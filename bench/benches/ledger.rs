@@ -1,8 +1,8 @@
 //! How many commands does the ledger apply per second?
 //!
-//! Random signed commands of every kind, some of them invalid, are applied as a master does. Regularly, all balances
-//! and escrows must add up to the money supply. The baseline only verifies the signatures. The number of commands is
-//! an argument: `cargo bench -p bench --bench ledger -- 10000000`.
+//! Random signed commands of every kind, some of them invalid, are applied the way a master applies them. At regular
+//! intervals, the benchmark checks that all balances and escrows add up to the money supply. The baseline only verifies
+//! the signatures. The number of commands is an argument: `cargo bench -p bench --bench ledger -- 10000000`.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -17,7 +17,7 @@ const COMMANDS: u64 = 200_000;
 const PEOPLE: [&str; 6] = ["operator", "clusterjobs", "alice", "bob", "carol", "dora"];
 const CLUSTER: [u8; 16] = [7; 16];
 const NOW: u64 = 1_700_000_000_000_000;
-/// A block ends after `BLOCK` commands, and the money is added up after `SUM`.
+/// A block ends every `BLOCK` commands, and the money supply is checked every `SUM` commands.
 const BLOCK: u64 = 1000;
 const SUM: u64 = 100_000;
 

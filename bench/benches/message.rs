@@ -1,6 +1,6 @@
 //! How long does it take to parse and build a message, and how often does it allocate?
 //!
-//! The baseline copies the frame, which a parser that does not work in place would do at least.
+//! The baseline copies the frame, which is the minimum cost of any parser that does not work in place.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::hint::black_box;

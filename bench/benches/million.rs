@@ -77,7 +77,7 @@ fn submit_entry(chunk_count: u32) -> Vec<u8> {
     log::encode_entry(WallTime(NOW), [&fixed.frame(NodeId([1; 16]), &body)[..]])
 }
 
-/// Chunks per batch of results, and how many neighbours have the same result.
+/// How results are reported: `batch` chunks per batch, with `alike` consecutive chunks sharing the same result.
 struct Shape {
     name: &'static str,
     batch: u32,
@@ -90,7 +90,7 @@ const SHAPES: [Shape; 3] = [
     Shape { name: "the same, one per batch, from four workers in turn", batch: 1, alike: 1 },
 ];
 
-/// An entry with a batch of results of the chunks from `first` on, from one of four workers.
+/// Returns a log entry in which one of four workers reports a batch of results, starting at chunk `first`.
 fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
     let count = shape.batch.min(MILLION - first);
     let result = |chunk: u32| {

@@ -1,10 +1,12 @@
 //! How fast does a program read its inputs, warm and cold?
 //!
-//! A job holds its inputs while this process reads them at the same path. Warm: the file is in the worker's cache and
-//! in the page cache. The mount is compared with the cache file itself, with inputs written as files, and with
-//! bindfs, another file system in user space. Cold: the worker has nothing, and storage is on the same machine, whose
-//! files are read in place or fetched. The mount is compared with one TCP stream into a file, and with inputs written
-//! as files.
+//! A job keeps its inputs available while this process reads them at the job's own path.
+//!
+//! Warm means that the file is in the worker's cache and in the page cache. The mount is compared with the cache file
+//! itself, with inputs written as files, and with bindfs, another FUSE file system.
+//!
+//! Cold means that the worker's cache is empty. The storage node is on the same machine, and its files are either read
+//! in place or fetched. The mount is compared with one TCP stream into a file, and with inputs written as files.
 //!
 //! Run it as root, because otherwise the kernel reads all data through the worker. It needs 6 GiB in the temporary
 //! directory, which should be on a disk. The arguments `warm`, `cold` and `partial` select single parts.
@@ -31,7 +33,7 @@ const MIB: usize = 1 << 20;
 const PAGE: usize = 4096;
 const BIG: u64 = 1 << 30;
 const HUGE: u64 = 10 << 30;
-/// Files of one page, in a directory that is stored as a tree, and as separate inputs.
+/// Numbers of one-page files: in the directory that is stored as a tree, and passed as separate inputs.
 const TREE_FILES: usize = 1_000;
 const PLAIN_FILES: usize = 200;
 const RANDOM_READS_WARM: u64 = 100_000;
@@ -174,9 +176,9 @@ impl Site {
     fn make_cold(&mut self) {
         self.stop();
         if self.cache().exists() {
-            fs::remove_dir_all(self.cache()).expect("the cache goes");
+            fs::remove_dir_all(self.cache()).expect("the cache can be deleted");
         }
-        // SAFETY: it takes nothing and returns nothing.
+        // SAFETY: `sync` takes no arguments and cannot fail.
         unsafe { libc::sync() };
     }
 
@@ -197,7 +199,7 @@ impl Site {
 /// A job that runs, and holds its inputs, until this is dropped.
 struct Holding {
     submit: Child,
-    /// Directory of the files `said`, written by the job, and `held`, which keeps it running.
+    /// Directory shared with the job. The job writes its input path to `said`, and runs as long as `held` exists.
     talk: tempfile::TempDir,
     /// The job's input directory.
     inputs: PathBuf,
@@ -206,7 +208,7 @@ struct Holding {
 const HOLD: &str = "echo \"$ZG_INPUT_DIR\" > $1/new; mv $1/new $1/said; while [ -e $1/held ]; do sleep 0.2; done";
 
 impl Holding {
-    /// Returns when the program runs. An input is `SOURCE:NAME`.
+    /// Submits the job and waits until its program runs. Each input has the form `SOURCE:NAME`.
     fn start(cluster: &Cluster, inputs: &[String]) -> Self {
         let talk = tempfile::tempdir().expect("a directory");
         fs::write(talk.path().join("held"), "").expect("written");
@@ -259,7 +261,7 @@ impl Bindfs {
     }
 
     fn path(&self, path: &Path) -> PathBuf {
-        self.at.path().join(path.strip_prefix(&self.of).expect("it lies in what is mounted"))
+        self.at.path().join(path.strip_prefix(&self.of).expect("the path is below the mounted directory"))
     }
 }
 
@@ -275,7 +277,7 @@ fn is_fuse(path: &Path) -> bool {
     let path = std::ffi::CString::new(path.as_os_str().as_bytes()).expect("a path without a zero");
     // SAFETY: a structure of numbers, all of which may be zero.
     let mut about: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the path ends in a zero, and `about` is as large as it is taken for.
+    // SAFETY: the path is NUL-terminated, and `about` is a valid `statfs` to write to.
     let failed = unsafe { libc::statfs(path.as_ptr(), &mut about) } != 0;
     !failed && about.f_type as u64 == FUSE
 }
@@ -300,12 +302,12 @@ fn stream(from: &Path, to: &Path) {
             // SAFETY: the file does not change while it is mapped.
             let map = unsafe { Mmap::map(&open(from)) }.expect("it can be mapped");
             let mut stream = TcpStream::connect(address).expect("it connects");
-            map.chunks(MIB).for_each(|block| stream.write_all(block).expect("it is taken"));
+            map.chunks(MIB).for_each(|block| stream.write_all(block).expect("the block is sent"));
         });
-        let (mut stream, _) = listener.accept().expect("somebody connects");
+        let (mut stream, _) = listener.accept().expect("the sender connects");
         let (mut file, mut buffer) = (File::create(to).expect("made"), vec![0; MIB]);
         loop {
-            let count = stream.read(&mut buffer).expect("it comes");
+            let count = stream.read(&mut buffer).expect("the stream is readable");
             if count == 0 {
                 return;
             }
@@ -326,7 +328,7 @@ fn ratio(base: Rounds, other: Rounds) -> String {
     format!("{:.2}", base.median.as_secs_f64() / other.median.as_secs_f64())
 }
 
-/// The paths of the same input for all sides.
+/// The path of one input in each of the setups that are compared.
 struct Places {
     own: PathBuf,
     mounted: PathBuf,
@@ -364,7 +366,7 @@ fn warm(dir: &Path, mounting: &Site, writing: &Site, ids: &[String; 2]) {
     let [mounted, written] = [mounting, writing].map(|site| Holding::start(site.cluster(), &inputs));
     let cached = Site::stored(&mounting.cache(), &ids[0]);
     Way::Sequential.read(&mounted.input("big"));
-    wait_for("the cache to have all of it", || cached.exists());
+    wait_for("the whole file to be cached", || cached.exists());
     let bindfs = Bindfs::start(dir);
     let places = |own: PathBuf, name: &str| Places {
         bindfs: bindfs.as_ref().map(|bindfs| bindfs.path(&own)),
@@ -383,8 +385,8 @@ fn warm(dir: &Path, mounting: &Site, writing: &Site, ids: &[String; 2]) {
     ]);
 }
 
-/// Reads an input with a cold cache. Returns the time from open to end, and from submit to end. The first is `None`
-/// if everything was fetched before the program started.
+/// Reads an input with a cold cache. Returns the time until the read completes, measured from the open and from the
+/// submit. The first is `None` if everything was fetched before the program started.
 fn read_cold(site: &mut Site, id: &str, way: Way, length: u64) -> (Option<Duration>, Duration) {
     site.make_cold();
     site.resume();
@@ -392,7 +394,7 @@ fn read_cold(site: &mut Site, id: &str, way: Way, length: u64) -> (Option<Durati
     let start = Instant::now();
     let job = Holding::start(site.cluster(), &inputs);
     let submitted = start.elapsed();
-    // This takes less than a millisecond, which counts.
+    // This check is included in the measured time, but takes less than a millisecond.
     let is_here = taken(&site.cache()) >= length;
     way.read(&job.input("it"));
     let read = start.elapsed();
@@ -422,10 +424,10 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
         let (mut tcp, mut written, mut submitted, mut opened) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for _ in 0..COLD_ROUNDS {
             if length == BIG {
-                // SAFETY: it takes nothing and returns nothing.
+                // SAFETY: `sync` takes no arguments and cannot fail.
                 unsafe { libc::sync() };
                 tcp.push(time(|| stream(&dir.join("big"), &streamed)));
-                fs::remove_file(&streamed).expect("it goes");
+                fs::remove_file(&streamed).expect("the copy can be deleted");
             }
             written.push(read_cold(writing, id, way, length).1);
             writing.make_cold();
@@ -446,7 +448,8 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
     println!("\nFastest rounds of the first column and of the mount:\n{}", variation.join("\n"));
 }
 
-/// Data fetched for ten reads of a large input. `None` if everything was fetched before the program started.
+/// Returns the bytes fetched for ten reads of a large input, or `None` if everything was fetched before the program
+/// started.
 fn ten_reads(site: &mut Site, id: &str) -> Option<u64> {
     const BLOCKS: [u64; 10] = [3, 117, 240, 377, 512, 600, 701, 777, 850, 999];
     site.make_cold();
@@ -475,8 +478,8 @@ fn first_byte(dir: &Path) -> Rounds {
     let place = storage.join("files").join(&id[..2]).join(&id[2..4]);
     fs::create_dir_all(&place).and_then(|()| fs::rename(&huge, place.join(format!("{id}.dat")))).expect("moved");
     let node = fs::read_to_string(storage.join("NODE")).expect("a node's id");
-    let store = Store::open(&storage, node.trim().parse().expect("a node's id")).expect("it is free");
-    store.check(FileId::of(hash)).expect("it is right");
+    let store = Store::open(&storage, node.trim().parse().expect("a node's id")).expect("the store is not in use");
+    store.check(FileId::of(hash)).expect("the file is intact");
     drop(store);
     site.resume();
     assert_eq!(site.put(&Site::stored(&storage, &id)), id);
@@ -503,11 +506,11 @@ fn main() {
         let job = Holding::start(mounting.cluster(), &[format!("{}:tree", ids[1])]);
         assert!(is_fuse(&job.inputs), "the worker cannot mount inputs on this machine");
     }
-    // SAFETY: it takes a number.
+    // SAFETY: `sched_getscheduler` takes no pointers and only reads the scheduling policy.
     let is_first = unsafe { libc::sched_getscheduler(0) } == libc::SCHED_FIFO;
     println!(
         "scheduled {}; ratios are speeds, the first column = 1\n",
-        if is_first { "before all others" } else { "as usual" }
+        if is_first { "with real-time priority" } else { "as usual" }
     );
     let named: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
     let is_wanted = |part: &str| named.is_empty() || named.iter().any(|name| name == part);
@@ -535,7 +538,7 @@ fn partial(dir: &Path, mut mounting: Site, id: &str) {
     println!("| data fetched for ten reads of 1 MiB from a file of 1 GiB | {said} | <= 20 MiB |");
     let said = match moved {
         Some(_) => milliseconds(first_byte(dir).median),
-        // It would need the disk space that the sparse file saves.
+        // Fetching the whole sparse file would need 10 GiB of real disk space.
         None => "not measured: the whole file would be fetched".to_owned(),
     };
     println!("| time until the first byte of a file of 10 GiB | {said} | <= 100 ms |");

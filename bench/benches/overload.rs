@@ -15,7 +15,8 @@ use client::{Connection, JobDraft};
 use wire::Role;
 use wire::record::NodeRecord;
 
-/// Five times as many clients send 40 MiB of requests at once. A leader accepts 32 MiB.
+/// Number of clients at normal load. Five times as many send 40 MiB of requests at once, more than the 32 MiB that a
+/// leader accepts.
 const CLIENTS: usize = 16;
 const PROGRAM_SIZE: usize = 512 << 10;
 const LENGTH: Duration = Duration::from_secs(15);
@@ -85,7 +86,7 @@ fn memory_of(pid: u32) -> f64 {
 fn slowed<T>(pids: &[u32], work: impl FnOnce() -> T) -> T {
     let signal = |signal| {
         for pid in pids {
-            // SAFETY: a process of the cluster that we have started, which runs as long as we do.
+            // SAFETY: `kill` takes no pointers. The pid belongs to our own cluster, which is still running.
             unsafe { libc::kill(*pid as libc::pid_t, signal) };
         }
     };

@@ -19,7 +19,7 @@ impl Cluster {
         let mut dev = Command::new(&zg).arg("dev").args(options).stdout(Stdio::piped()).spawn().expect("zg dev starts");
         let mut line = String::new();
         BufReader::new(dev.stdout.take().expect("it is piped")).read_line(&mut line).expect("zg dev prints a line");
-        let dir = line.trim().strip_prefix("ready: ZG_CLUSTER=").unwrap_or_else(|| panic!("zg dev said: {line}"));
+        let dir = line.trim().strip_prefix("ready: ZG_CLUSTER=").unwrap_or_else(|| panic!("zg dev printed: {line}"));
         Self { dev, dir: dir.into(), zg }
     }
 
@@ -42,8 +42,8 @@ impl Drop for Cluster {
     }
 }
 
-/// The directory of this build's binaries. Benchmarks are in `deps/` in it.
+/// The directory of this build's binaries. The benchmarks themselves are in its subdirectory `deps/`.
 pub fn binaries() -> PathBuf {
     let own = std::env::current_exe().expect("the path of this process");
-    own.parent().and_then(Path::parent).expect("it lies in deps/").to_owned()
+    own.parent().and_then(Path::parent).expect("benchmarks are in deps/").to_owned()
 }

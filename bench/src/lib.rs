@@ -54,7 +54,8 @@ impl Rounds {
     }
 }
 
-/// Runs `work` for each side in turn. The first round is a warm-up and does not count.
+/// Runs `work` for each side (baseline or candidate) in turn, for several rounds. The first round is a warm-up and does
+/// not count.
 pub fn in_turns(sides: usize, mut work: impl FnMut(usize)) -> Vec<Rounds> {
     let mut rounds = vec![Vec::new(); sides];
     for turn in 0..=ROUNDS {

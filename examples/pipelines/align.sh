@@ -20,4 +20,4 @@ done
 samtools merge --no-PG -f alone.bam 0.bam 1.bam 2.bam 3.bam 4.bam
 samtools view merged/all.bam > all.sam
 samtools view alone.bam | cmp - all.sam
-echo "$(wc -l < all.sam) alignments, the same without a cluster"
+echo "$(wc -l < all.sam) alignments, the same as without a cluster"

@@ -12,4 +12,4 @@ mkdir alone && cp -r gtest alone && cd alone
 xargs -n 1 g++ -O1 -Igtest -Igtest/include -c < ../pieces
 g++ *.o -o tests
 cmp tests ../built/tests
-echo "$(wc -l < ../pieces) pieces, the same program without a cluster"
+echo "$(wc -l < ../pieces) pieces, the same program as without a cluster"

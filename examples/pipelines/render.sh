@@ -10,4 +10,4 @@ zg run --array 0-5 --input scene.pov -- sh -c "first=\$((ZG_CHUNK * 40))
 zg run --input job:last:strips --get picture -- sh -c 'convert strips/*/strip.png -append picture.png'
 
 povray $size +Iscene.pov +Oalone.png 2> /dev/null
-compare -metric AE picture/picture.png alone.png null: && echo ' different pixels: the same without a cluster'
+compare -metric AE picture/picture.png alone.png null: && echo ' different pixels: the same as without a cluster'

@@ -14,4 +14,4 @@ zg run --input 'job:last/*/hits.tsv' --get merged -- sh -c 'sort hits.tsv > all.
 makeblastdb -in genome.fa -dbtype nucl -out genome > /dev/null
 blastn -db genome -query reads.fa -outfmt 6 | sort > alone.tsv
 cmp merged/all.tsv alone.tsv
-echo "$(wc -l < alone.tsv) hits, the same without a cluster"
+echo "$(wc -l < alone.tsv) hits, the same as without a cluster"

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Plays the three ways to pay for work: a research protocol, the market, and a reservation. See README.md.
+# Demonstrates the three ways to pay for work: a research protocol, the market, and a reservation. See README.md.
 set -eu
-# Jobs do not see the /tmp of the machine, but a program that is made here.
+# Jobs must be able to run a program that this script creates, and they cannot see the machine's /tmp.
 work=$(mktemp -d /opt/research-grid.XXXXXX)
 chmod 755 "$work"
 cheat=
@@ -25,7 +25,7 @@ for payment in 'alice 1000' 'bob 1' 'carol 1' 'dave 1' 'mallory 1'; do
   zg account issue ${payment% *} "${payment#* }.0000 ZIG" > /dev/null
 done
 for owner in 'bob worker1' 'carol worker2' 'dave worker3'; do zg account bind $owner > /dev/null; done
-# From an earlier run that was interrupted.
+# An interrupted earlier run may have left its protocol behind.
 zg protocol remove alice --as alice > /dev/null 2>&1 || true
 balances | tee before
 
@@ -40,9 +40,9 @@ for name in bob carol dave; do
 done
 zg protocol remove alice --as alice > /dev/null
 balances | tee after
-expect 'money of all' "$(sum < after)" "$(sum < before)"
+expect 'sum of all balances' "$(sum < after)" "$(sum < before)"
 
-say 'Market: alice buys the same work three times. The computer of mallory invents its results'
+say 'Market: alice buys the same work three times. The computer that mallory offers invents its results'
 mkdir -m 755 cheat
 mkdir -m 700 mallory
 printf '#!/bin/sh\nexec awk "{ print \\$1 \\":\\", \\$1 }"\n' > cheat/factor
@@ -97,11 +97,11 @@ until address=$(zg reservation info $order | sed -n 's/.*reachable at //p') && t
 echo "http://$address says: $(busybox wget -qO - "http://$address")"
 until zg reservation info $order | grep -q 'next_action  *DELETED'; do sleep 0.5; done
 busybox wget -qO - "http://$address" 2> /dev/null && exit 1
-echo "The time is over, and the page is gone. bob had $before ZIG, and has $(balance bob) ZIG."
+echo "The reservation has ended, and the page is gone. bob had $before ZIG, and has $(balance bob) ZIG."
 
 say 'Who has earned how much from whom'
 zg account earnings
 balances
 
-say 'Everything since the beginning is checked again on this machine'
+say 'Audit: this machine verifies the whole history of the ledger'
 zg ledger audit

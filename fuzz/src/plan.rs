@@ -20,7 +20,7 @@ const EDGES: [u64; 12] = [
 /// Maximum number of mutations of one message.
 const DAMAGES_MAX: u8 = 3;
 
-/// The remaining bytes. After the last one, all choices are 0.
+/// The fuzzer's input, consumed as a sequence of choices. Once it is used up, every choice is 0.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan<'a> {
     rest: &'a [u8],
@@ -116,7 +116,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Replaces a field of the fixed part, or its length.
+    /// Overwrites a field in the fixed part of a message, or the header field that holds the length of that part.
     fn damage_field(&mut self, bytes: &mut [u8]) {
         let Some(row) = KINDS.iter().find(|row| bytes.first() == Some(&(row.kind as u8))) else { return };
         let number = self.number().to_le_bytes();

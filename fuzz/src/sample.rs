@@ -1,6 +1,6 @@
 //! Valid messages of every kind, from which the targets start.
 //!
-//! They use few nodes, jobs and numbers, so that they refer to each other.
+//! They share a small set of nodes, jobs and numbers, so that one message often refers to the subject of another.
 
 use wire::event::{JobOwner, LogEvent};
 use wire::job::{Dependency, Input, JobBody, JobControl, JobSpec};
@@ -447,10 +447,10 @@ fn transfers() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Raft step that contains a snapshot and the members.
+/// The value of `RaftMessage::step` for a snapshot, whose message also lists the members.
 const SNAPSHOT_STEP: u8 = 8;
 
-/// Raft messages of every step.
+/// Raft messages of every type.
 pub fn steps(to: NodeId, from: NodeId) -> Vec<Vec<u8>> {
     let step = |step| {
         let mut body = Writer::new();

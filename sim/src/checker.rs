@@ -50,9 +50,9 @@ pub struct Checker {
     pub acknowledgements: AcknowledgementChecker,
     epochs: EpochChecker,
     pub reruns: Reruns,
-    /// Number of checked runs in the journal.
+    /// Number of runs in the journal that have been checked.
     runs_seen: usize,
-    /// Number of checked file deletions of each storage node.
+    /// Per storage node, the number of file deletions that have been checked.
     discarded_seen: BTreeMap<Host, usize>,
 }
 
@@ -63,7 +63,7 @@ impl Checker {
         }
     }
 
-    /// Called before a process receives a message. The result has to be checked afterwards.
+    /// Called before a process receives a message. Afterwards, the caller must call `check` on the result.
     pub fn before_arrival(
         &mut self,
         machines: &[Machine],
@@ -135,7 +135,7 @@ impl Checker {
         }
     }
 
-    /// Checks that everything has ended and is in order after the faults.
+    /// Checks that the cluster has recovered from the faults: all jobs have ended and all state is consistent.
     pub fn check_end(&mut self, machines: &[Machine], journal: &Journal) {
         for machine in machines {
             if let Some(Process::Master(shell)) = machine.process.as_ref() {

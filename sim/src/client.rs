@@ -43,7 +43,7 @@ const PROGRAM: &[u8] = b"#!/bin/sim";
 const WATCHED_PER_MILLE: u64 = 300;
 /// Submissions per thousand that are graphs.
 const GRAPHS_PER_MILLE: u64 = 60;
-/// Jobs per thousand whose copies are compared.
+/// Small jobs per thousand that run redundantly, so that the outputs of their copies are compared.
 const COMPARED_PER_MILLE: u64 = 80;
 /// Jobs per thousand that start after another one.
 const FOLLOWS_PER_MILLE: u64 = 200;
@@ -79,7 +79,7 @@ pub enum ClientRequest {
         file: StoredFile,
     },
     Command,
-    /// A step of a guest.
+    /// A request of the access control test; see `guests`.
     Access,
 }
 
@@ -124,7 +124,7 @@ pub struct Workload {
     /// Time between two requests.
     pub pause_min: Duration,
     pub pause_max: Duration,
-    /// Most requests store and delete files, and jobs have inputs.
+    /// If true, most requests store or delete files, and jobs have inputs.
     pub is_about_files: bool,
 }
 
@@ -140,7 +140,7 @@ pub struct Client {
     requests: u64,
     open: BTreeMap<u64, PendingRequest>,
     pub jobs: BTreeMap<JobId, SubmittedJob>,
-    /// In the order of their arrival.
+    /// All answered requests, in the order in which the answers arrived.
     pub acknowledgements: Vec<Acknowledgement>,
     uploads: Vec<Upload>,
     watchers: BTreeMap<JobId, Watcher>,
@@ -153,7 +153,7 @@ pub struct Client {
     /// `None` = no random requests.
     workload: Option<Workload>,
     next_request_at: Instant,
-    /// Errors that a valid request must not cause.
+    /// Errors received that a valid request must not cause. The checker fails if there are any.
     pub unexpected_errors: Vec<String>,
 }
 
@@ -210,7 +210,7 @@ impl Client {
         job
     }
 
-    /// Submits jobs that follow each other in one request.
+    /// Submits a chain of jobs in one request. Each job depends on the previous one.
     fn submit_graph(&mut self, plans: Vec<JobPlan>, context: &mut Context<'_>) {
         let (mut jobs, mut frames): (Vec<JobId>, Vec<Vec<u8>>) = (Vec::new(), Vec::new());
         for mut plan in plans {
@@ -289,7 +289,7 @@ impl Client {
         self.requests
     }
 
-    /// Sends a request with the latest number, and repeats it until it is answered.
+    /// Sends a request, and repeats it until it is answered. `frame` must carry the last number from `next_request`.
     fn send_request(&mut self, request: ClientRequest, frame: Vec<u8>, context: &mut Context<'_>) {
         self.send_frames(request, vec![frame], context);
     }
@@ -475,7 +475,7 @@ impl Client {
                         let refused = self.jobs.remove(job).expect("it was submitted here");
                         !refused.plan.spec.after.is_empty()
                     }
-                    // Another client was faster, or the answer was lost.
+                    // The file is already deleted: by another client, or by this request if its first answer was lost.
                     ClientRequest::Remove { .. } => code == Some(ErrorCode::FileUnknown),
                     ClientRequest::Cancel { job } | ClientRequest::Query { job } => {
                         code == Some(ErrorCode::UnknownJob) && (pending.is_early || self.jobs[job].is_forgotten)
@@ -610,7 +610,7 @@ impl Client {
                 if context.random.happens(GRAPHS_PER_MILLE) {
                     let count = context.random.between(2, 5);
                     let mut plans: Vec<JobPlan> = (0..count).map(|_| JobPlan::random(&[], context.random)).collect();
-                    // Some follow each other chunk by chunk.
+                    // With equal sizes, the second job depends on the first chunk by chunk.
                     plans[1].chunk_count = plans[0].chunk_count;
                     self.submit_graph(plans, context);
                 } else {

@@ -1,4 +1,4 @@
-//! Simulated disks. Work takes time, and a crash may lose the work that is not done.
+//! Simulated disks. Operations take time, and a crash may lose those that have not completed.
 
 mod master;
 mod storage;

@@ -25,7 +25,7 @@ pub fn plan(world: &mut World) -> u64 {
     count
 }
 
-/// Between 10 ms and more than twice the grace period.
+/// Draws the duration of a fault: from 10 ms to 12 s, more than twice the grace period for silent workers.
 fn draw_length(random: &mut Random) -> Duration {
     let max_ms = *random.pick(&[300, 3_000, 12_000]);
     Duration::from_millis(random.between(10, max_ms))

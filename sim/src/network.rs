@@ -1,7 +1,8 @@
 //! The simulated network: delays, loses, duplicates and reorders messages, and cuts connections.
 //!
 //! Cores address a connection by its `PeerId`. The connecting side uses the server's address (`server`). The server
-//! uses the boot of its caller (`caller`), so a message to an earlier boot is dropped, as with ZeroMQ's routing ids.
+//! uses an address that includes the caller's boot, that is, how often its process was started (`caller`). So a message
+//! to an earlier boot is dropped, as with ZeroMQ's routing ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::random::Random;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Host(pub usize);
 
-/// Boots of a host are below this in a `PeerId`.
+/// Upper bound on boot numbers. A `PeerId` is `(host + 1) * BOOTS_MAX + boot`.
 const BOOTS_MAX: u64 = 1_000_000;
 
 /// The address of a server, for any boot.
@@ -37,7 +38,7 @@ pub fn endpoint(host: Host) -> String {
     format!("sim://{}", host.0)
 }
 
-/// The host of such an endpoint.
+/// Parses an endpoint that `endpoint` returned.
 pub fn host_at(endpoint: &str) -> Option<Host> {
     endpoint.strip_prefix("sim://")?.parse().ok().map(Host)
 }
@@ -73,7 +74,7 @@ pub struct LinkQuality {
 }
 
 impl LinkQuality {
-    /// After the faults.
+    /// A reliable network, used whenever no network fault is active.
     pub const GOOD: Self = Self {
         loss_per_mille: 0,
         duplicate_per_mille: 0,
@@ -93,7 +94,7 @@ impl LinkQuality {
         late_max_us: 5_000_000,
     };
 
-    /// The same quality for protocols that need an ordered connection without duplicates.
+    /// Returns this quality without duplicates, late messages or reordering, for protocols that rely on a connection.
     pub fn on_a_connection(&self) -> Self {
         Self { duplicate_per_mille: 0, late_per_mille: 0, keeps_order: true, ..*self }
     }

@@ -83,7 +83,7 @@ impl Behaviour {
 pub enum Ending {
     Succeeded,
     Failed,
-    /// A signal that the worker requested.
+    /// Ended by a signal that the worker sent.
     Signal(u8),
     /// The machine or the worker crashed.
     Killed,
@@ -95,7 +95,7 @@ pub struct RunEntry {
     pub worker: NodeId,
     pub boot: BootNonce,
     pub job: JobId,
-    /// The job id that programs see. For a redundant copy, it is that of the original.
+    /// The job id that programs see. For a redundant copy of a job, this is the original job's id.
     pub shown_job: JobId,
     pub chunk: u32,
     pub attempt: u32,
@@ -107,7 +107,7 @@ pub struct RunEntry {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct RunNumber(pub usize);
 
-/// All runs.
+/// A record of every program run in the simulation.
 #[derive(Debug, Default)]
 pub struct Journal {
     pub runs: Vec<RunEntry>,

@@ -26,7 +26,7 @@ impl Process {
         }
     }
 
-    /// A timer that the shell has set expires.
+    /// Called when a timer that the shell has set expires.
     pub fn due(&mut self, number: u64, context: &mut Context<'_>) {
         match self {
             Self::Master(shell) => shell.due(number, context),
@@ -37,7 +37,7 @@ impl Process {
         }
     }
 
-    /// The connection to a server was restored after a restart of the server.
+    /// Called when the connection to a restarted server is restored.
     pub fn reconnected(&mut self, server: Host, context: &mut Context<'_>) {
         match self {
             Self::Master(_) | Self::LoadBalancer(_) | Self::Storage(_) | Self::Client(_) => {}
@@ -45,7 +45,7 @@ impl Process {
         }
     }
 
-    /// The connection of a caller was closed.
+    /// Called on a server when a caller's connection is closed.
     pub fn peer_gone(&mut self, peer: PeerId, context: &mut Context<'_>) {
         match self {
             Self::Master(shell) => shell.peer_gone(peer, context),

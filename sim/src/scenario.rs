@@ -33,7 +33,7 @@ impl Cluster {
         Self::new(Settings { masters: 3, workers, ..Settings::default() })
     }
 
-    /// Returns when the primary load balancer knows all workers.
+    /// Starts a cluster, and waits until all workers have joined the primary load balancer's epoch.
     pub fn new(settings: Settings) -> Self {
         let is_traced = std::env::var_os("SIM_TRACE").is_some();
         let mut world = World::new(Settings { clients: 1, is_traced, reconnected_per_mille: 0, ..settings });
@@ -43,7 +43,7 @@ impl Cluster {
         cluster
     }
 
-    /// Waits until there is a primary load balancer that knows all running workers.
+    /// Waits until there is a primary load balancer and all running workers have joined its epoch.
     pub fn until_ready(&mut self) {
         self.until("a primary knows its workers", |cluster| {
             let Some(epoch) = cluster.epoch() else { return false };
@@ -182,7 +182,7 @@ impl Cluster {
         self.world.masters().into_iter().filter(|master| *master != leader).collect()
     }
 
-    /// Log index up to which a master has applied the log.
+    /// Index of the last entry that a master has applied.
     pub fn applied(&self, master: Host) -> u64 {
         match &self.world.machine(master).process {
             Some(Process::Master(shell)) => shell.core.state().index,
@@ -295,7 +295,7 @@ impl Cluster {
         self.requests(to, job).iter().any(|request| range_of(request).contains(chunk))
     }
 
-    /// The worker that received requests for a job in an epoch.
+    /// The worker to which the first load balancer sent requests for a job in an epoch.
     pub fn holder_in(&self, epoch: u64, job: JobId) -> Option<Host> {
         self.world.workers().find(|worker| self.requests(*worker, job).iter().any(|request| request.epoch == epoch))
     }

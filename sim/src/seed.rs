@@ -13,7 +13,7 @@ use crate::world::{Change, Settings, World};
 
 /// Time limit for the recovery after the faults.
 pub const RECOVERY_MAX: Duration = Duration::from_secs(180);
-/// The shortest run.
+/// Every run lasts at least until this simulated time.
 const LIFE_MIN: Instant = Instant(60_000_000);
 const MASTERS: usize = 3;
 const LOAD_BALANCERS: usize = 2;
@@ -26,7 +26,7 @@ const INVARIANTS_EVERY: u64 = 499;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Report {
     pub faults: u64,
-    /// Number of acknowledged requests, without queries.
+    /// Number of acknowledged requests, excluding queries.
     pub acknowledged: u64,
     pub runs: u64,
     pub steps: u64,
@@ -110,7 +110,7 @@ fn live(world: &mut World) {
     world.run_until(faults::FAULTS_UNTIL);
     end_faults(world);
     let end = world.now + RECOVERY_MAX;
-    // The latest messages may still drain a node.
+    // A delayed request may still drain a node, so wait for all late messages before undraining.
     world.run_until(world.now + Duration::from_micros(LinkQuality::BAD.late_max_us));
     undrain_all(world);
     while world.now < end && !(is_settled(world) && world.now >= LIFE_MIN) {
@@ -148,8 +148,8 @@ pub fn end_faults(world: &mut World) {
     }
 }
 
-/// True if a master leads and all have applied the same entries, every job has ended, every request is answered, no
-/// worker holds a chunk, and every file has all its copies and no others.
+/// True if there is a leader, all masters have applied the same entries, every job has ended, every request is
+/// answered, no worker holds a chunk, and every file has all its copies and no others.
 pub fn is_settled(world: &World) -> bool {
     let is_quiet = |process: &Process| match process {
         Process::Client(client) => client.is_settled(),

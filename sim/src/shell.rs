@@ -27,7 +27,7 @@ pub struct Identity {
     pub node: NodeId,
     pub boot: BootNonce,
     pub name: String,
-    /// First number for its transfers, different for each boot.
+    /// The number from which it counts its file transfers. Differs for each boot.
     pub number_base: u64,
     pub masters: Vec<Host>,
     /// The node ids of all machines, by host.
@@ -38,8 +38,8 @@ pub struct Identity {
     /// Bytes of past events that a master keeps for watchers; `None` = random.
     pub event_bytes_max: Option<usize>,
     pub copies: u32,
-    /// True in runs with random requests. Masters then have a ledger, and workers save running programs often. In
-    /// scenarios, the log entries for this would be in the way.
+    /// True in runs with random requests. Masters then have a ledger, and workers frequently save the output of running
+    /// programs. Scenarios disable both, because the extra log entries would disturb their assertions.
     pub is_random: bool,
     /// The roles of all machines, by host.
     pub roles: Vec<Role>,
@@ -51,7 +51,7 @@ pub fn key(host: Host) -> ClientKey {
     ClientKey([host.0 as u8 + 1; 32])
 }
 
-/// A master as in the settings, with the connection to it.
+/// Returns the peer id of a master, and its address as other processes have it in their settings.
 fn master(host: Host) -> (PeerId, MasterAddress) {
     (network::server(host), MasterAddress { endpoint: network::endpoint(host), key: key(host) })
 }

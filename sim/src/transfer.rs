@@ -6,8 +6,8 @@ use wire::{Duration, FileId, Hash, Instant, NodeId, PeerId, ToClient};
 
 use crate::network::{self, Host};
 
-/// A transfer without progress for this long switches to the next node. Shorter than in real shells, because the runs
-/// are short.
+/// A transfer without progress for this long switches to the next node. This is shorter than in real shells, because
+/// simulations are short.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]

@@ -39,11 +39,11 @@ const STEPS_AT_ONCE_MAX: u64 = 100_000;
 pub struct Settings {
     pub seed: u64,
     pub masters: usize,
-    /// Number of masters in the settings of all other processes, which have to discover the rest.
+    /// How many masters are listed in the settings of nodes and clients. They have to discover the remaining masters.
     pub masters_named: usize,
     pub load_balancers: usize,
     pub storages: usize,
-    /// Copies of each file, if there are enough storage nodes.
+    /// Number of copies that each file should have, if there are enough storage nodes.
     pub copies: u32,
     pub workers: usize,
     pub clients: usize,
@@ -55,7 +55,7 @@ pub struct Settings {
     pub is_traced: bool,
     /// Cores check their invariants after one in this many events. These checks take longer than everything else.
     pub invariants_every: u64,
-    /// Probability that a caller notices the restored connection to a restarted server.
+    /// Probability, in thousandths, that a caller notices the restored connection to a restarted server.
     pub reconnected_per_mille: u64,
     /// Bytes of past events that a master keeps for watchers; `None` = random.
     pub event_bytes_max: Option<usize>,
@@ -82,7 +82,7 @@ impl Default for Settings {
     }
 }
 
-/// A future event. An event for a machine is dropped if that boot has ended.
+/// A future event. An event for a process is dropped if the process has crashed or restarted since.
 #[derive(Clone, Debug)]
 enum Scheduled {
     Arrival(Box<Envelope>),
@@ -113,7 +113,7 @@ pub struct World {
     /// All sent messages, for scenarios. `None` = not kept.
     pub sent: Option<Vec<SentMessage>>,
     filters: Vec<Filter>,
-    /// A resumed machine that receives all waiting messages in one turn.
+    /// The machine that is processing its backlog after a pause. It gets no tick until the backlog is empty.
     draining: Option<Host>,
 }
 
@@ -328,7 +328,7 @@ impl World {
         });
     }
 
-    /// One turn of a process: an event, then a tick, then all resulting actions.
+    /// Runs one turn of a process: delivers an event and a tick, then performs all resulting actions.
     pub fn turn<R>(
         &mut self,
         host: Host,

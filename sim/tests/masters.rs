@@ -1,4 +1,4 @@
-//! A change of the leader loses nothing and repeats nothing, and masters do not depend on other roles.
+//! A change of leader loses nothing and repeats nothing, and masters do not depend on other roles.
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
@@ -100,7 +100,7 @@ fn a_master_with_a_wiped_disk_cannot_vote() {
 }
 
 #[test]
-fn masters_that_are_in_no_settings_are_discovered() {
+fn masters_missing_from_the_settings_are_discovered() {
     let mut cluster = Cluster::new(Settings { masters: 3, masters_named: 1, workers: 1, ..Settings::default() });
     if cluster.leader() == Some(MASTER) {
         cluster.followers().into_iter().for_each(|other| cluster.cut(MASTER, other));
@@ -114,11 +114,11 @@ fn masters_that_are_in_no_settings_are_discovered() {
         job
     };
     run_job(&mut cluster);
-    // By now all nodes know all masters.
+    // By now, all nodes have discovered all masters.
     cluster.crash(MASTER);
     let job = run_job(&mut cluster);
     assert_eq!((cluster.ended(job, 0), cluster.leader()), (Some(ChunkState::Finished), Some(leader)));
-    // Restarted nodes know only the first master again.
+    // After a restart, a node again has only the first master's address.
     cluster.restart(MASTER);
     for host in [STORAGE, cluster.world.worker(1)] {
         cluster.crash(host);

@@ -80,7 +80,7 @@ fn a_free_slot_does_not_mean_that_a_chunk_has_ended() {
     cluster.run(4 * SECOND);
     assert!(cluster.worker(holder).core.credit() > full);
     let statuses: Vec<WorkerStatus> = cluster.sent(holder, LOAD_BALANCER);
-    assert!(statuses.iter().any(|status| status.credit > full), "the load balancer does not know of the free slot");
+    assert!(statuses.iter().any(|status| status.credit > full), "the free slot was not reported to the load balancer");
     assert!(cluster.counts_as_held(holder, job, 0));
     assert!(!cluster.was_requested(idle, job, 0));
     cluster.release(results);
@@ -139,7 +139,7 @@ fn a_new_boot_sends_no_inventory_before_it_knows_the_leaders_index() {
     assert_eq!(cluster.history(job, 0), [(holder, 1)]);
 }
 
-/// A cluster with a running chunk that takes this long, its worker, and an idle worker.
+/// Starts a job of one chunk that takes `duration`. Returns the cluster, the job, its worker, and an idle worker.
 fn running(duration: Duration) -> (Cluster, JobId, Host, Host) {
     let mut cluster = Cluster::with_workers(2);
     let job = cluster.submit(JobPlan::new(1, Behaviour::lasting(duration)));

@@ -55,7 +55,7 @@ fn canceled_chunks_are_killed() {
     let w1 = cluster.world.worker(1);
     let job = cluster.submit(JobPlan::new(6, Behaviour::lasting(30 * SECOND)));
     cluster.until("two chunks run", |cluster| cluster.worker(w1).core.running_count() == 2);
-    // The master learns of them by a heartbeat of the worker and one of the load balancer.
+    // The running chunks reach the master in two heartbeats: first the worker's, then the load balancer's.
     cluster.run(2 * SECOND);
     let since = cluster.world.now;
     cluster.cancel(job);

@@ -26,7 +26,7 @@ impl Retracting {
         let mut cluster = Cluster::with_workers(2);
         let (w1, w2) = (cluster.world.worker(1), cluster.world.worker(2));
         cluster.crash(w2);
-        // Until the crashed worker is lost, and all chunks go to the other.
+        // Wait until the load balancer stops using the crashed worker, so that all chunks go to the other one.
         cluster.run(4 * SECOND);
         let filter = filter(&mut cluster, w1);
         let job = cluster.submit(JobPlan::new(6, Behaviour::lasting(SECOND)));

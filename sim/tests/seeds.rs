@@ -11,7 +11,7 @@ use sim::seed::{self, CheckLevel, Report};
 /// One seed per line, followed by a description of the bug.
 const ONCE_FAILED: &str = include_str!("../seeds.txt");
 
-/// Lower limits for the average of many seeds.
+/// Minimum numbers of faults and acknowledged requests per seed, averaged over many seeds.
 const FAULTS_MIN: f64 = 20.0;
 const ACKNOWLEDGED_MIN: f64 = 300.0;
 
@@ -46,7 +46,7 @@ fn new_seeds_pass() {
     }
 }
 
-/// Describes the average seed if too little happens in it to find bugs.
+/// Returns an error message if the seeds have, on average, too few faults or requests to find bugs.
 fn too_little(reports: &[Report]) -> Option<String> {
     let average = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>() as f64 / reports.len() as f64;
     let (faults, acknowledged) = (average(|report| report.faults), average(|report| report.acknowledged));

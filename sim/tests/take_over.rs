@@ -8,7 +8,7 @@ use wire::{ChunkState, Duration, ErrorCode, FixedPart, InventoryRequest, Kind, S
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Restarts the load balancer, which then is primary in a new epoch.
+/// Restarts the load balancer, which then becomes primary in a new epoch.
 fn take_over(cluster: &mut Cluster) {
     cluster.crash(LOAD_BALANCER);
     cluster.run(SECOND / 2);
@@ -73,7 +73,7 @@ fn a_restarted_load_balancer_needs_a_new_epoch() {
     let mut cluster = Cluster::with_workers(1);
     let w1 = cluster.world.worker(1);
     cluster.crash(LOAD_BALANCER);
-    // It cannot register, but it receives the log, which names its earlier boot as primary.
+    // The load balancer cannot register, but it receives the log, which names its earlier boot as primary.
     let hello = cluster.hold(LOAD_BALANCER, MASTER, Kind::NodeHello);
     cluster.restart(LOAD_BALANCER);
     let job = cluster.submit(JobPlan::new(4, Behaviour::default()));
@@ -125,7 +125,7 @@ fn an_old_attempt_in_an_inventory_is_checked_again() {
     cluster.until("the first attempt has failed", |cluster| cluster.worker(w1).core.unconfirmed_count() == 1);
     cluster.crash(LOAD_BALANCER);
     cluster.restart(LOAD_BALANCER);
-    // The worker sends the inventory while it holds the failure. It arrives after the failure was confirmed.
+    // The worker sends the inventory while it holds the failure. The inventory arrives after the failure is confirmed.
     let inventory = cluster.hold(w1, LOAD_BALANCER, Kind::Inventory);
     cluster.until("the inventory of epoch 2 is sent", |cluster| {
         cluster.inventories(w1).iter().any(|inventory| inventory.epoch == 2)
@@ -178,7 +178,7 @@ fn a_snapshot_does_not_end_the_grace_period() {
     cluster.crash(LOAD_BALANCER);
     cluster.restart(LOAD_BALANCER);
     cluster.until("there is a primary again", |cluster| cluster.epoch() == Some(2));
-    // It falls behind and gets a snapshot, which lists the silent worker again.
+    // The load balancer falls behind and gets a snapshot, which lists the silent worker again.
     let batches = cluster.lose(MASTER, LOAD_BALANCER, Kind::WatchBatch);
     cluster.submit(JobPlan::new(1, Behaviour::default()));
     cluster.submit(JobPlan::new(1, Behaviour::default()));
@@ -200,7 +200,7 @@ fn request_of_an_old_epoch_is_refused() {
     let first = cluster.world.held(old)[0].clone();
     cluster.restart(LOAD_BALANCER);
     cluster.until_ready();
-    // Its sequence number is also the next one in the new epoch.
+    // The old request has the sequence number that the worker expects next, so only its epoch marks it as stale.
     cluster.world.network.deliver(first, cluster.world.now);
     cluster.run(SECOND / 100);
     assert_eq!(cluster.runs(job, 0).len(), 0, "the worker executed a request of an old epoch");

@@ -14,7 +14,7 @@ fn with_two_load_balancers(workers: usize) -> Cluster {
     Cluster::new(Settings { load_balancers: 2, workers, ..Settings::default() })
 }
 
-/// A cluster of two workers and four running chunks that take this long, and its primary.
+/// Starts four chunks that take `duration` on two workers. Returns the cluster, the job, and the primary.
 fn a_busy_cluster(duration: Duration) -> (Cluster, JobId, Host) {
     let mut cluster = with_two_load_balancers(2);
     let job = cluster.submit(JobPlan::new(4, Behaviour::lasting(duration)));
@@ -62,7 +62,7 @@ fn a_primary_cut_off_from_all_workers_is_replaced() {
     }
     let cut_at = cluster.world.now;
     until_replaced(&mut cluster, primary);
-    // Three seconds until it reports that it sees no workers, and three more until it is replaced.
+    // The primary reports after three seconds that it reaches no workers, and is replaced three seconds later.
     assert!(cluster.world.now.since(cut_at) < 7 * SECOND);
     cluster.run(10 * SECOND);
     cluster.settle();
@@ -72,14 +72,14 @@ fn a_primary_cut_off_from_all_workers_is_replaced() {
 #[test]
 fn a_stale_primary_does_no_harm() {
     let (mut cluster, job, primary) = a_busy_cluster(SECOND);
-    // It receives no log events, so it does not detect that it was replaced.
+    // The primary receives no log events, so it does not detect that it was replaced.
     let log = cluster.hold(MASTER, primary, Kind::WatchBatch);
     cluster.world.change(Change::Pause { host: primary });
     until_replaced(&mut cluster, primary);
     cluster.run(10 * SECOND);
     cluster.world.change(Change::Resume { host: primary });
     let other = cluster.submit(JobPlan::new(50, Behaviour::default()));
-    assert_eq!(cluster.epoch_of(primary), Some(1), "it knows that it was replaced");
+    assert_eq!(cluster.epoch_of(primary), Some(1), "the old primary detected its replacement too early");
     cluster.run(SECOND);
     cluster.release(log);
     cluster.settle();

@@ -36,7 +36,7 @@ impl Cluster {
     /// Starts `zg dev` with these options, and returns when the cluster is ready to run jobs.
     pub(crate) fn start(programs: &Path, purpose: &str, options: &[&str]) -> Result<Cluster> {
         let zg = programs.join("zg");
-        // The directory's path must be short: those of sockets are limited to some hundred bytes.
+        // The directory's path must be short, because paths of Unix sockets are limited to about 100 bytes.
         let folder = std::env::temp_dir().join(format!("zg-{purpose}-{}", std::process::id()));
         let log = folder.join("dev.log");
         std::fs::create_dir(&folder).map_err(|error| format!("cannot create {}: {error}", folder.display()))?;
@@ -47,7 +47,8 @@ impl Cluster {
         let mut dev = command.spawn().map_err(|error| format!("cannot start {}: {error}", zg.display()))?;
         let (sender, printed) = channel();
         let stdout = BufReader::new(dev.stdout.take().expect("its standard output is piped"));
-        // Ends with `zg dev`. Reads on if nobody receives, so that `zg dev` is never blocked.
+        // This thread ends when `zg dev` exits. It keeps reading after the receiver is dropped, so that `zg dev` never
+        // blocks on a full pipe.
         std::thread::spawn(move || {
             stdout.lines().map_while(std::io::Result::ok).for_each(|line| _ = sender.send(line))
         });
@@ -107,7 +108,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Runs `zg`, given as a command without arguments, in the cluster of a directory, and returns its output.
+/// Runs the command `zg` with `arguments` against the cluster in the directory `cluster`, and returns its output.
 pub(crate) fn zg(mut zg: Command, cluster: &Path, arguments: &[&str]) -> Result<String> {
     output_of(zg.args(arguments).env("ZG_CLUSTER", cluster))
 }

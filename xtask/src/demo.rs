@@ -1,7 +1,7 @@
 //! `cargo xtask demo`: a cluster on this machine draws the Mandelbrot set.
 //!
-//! The first job draws 16 strips, each as a chunk of its own; the second joins them. The picture has to equal the one that
-//! the same program draws without a cluster.
+//! The first job draws 16 strips, each as a chunk of its own; the second joins them. The result must equal the picture
+//! that the same program draws without a cluster.
 
 use crate::cluster::{self, Cluster};
 use crate::{Result, output, root, setup};
@@ -10,7 +10,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 const STRIPS: usize = 16;
-/// The strips of the last job as one input.
+/// An `--input` that concatenates the strips of the last job into the file `picture`.
 const JOINED: &str = "job:last/*/strip:picture";
 const PROGRAM: &str = "xtask/src/demo/mandelbrot.awk";
 

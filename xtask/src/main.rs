@@ -14,14 +14,17 @@ use std::process::{Command, ExitCode};
 
 const USAGE: &str = "usage: cargo xtask COMMAND
 
-  demo        start a cluster on this machine and let it draw a picture
+  demo        start a cluster on this machine and draw a picture with it
   test        run the tests, as CI does
   tools       run the Python packages, tools for Slurm and generated API clients against a cluster (as root), as CI does
   tidy        check what the compiler does not: dependencies between crates, pure cores, names, documents, format
-  mutants     check that the simulator finds known bugs; with the number of one: trace how it is found
-  nemesis     kill, stop, and disconnect the processes of a real cluster under load, and check its promises (as root):
-              --seconds S (120), --faults kill,pause,partition,oneway,diskfull (all; or one as kill-leader),
-              --seed N, --out DIR for the report, --programs DIR to use instead of building them
+  mutants     check that the simulator finds known bugs; with a bug's number, trace the seed that finds it
+  nemesis     kill, pause and disconnect the processes of a real cluster under load, and check its guarantees (as root):
+              --seconds S     how long to inject faults [default: 120]
+              --faults LIST   kill,pause,partition,oneway,diskfull, or single faults such as kill-leader [default: all]
+              --seed N        seed for the choice of faults [default: random]
+              --out DIR       where to write the report
+              --programs DIR  use the binaries in DIR instead of building them
   setup       install what the tests need: Debian packages, schemathesis, cargo-nextest
   screenshot  update doc/web-page.png
   wire-doc    update doc/wire.md";
@@ -70,7 +73,7 @@ fn own_path() -> Result<PathBuf> {
     std::env::current_exe().map_err(|error| format!("cannot get the path of this program: {error}"))
 }
 
-/// Cargo's target directory. This program is in the directory of a profile there.
+/// Returns Cargo's target directory, derived from this program's path: `TARGET/PROFILE/xtask`.
 fn target() -> Result<PathBuf> {
     let program = own_path()?;
     program.ancestors().nth(2).map(Path::to_owned).ok_or(format!("{} is not in a target directory", program.display()))
@@ -124,7 +127,7 @@ fn output_of(command: &mut Command) -> Result<String> {
     String::from_utf8(output.stdout).map_err(|_| format!("the output of `{line}` is not UTF-8"))
 }
 
-/// Runs a shell script until a command fails. `$1` is its first argument.
+/// Runs a shell script, which stops at the first command that fails. `$1` is its first argument.
 fn shell(script: &str, arguments: &[&str]) -> Result {
     output("sh", &[&["-euc", script, "sh"], arguments].concat()).map(drop)
 }

@@ -16,7 +16,7 @@ use table::{MUTANTS, Mutant};
 /// A bug counts as missed if this many seeds in a row pass.
 const SEEDS_MAX: u64 = 40;
 
-/// Appended to each changed crate.
+/// Appended to the `lib.rs` of each changed crate. Selects the active bug at run time.
 const SWITCH: &str = "
 pub fn has_bug(number: usize) -> bool {
     static BUG: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| std::env::var(\"BUG\").unwrap_or_default());
@@ -31,14 +31,14 @@ pub(crate) fn mutants(arguments: &[&str]) -> Result {
         [] => None,
         [number] => {
             let found = numbered.iter().find(|(other, _)| other.to_string() == *number);
-            Some(*found.ok_or(format!("no bug {number}: there are 1 to {}", MUTANTS.len()))?)
+            Some(*found.ok_or(format!("no bug {number}: bugs are numbered from 1 to {}", MUTANTS.len()))?)
         }
-        _ => return Err("mutants takes one number at most".to_owned()),
+        _ => return Err("mutants takes at most one bug number".to_owned()),
     };
     let simulator = build()?;
     if let Some((number, mutant)) = traced {
         let (seed, _) = find(&simulator, number, mutant)?;
-        // It fails, as it should.
+        // The simulator is expected to fail, so its exit status is ignored.
         let status = Command::new(&simulator)
             .args(["--trace", "--seed", &seed.to_string()])
             .env("BUG", number.to_string())
@@ -63,7 +63,8 @@ pub(crate) fn mutants(arguments: &[&str]) -> Result {
     if missed.is_empty() { Ok(()) } else { Err(missed.join("\n")) }
 }
 
-/// Returns the first seed that fails, and how. It has to fail twice in the same way, because failures must be reproducible.
+/// Returns the first seed that fails, and its failure message. The seed is run twice, to check that the failure is
+/// reproducible.
 fn find(simulator: &Path, number: usize, mutant: &Mutant) -> Result<(u64, String)> {
     for seed in mutant.first_seed..mutant.first_seed + SEEDS_MAX {
         let simulate = || {
@@ -89,8 +90,8 @@ fn find(simulator: &Path, number: usize, mutant: &Mutant) -> Result<(u64, String
 
 /// Builds the simulator from a copy of the workspace that contains the bugs, and returns its path.
 ///
-/// Only changed crates are copied, and get a version of their own. So cargo compiles just these, and takes everything
-/// else from the build of the workspace.
+/// Only the changed crates are copied, and they get a different version number. Cargo therefore compiles only these,
+/// and reuses everything else from the workspace's build.
 fn build() -> Result<PathBuf> {
     let changed = apply(MUTANTS, |path| read(path))?;
     let copied: BTreeSet<&str> = changed.keys().filter_map(|path| path.split('/').next()).collect();
@@ -123,7 +124,7 @@ fn build() -> Result<PathBuf> {
     Ok(target.join("debug/sim"))
 }
 
-/// Returns the changed files: path and text.
+/// Applies the edits of all mutants in memory. Returns the new text of each changed file, by path.
 fn apply(mutants: &'static [Mutant], read: impl Fn(&str) -> Result<String>) -> Result<BTreeMap<&'static str, String>> {
     let mut changed = BTreeMap::new();
     for (number, mutant) in (1..).zip(mutants) {
@@ -143,12 +144,12 @@ fn apply(mutants: &'static [Mutant], read: impl Fn(&str) -> Result<String>) -> R
     Ok(changed)
 }
 
-/// Writes a file unless it has this content already: cargo compiles again what has been written.
+/// Writes a file only if its content differs, because cargo recompiles every file that has been rewritten.
 fn write_changed(path: &Path, text: &str) -> Result {
     if std::fs::read_to_string(path).is_ok_and(|old| old == text) {
         return Ok(());
     }
-    make_folder(path.parent().expect("a file lies in a folder"))?;
+    make_folder(path.parent().expect("a file has a parent directory"))?;
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 

@@ -1,4 +1,4 @@
-//! `cargo xtask nemesis`: injects faults into a real cluster under load, and checks its promises.
+//! `cargo xtask nemesis`: injects faults into a real cluster under load, and checks its guarantees.
 //!
 //! The load (`client/examples/load`) writes a history of all answers, and its chunks write a journal. Faults are written
 //! into the history too, so that all times come from the same clock. Each fault begins when the cluster has recovered from
@@ -27,9 +27,10 @@ use std::time::{Duration, Instant};
 
 /// The longest time between the recovery of the cluster and the next fault.
 const PAUSE_MAX_MS: u64 = 3_000;
-/// How long a fault lasts, except for kills. Timeouts of the cluster lie within this range.
+/// How long a fault lasts, except for kills. The range covers the cluster's timeouts, so some faults outlast them and
+/// others do not.
 const FAULT_MS: std::ops::Range<u64> = 1_000..10_000;
-/// Load before the first fault and after the last one.
+/// How long the load runs before the first fault and after the last one.
 const QUIET: Duration = Duration::from_secs(3);
 
 struct Options {
@@ -37,7 +38,7 @@ struct Options {
     faults: Vec<Fault>,
     seed: Option<u64>,
     out: PathBuf,
-    /// Where to find the programs, if they need not be built.
+    /// Directory with prebuilt binaries; `None` = build them.
     programs: Option<PathBuf>,
 }
 
@@ -75,7 +76,7 @@ pub(crate) fn nemesis(options: &[&str]) -> Result {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(format!("cannot remove {}: {error}", dir.display())),
         _ => Ok(()),
     };
-    // An interrupted run leaves it.
+    // An interrupted run leaves its directory behind.
     remove_dir()?;
     let xtask = crate::own_path()?;
     let status = Command::new("unshare").arg("--mount").arg(xtask).arg("nemesis-inside").args(options).status();
@@ -107,7 +108,7 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
     if errors.is_empty() {
         Ok(())
     } else {
-        Err(format!("the cluster broke its promises {} times: see {}", errors.len(), at("report.md").display()))
+        Err(format!("the cluster violated its guarantees {} times: see {}", errors.len(), at("report.md").display()))
     }
 }
 
@@ -195,7 +196,7 @@ struct Load {
 }
 
 impl Load {
-    /// Starts it. It writes the history and the journal into a directory.
+    /// Starts the load, which writes the history and the journal into `folder`.
     fn start(programs: &Path, folder: &Path) -> Result<Load> {
         let history = File::create(folder.join("history.txt"));
         let history = history.map_err(|error| format!("cannot write {}: {error}", folder.display()))?;
@@ -219,7 +220,7 @@ impl Load {
     }
 }
 
-/// The circumstances that the figures depend on.
+/// Describes the conditions of the measurement: cores, load average and commit.
 fn describe_machine() -> String {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();

@@ -1,4 +1,4 @@
-"""Takes a screenshot of the web page: screenshot.py ADDRESS FILE PROFILE, with a directory for the browser's profile."""
+"""Takes a screenshot of the web page. Usage: screenshot.py ADDRESS FILE BROWSER_PROFILE_DIR"""
 
 import os
 import sys
@@ -17,7 +17,7 @@ for flag in [*flags, "hide-scrollbars", "window-size=1280,1000", f"user-data-dir
     options.add_argument(f"--{flag}")
 browser = Chrome(service=Service("/usr/bin/chromedriver"), options=options)
 browser.get(address)
-# Until the charts, which show the last minute, are full.
+# Wait until the charts, which show the last minute, are full.
 time.sleep(60)
 browser.save_screenshot(file)
 browser.quit()

@@ -4,7 +4,7 @@ use crate::{Result, is_root, output, read, run, target, write};
 
 /// The build links the system's libzmq: the one that the package zmq-sys would build lacks CURVE.
 pub(crate) const LIBZMQ: &str = "libzmq3-dev";
-/// A browser, and what controls it from Python.
+/// Chromium, its driver, and Selenium for Python.
 pub(crate) const BROWSER: &[&str] = &["chromium", "chromium-driver", "python3-selenium"];
 
 /// Debian packages that the tests need, besides `BROWSER`.
@@ -52,7 +52,7 @@ pub(crate) fn toolchain() -> Result {
     Ok(())
 }
 
-/// Installs the missing ones of these Debian packages.
+/// Installs these Debian packages, unless they are installed already.
 pub(crate) fn install(packages: &[&str]) -> Result {
     let is_missing = |package: &&str| {
         let status = output("dpkg-query", &["--show", "--showformat=${db:Status-Status}", package]);
@@ -74,7 +74,7 @@ pub(crate) fn install(packages: &[&str]) -> Result {
     apt_get(&[&["install", "-qq", "--yes", "--no-install-recommends"][..], &missing].concat())
 }
 
-/// Installs Python packages into a folder of the target directory. Returns the path of their Python.
+/// Installs Python packages into a folder of the target directory. Returns the path of that environment's Python.
 pub(crate) fn python_packages(folder: &str, requirements: &str) -> Result<String> {
     let (folder, wanted) = (target()?.join(folder), read(requirements)?);
     let python = folder.join("bin/python").to_string_lossy().into_owned();
@@ -90,7 +90,7 @@ pub(crate) fn python_packages(folder: &str, requirements: &str) -> Result<String
     Ok(python)
 }
 
-/// Runs apt-get without questions. Its output is shown only if it fails.
+/// Runs apt-get non-interactively. Its output is shown only if it fails.
 fn apt_get(arguments: &[&str]) -> Result {
     output("env", &[&["DEBIAN_FRONTEND=noninteractive", "apt-get"], arguments].concat()).map(drop)
 }

@@ -1,4 +1,5 @@
-//! `cargo xtask test`: the tests, quick checks first. `cargo xtask tools`, `cargo xtask wire-doc`.
+//! `cargo xtask test` runs all tests, quick checks first. This file also implements `cargo xtask tools` and
+//! `cargo xtask wire-doc`.
 
 use crate::{
     Result, cargo, command, execute, is_root, nemesis, output, own_path, root, run, setup, target, tidy, write,
@@ -8,11 +9,11 @@ pub(crate) fn test() -> Result {
     setup::toolchain()?;
     together(setup::packages, || {
         tidy::tidy()?;
-        // One profile for all, so that nothing is built twice.
+        // All steps use the same profile, so that nothing is built twice.
         execute(&mut cargo("clippy --locked --workspace --all-targets --profile test -- -D warnings"))
     })?;
     build()?;
-    // Build the tests now: later, the build of the mutants holds cargo's lock.
+    // Build the tests now, because the build of the mutants will hold cargo's lock later.
     let list = target()?.join("tests.json").to_string_lossy().into_owned();
     together(run_nemesis, || build_tests(&list))?;
     // Tests of clusters often leave the CPUs idle, so the mutants run beside them at the lowest priority.
@@ -44,7 +45,7 @@ fn together(one: impl FnOnce() -> Result + Send, other: impl FnOnce() -> Result)
     if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 
-/// Builds the programs that the tests start. The same options each time, or cargo would build the dependencies again.
+/// Builds the programs that the tests start. The options never vary, so that cargo does not rebuild the dependencies.
 fn build() -> Result {
     execute(&mut cargo("build --locked --workspace --bins --examples --profile test"))
 }
@@ -55,7 +56,7 @@ const TOOLS: &str = "client/tests/tools/requirements.txt";
 /// Runs tools for Slurm, Snakemake and generated API clients against a cluster. They come unmodified from PyPI.
 pub(crate) fn tools() -> Result {
     if !is_root()? {
-        return Err("only root can run them as an ordinary user".into());
+        return Err("`cargo xtask tools` needs root, because it runs the tools as another user".into());
     }
     // Snakemake needs git, and openapi-generator needs Java.
     setup::install(&["git"])?;

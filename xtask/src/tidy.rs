@@ -49,7 +49,7 @@ pub(crate) fn members() -> Result<Vec<String>> {
     Ok(crates::members(&read("Cargo.toml")?))
 }
 
-/// Lists the files below `folder` in alphabetical order, without hidden ones and build results.
+/// Lists the files below `folder` in alphabetical order, skipping hidden files and build output.
 pub(crate) fn list(folder: &Path, prefix: &str, paths: &mut Vec<String>) -> Result {
     let cannot_list = |error: std::io::Error| format!("cannot list {}: {error}", folder.display());
     let mut entries = Vec::new();

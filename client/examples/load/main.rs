@@ -25,7 +25,7 @@ use wire::job::Input;
 use wire::{ArraySpec, ChunkState, Duration, FileAddress, FileId, Instant, JobId, NodeId};
 
 /// Number of clients that submit small jobs. Nine more cancel jobs, query jobs, wait for jobs, use files, record work,
-/// pay for work, receive guests, and run long jobs (two clients).
+/// pay for work, invite guests, and run long jobs (two clients).
 const SUBMITTERS: u64 = 4;
 const CLIENTS: u64 = SUBMITTERS + 9;
 /// Pause between two requests of a client.
@@ -100,7 +100,7 @@ struct Shared {
     is_over: AtomicBool,
     /// The jobs that were acknowledged last.
     recent: Mutex<VecDeque<JobId>>,
-    /// The stored files, with the number that their content is generated from.
+    /// The stored files, each with the seed from which its content is generated.
     files: Mutex<Vec<(FileId, u64)>>,
     accounts: Accounts,
     /// The program and arguments of a long job.
@@ -359,13 +359,13 @@ fn read_back(connection: &mut Connection, clock: &Clock, file: FileId, number: u
     let (begun, mut read) = (clock.now(), Vec::new());
     let what = match connection.read_to(FileAddress { file, piece: None }, &mut read) {
         Ok(_) if read == content(number) => "right".into(),
-        Ok(length) => format!("{length} other bytes"),
+        Ok(length) => format!("{length} bytes with wrong content"),
         Err(why) => why.to_string().replace('\n', " "),
     };
     print_line(&HistoryLine::Get { begun, ended: clock.now(), file, what: &what });
 }
 
-/// The results of all chunks of an ended job, in one word. It must never change.
+/// Returns the results of all chunks of an ended job as a string without spaces. This string must never change.
 fn results(connection: &mut Connection, job: JobId) -> Result<String, ClientError> {
     let chunks = connection.chunks(job)?;
     let words = chunks.iter().map(|chunk| {

@@ -2,7 +2,7 @@
 //!
 //! One client records time and another pays for it, both without pause. If a payment that is sent again to the next
 //! leader took effect twice, it would also pay the time recorded in between. The total paid would then exceed the sum
-//! of the answers.
+//! of the amounts in the answers.
 
 use client::key::{self, Secret};
 use client::{ClientError, Cluster, Connection};
@@ -22,7 +22,7 @@ const FUND: &str = "100000000000.0000 ZIG";
 const PAY: &str = "360000 ZIG/cpu-hour";
 /// Maximum time in one record, in microseconds. A microsecond costs the smallest unit.
 const TIME_MAX: u64 = 1_000;
-/// The masters create the ledger after the first election.
+/// How long to wait for the ledger, which the masters create after the first election.
 const LEDGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The keys of the two accounts.
@@ -136,7 +136,7 @@ impl Client<'_> {
                         how,
                     });
                 }
-                // It may have taken effect without an answer.
+                // The command may have taken effect even though no answer arrived.
                 Err(why) if is_last => return eprintln!("no answer to a command: {why}"),
                 Err(why) => eprintln!("sending a command again: {why}"),
             }

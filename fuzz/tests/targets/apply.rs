@@ -7,7 +7,7 @@ use wire::{ChunkRange, WallTime, log};
 
 use crate::for_each_plan;
 
-/// Requests as log entries contain them, including those that the leader makes itself.
+/// Requests as log entries contain them, including those that the leader generates itself.
 pub(crate) fn requests() -> Vec<Vec<u8>> {
     let mut frames = sample::requests();
     for epoch in [sample::EPOCH, sample::EPOCH + 1] {

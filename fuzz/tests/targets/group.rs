@@ -63,7 +63,7 @@ impl Group {
         group
     }
 
-    /// Passes one tick, and delivers all messages in flight.
+    /// Advances time by one tick, and delivers all messages in flight.
     fn pass(&mut self) {
         self.now = self.now + TICK;
         (0..NODES.len()).for_each(|n| self.step(n, Event::Tick));

@@ -22,7 +22,7 @@ fn room_for(bytes: &[u8]) -> usize {
     64 * 1024 + 64 * bytes.len()
 }
 
-/// Decodes a record, and checks that encoding it gives the same record. Returns false if it is invalid.
+/// Decodes a record, and checks that it survives a round trip through its encoding. Returns false if it is invalid.
 fn check_encoding<T: PartialEq + Debug>(
     bytes: &[u8],
     decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
@@ -198,7 +198,7 @@ fn records_are_decoded_or_refused() {
     for_each_plan!(|plan: &mut Plan<'_>| {
         let mut bytes = plan.pick(&samples).clone();
         plan.damage(&mut bytes, &samples);
-        // A compressed set may expand to 8 KiB for each of its parts, of which it may have 65,536.
+        // A compressed chunk set has up to 65,536 parts, and each may expand to 8 KiB.
         memory::bounded(room_for(&bytes) + 4 * wire::limit::MIB, || decode_as_every_type(&bytes));
     });
 }

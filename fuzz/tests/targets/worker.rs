@@ -1,4 +1,4 @@
-//! A worker that receives any message from load balancers and masters, with any result of its orders.
+//! A worker that receives any message from load balancers and masters, and whose actions may have any outcome.
 
 use fuzz::plan::{field, set_field};
 use fuzz::{Plan, sample};
@@ -38,7 +38,7 @@ fn likely_sender(frame: &[u8]) -> PeerId {
     }
 }
 
-/// Completes an order with a possible result. Some orders have none.
+/// Completes an action with one of its possible results. Does nothing for actions that have no result.
 fn perform(worker: &mut Worker, order: &Action, plan: &mut Plan<'_>, now: Instant, actions: &mut Vec<Action>) {
     let file = sample::stored_file(b"outputs");
     let bundle = Bundle { file: file.file, stdout_length: 7, ..Bundle::default() };

@@ -23,7 +23,7 @@ _BLOCK_SIZE = 1 << 20
 
 
 class ZigguratError(Exception):
-    """A request that failed. `status` is that of the HTTP response, or 0 without one, and `code` is a stable word."""
+    """A request that failed. `status` is the HTTP status, or 0 without a response. `code` is a stable error code."""
 
     def __init__(self, status: int, code: str, message: str, hint: str = "") -> None:
         super().__init__(f"{message}. {hint}" if hint else message)
@@ -118,7 +118,7 @@ class Client:
 
     @contextlib.contextmanager
     def _connected(self) -> Iterator[None]:
-        """Tells errors of the connection from those of local files."""
+        """Converts errors in the block to `ZigguratError`, to distinguish network errors from local file errors."""
         try:
             yield
         except (OSError, http.client.HTTPException) as error:
@@ -149,8 +149,8 @@ class Client:
     def put(self, content: Union[str, Path, bytes], name: Optional[str] = None) -> str:
         """Stores a local file, or bytes, and returns its address.
 
-        A file with a name is kept for at least a week, one without for a day after its last use. The default is the name
-        of the local file.
+        A named file is kept for at least a week, an unnamed file for a day after its last use. `name` defaults to
+        the name of the local file.
         """
         if isinstance(content, bytes):
             return self.request("POST", "/files", content, {"name": name} if name else None)["id"]
@@ -221,11 +221,11 @@ class Job:
         return self.client.request("GET", path, query={"stream": stream}).decode(errors="replace")
 
     def download(self, to: BinaryIO, chunk: Optional[int] = None) -> None:
-        """Writes the files that the job, or one of its chunks, has made to an open file, as a tar archive."""
+        """Writes the output files of the job, or of one chunk, to `to` as a tar archive."""
         self.client.request("GET", f"/jobs/{self.id}/results", query=None if chunk is None else {"chunk": chunk}, to=to)
 
     def results(self, directory: Union[str, Path]) -> None:
-        """Copies the files that the job has made to a directory."""
+        """Copies the job's output files to a directory."""
         Path(directory).mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryFile(dir=directory) as archive:
             self.download(archive)

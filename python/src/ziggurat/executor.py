@@ -26,18 +26,18 @@ from .runner import WRONG_VERSION
 
 # Seconds of work that a chunk should have.
 _CHUNK_SECONDS = 1.0
-# Calls after which their duration is known well enough.
+# Number of calls of a new function that run first, to measure how long a call takes.
 _PROBES = 8
 # Seconds to wait for further calls before a job is submitted, and for the first results of new ones.
 _GATHER_SECONDS = 0.01
 _PROBE_SECONDS = 1.0
-# Seconds between two looks at the jobs.
+# Seconds between polls of the running jobs.
 _PAUSE_MIN, _PAUSE_MAX = 0.02, 0.5
 _CHUNKS_MAX = 10_000
 _PAGE_LENGTH = 100
-# The number of the first state of a chunk that has ended.
+# A chunk has ended if its state in `Job.states` is at least this number.
 _FINISHED = 2
-# Why a process can end while one of its calls runs.
+# Causes of failure that a single call can bring about for its whole process.
 _FATAL = ("exit", "signal", "oom", "timeout")
 
 
@@ -88,9 +88,9 @@ class _Running:
 class Executor(concurrent.futures.Executor):
     """Runs functions on a cluster.
 
-    `client` is that of the cluster [default: from $ZG_URL and $ZG_TOKEN]. `python` is the interpreter on the workers; it needs
-    the version of this one, and the modules that the functions import. Further options are those of `zg submit`, and hold for
-    each chunk: `cpus=2`, `mem="4GiB"`, `time_limit="10m"`, `env={"A": "1"}`.
+    `client` connects to the cluster [default: from $ZG_URL and $ZG_TOKEN]. `python` is the interpreter on the workers.
+    It must have the same version as the local interpreter, and the modules that the functions import. Further options
+    are those of `zg submit`, and apply to each chunk: `cpus=2`, `mem="4GiB"`, `time_limit="10m"`, `env={"A": "1"}`.
     """
 
     def __init__(self, client: Optional[Client] = None, *, python: Optional[str] = None, **flags: Any) -> None:
@@ -181,7 +181,7 @@ class _Manager:
             raise
 
     def take_new(self, pause: float) -> None:
-        """Waits for new calls, for this time at most while others run."""
+        """Collects new calls. While other calls are pending, waits at most `pause` seconds for the first new call."""
         is_idle = not self.running and not any(function.waiting for function in self.functions.values())
         # Nobody can shut down an executor once the main thread has ended.
         self.is_closing |= not threading.main_thread().is_alive()
@@ -201,7 +201,7 @@ class _Manager:
             pass
 
     def start(self, function: _Function) -> None:
-        """Submits the calls that wait. Of a new function, only a few at first, to see how long they take."""
+        """Submits the waiting calls. For a new function, submits only a few at first, to measure how long they take."""
         function.waiting = [call for call in function.waiting if not call.future.cancelled()]
         if not function.waiting:
             return
@@ -275,7 +275,7 @@ class _Manager:
         calls, function = running.chunks[at], running.function
         if row["state"] != "finished":
             if len(calls) > 1 and row["cause"] in _FATAL and row["exit_code"] != WRONG_VERSION:
-                # One of them has ended the process. The others must not suffer from that, so smaller parts run again.
+                # One call has killed the process. Run the calls again in smaller chunks, so that only that call fails.
                 return self.start(_Function(function.content, calls, chunksize=-(-len(calls) // 4)))
             error = CallError(self.describe(running.job, at, row))
             for call in calls:
@@ -367,7 +367,7 @@ def _show_progress(futures: list[CallFuture]) -> None:
 
 
 def _zipped_cloudpickle() -> bytes:
-    """The package cloudpickle: workers may not have it, or another version."""
+    """Returns cloudpickle as a zip archive, because workers may lack it or have another version."""
     folder, content = Path(cloudpickle.__file__).parent, io.BytesIO()
     with zipfile.ZipFile(content, "w") as archive:
         for path in sorted(folder.glob("*.py")):

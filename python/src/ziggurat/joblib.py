@@ -1,4 +1,4 @@
-"""Runs `joblib.Parallel` on a cluster, and so scikit-learn.
+"""Runs `joblib.Parallel` on a cluster. scikit-learn uses joblib, so it works too.
 
     import joblib, ziggurat.joblib
 
@@ -45,7 +45,7 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
             future.add_done_callback(callback)
         return future
 
-    # Its name before joblib 1.5.
+    # The name of `submit` before joblib 1.5.
     apply_async = submit
 
     def retrieve_result_callback(self, out: CallFuture) -> Any:

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Runs the calls of a chunk on a worker. `executor.py` sends this file with each job.
 
-The input `calls` has the pickled function, and then a list of pickled arguments for each chunk. $ZG_ENTRY says where. Only
-these parts of the file are fetched. The result is a list: for each call whether it succeeded, its pickled value or exception,
-what it has printed, and how many seconds it took.
+The input `calls` has the pickled function, and then a list of pickled arguments for each chunk. $ZG_ENTRY holds
+the function's length and the offset and length of this chunk's list, so only these parts of the file are fetched.
+The result is a list with a tuple for each call: whether it succeeded, its pickled value or exception, its printed
+output, and its duration in seconds.
 """
 
 import contextlib
@@ -47,7 +48,7 @@ def call(function, positional, named):
                 content = dumps((error, text))
                 pickle.loads(content)
             except Exception:
-                # An exception that cannot be sent is described.
+                # The exception cannot be pickled, so send its description instead.
                 content = dumps((RuntimeError(repr(error)), text))
     return is_ok, content, "".join(out.kept), time.perf_counter() - begin
 

@@ -15,11 +15,11 @@ use crate::world::Machine;
 
 #[derive(Debug, Default)]
 pub struct AcknowledgementChecker {
-    /// Number of checked acknowledgements of each client.
+    /// Per client, the number of acknowledgements that have been checked.
     seen: BTreeMap<Host, usize>,
-    /// The highest index acknowledged up to each time, in order of time.
+    /// For each acknowledgement in order: its time, and the highest index acknowledged until then.
     highest: Vec<(Instant, u64)>,
-    /// Number of acknowledged requests, without queries.
+    /// Number of acknowledged requests, excluding queries.
     pub count: u64,
 }
 
@@ -56,13 +56,14 @@ impl AcknowledgementChecker {
                 ClientRequest::Forget { job } => {
                     assert!(state.is_forgotten(*job), "job {job} was forgotten but is still known");
                 }
-                // The file may have been stored again since, and the node undrained.
+                // No check: a later request may already have stored the file again or undrained the node.
                 ClientRequest::Remove { .. }
                 | ClientRequest::Drain { .. }
                 | ClientRequest::Pin { .. }
                 | ClientRequest::Command
                 | ClientRequest::Access => {}
-                // The answer to a query may be ahead of what was acknowledged, so it sets no lower limit.
+                // A query can see entries that are not acknowledged yet, so its index is no lower bound for later
+                // acknowledgements.
                 ClientRequest::Query { .. } => continue,
             }
             self.count += 1;

@@ -1,8 +1,8 @@
-//! Checks that masters acknowledge only durable entries. An entry is durable when it is on the disk of a single master, or
-//! on the disks of a majority of a group.
+//! Checks that masters acknowledge only durable entries. An entry is durable when it is on the disks of a
+//! majority of the masters.
 //!
-//! Breaking this rule would show only if all machines crashed at once, so the disks are checked when the message is
-//! sent.
+//! A violation would cause visible harm only if all machines crashed at once. The checker therefore inspects the disks
+//! whenever an acknowledgement is sent.
 
 use master::core::raft_id;
 use wire::{Message, RaftMessage, Role};
@@ -10,11 +10,11 @@ use wire::{Message, RaftMessage, Role};
 use crate::network::Host;
 use crate::world::Machine;
 
-/// Raft steps as numbered in a frame.
+/// Values of `RaftMessage::step`.
 const APPEND_RESPONSE: u8 = 1;
 const VOTE_RESPONSE: u8 = 3;
 
-/// A master sends a message.
+/// Checks a message that a master is sending.
 pub fn on_sent(machines: &[Machine], from: Host, to: Host, message: &Message<'_>) {
     match message {
         Message::RaftMessage(step, _) if step.reject == 0 => check_step(&machines[from.0], &machines[to.0], step),
@@ -38,7 +38,7 @@ fn check_step(from: &Machine, to: &Machine, step: &RaftMessage) {
     }
 }
 
-/// An acknowledged entry must be on the disks of most masters, whether or not they run.
+/// Checks that an acknowledged entry is on the disks of a majority of the masters, running or not.
 fn check_agreed(machines: &[Machine], from: Host, index: u64) {
     let masters = machines.iter().filter(|machine| machine.role == Role::Master);
     let disks: Vec<_> = masters.filter_map(Machine::master_disk).collect();

@@ -1,5 +1,5 @@
-//! Checks that only one boot of one load balancer sends commands in each epoch, and that workers ignore commands of
-//! earlier epochs.
+//! Checks that all commands of an epoch come from one boot (process start) of one load balancer, and that workers
+//! ignore commands of earlier epochs. An epoch is one load balancer's period as primary.
 
 use std::collections::BTreeMap;
 

@@ -47,10 +47,10 @@ struct LeaderTerm {
     since: Instant,
     /// Time of the last message from each boot of a worker.
     last_received: BTreeMap<(NodeId, BootNonce), Instant>,
-    /// Batches of results received while their worker was alive.
+    /// Batches of results that arrived while their worker was still alive, as (worker, boot, batch number).
     timely: BTreeSet<(NodeId, BootNonce, u64)>,
-    /// `lost` messages about workers whose grace period has not ended, and when it ends. By load balancer boot and
-    /// request.
+    /// `lost` messages that arrived during the worker's grace period. Maps the load balancer's boot and the request
+    /// number to the end of that period.
     early_losses: BTreeMap<(BootNonce, u64), Instant>,
     /// `lost` messages that were justified when they first arrived. They may be repeated before their entry reaches the
     /// log.
@@ -60,7 +60,7 @@ struct LeaderTerm {
 #[derive(Debug, Default)]
 pub struct History {
     pub state: State,
-    /// Copies of each file, if there are enough storage nodes.
+    /// Number of copies that each file should have, if there are enough storage nodes.
     pub copies: u32,
     /// Hash and term of each entry, from index 1 on.
     entries: Vec<(u64, u64)>,
@@ -139,7 +139,7 @@ impl History {
         }
     }
 
-    /// Checks the entries that a master has applied since the last call, and applies new ones.
+    /// Checks the entries that a master has applied since the last call, and applies new ones to the reference state.
     pub fn advance(
         &mut self,
         host: Host,
@@ -155,8 +155,8 @@ impl History {
         }
         let (index, term) = (shell.core.state().index, shell.core.term());
         for next in self.checked_to.get(&host).copied().unwrap_or(0) + 1..=index {
-            // Entries covered by a snapshot were applied by other masters. The log may still contain the entries that
-            // it replaces.
+            // Skip entries that this master's snapshot covers: they have been checked already, and its log may still
+            // hold outdated entries at these indices.
             if next <= self.state.index && next <= shell.disk.snapshot_index {
                 continue;
             }
@@ -186,8 +186,8 @@ impl History {
         effects
     }
 
-    /// Checks that a term has one leader, which starts with all entries applied in earlier terms. Entries of its own
-    /// term may be on other disks first.
+    /// Checks that a term has only one leader, and that this leader starts with all entries that were applied in
+    /// earlier terms. Entries of its own term do not count, because other masters may store them first.
     fn check_leader(&mut self, host: Host, index: u64, term: u64, now: Instant) {
         let leader_term = self.leader_terms.entry(term).or_insert_with(|| {
             let before = self.entries.iter().rposition(|(_, of_entry)| *of_entry < term);
@@ -337,7 +337,7 @@ impl History {
         metering::check_end(&self.state, &self.records, journal);
     }
 
-    /// Files with fewer copies than the available storage nodes allow.
+    /// Lists files that have too few copies. No file needs more copies than there are storage nodes.
     pub fn short_of_copies(&self, machines: &[Machine]) -> impl Iterator<Item = FileId> + '_ {
         let storages = machines.iter().filter(|machine| machine.role == Role::Storage).count();
         let copies = storages.min(self.copies as usize);
@@ -345,7 +345,7 @@ impl History {
         all.filter(move |(_, known)| !known.is_condemned && known.copies.len() < copies).map(|(file, _)| file)
     }
 
-    /// Files whose copies differ from those in the log, and files that are still to be deleted.
+    /// Lists files whose copies on disk differ from the copies in the log, and files that are still to be deleted.
     pub fn untidy(&self, machines: &[Machine]) -> Vec<(FileId, String)> {
         let mut untidy = Vec::new();
         for machine in machines {

@@ -12,7 +12,7 @@ use crate::world::Machine;
 
 #[derive(Debug, Default)]
 pub struct Records {
-    /// The record of each chunk when it ended.
+    /// The record that each chunk had when it ended.
     by_job: BTreeMap<JobId, BTreeMap<u32, ChunkRecord>>,
 }
 
@@ -31,7 +31,7 @@ impl Records {
             .map(|(_, record)| record)
     }
 
-    /// Checks that the records on the masters and in segments together equal the recorded ones.
+    /// Checks that the records on the masters and in segments together equal those that `on_ended` saved.
     pub fn check(&self, state: &State, machines: &[Machine]) {
         for (id, known) in &self.by_job {
             let Some(job) = state.jobs.get(id) else { continue };

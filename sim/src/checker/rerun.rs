@@ -23,8 +23,8 @@ const GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 pub struct Reruns {
     may_rerun: BTreeSet<(JobId, u32)>,
-    /// Chunks assigned elsewhere while this worker was silent. They may run again if it still receives a request for
-    /// them.
+    /// Per worker, the chunks that were assigned elsewhere while it was silent. They may run twice if a delayed request
+    /// for them still reaches that worker.
     reassigned: BTreeMap<Host, BTreeSet<(JobId, u32)>>,
     views: BTreeMap<Host, LoadBalancerView>,
     /// The last epoch whose grace period has ended.
@@ -38,16 +38,17 @@ pub struct Reruns {
 /// The state of one load balancer.
 #[derive(Debug, Default)]
 struct LoadBalancerView {
-    /// Its epoch, and the time when it acquired it. Two load balancers may act as primary at the same time.
+    /// The epoch in which it acts as primary, and since when. Two load balancers may act as primary at the same time.
     epoch: Option<(u64, Instant)>,
     /// Log index that it has reached.
     index: u64,
-    /// The last inventory of each boot of a worker: its epoch, and the log index up to which it waits.
+    /// The last inventory (list of held chunks) from each boot of a worker: its epoch, and the log index that the load
+    /// balancer must reach before it can use the inventory.
     inventories: BTreeMap<(Host, u32), (u64, u64)>,
 }
 
 impl LoadBalancerView {
-    /// True if it has used an inventory of the worker in this epoch.
+    /// True if the load balancer has used an inventory from the worker in this epoch.
     fn has_inventory(&self, machine: &Machine, epoch: u64) -> bool {
         let known = self.inventories.get(&(machine.host, machine.boots));
         known.is_some_and(|(of_epoch, index)| *of_epoch == epoch && *index <= self.index)
@@ -55,7 +56,8 @@ impl LoadBalancerView {
 }
 
 impl Reruns {
-    /// Once the grace period of a new primary is over, it assigns the chunks of silent workers elsewhere.
+    /// Updates the view of a load balancer. When the grace period of a new primary ends, allows a second run of the
+    /// chunks on workers that have sent it no inventory, because the primary then assigns them elsewhere.
     pub fn on_load_balancer(
         &mut self,
         host: Host,
@@ -92,7 +94,7 @@ impl Reruns {
         let (machine, view) = (&machines[from.0], self.views.entry(to).or_default());
         if view.epoch.is_some_and(|(epoch, _)| epoch == inventory.epoch) && machine.boot == inventory.boot {
             let epoch = inventory.epoch;
-            // An inventory that was already used also counts.
+            // Do not replace an inventory that the load balancer has already used.
             if !view.has_inventory(machine, epoch) {
                 view.inventories.insert((from, machine.boots), (epoch, inventory.confirmed_index));
             }
@@ -102,7 +104,7 @@ impl Reruns {
         }
     }
 
-    /// A primary assigns a range.
+    /// Called when a primary assigns a range of chunks to a worker.
     pub fn on_dispatch(&mut self, machines: &[Machine], from: Host, to: Host, request: &WorkerRequest, now: Instant) {
         let (epoch, sequence) = (request.epoch, request.sequence);
         let number = self.numbers.entry((epoch, to, request.worker_boot)).or_default();
@@ -131,7 +133,7 @@ impl Reruns {
         }
     }
 
-    /// A worker receives a request.
+    /// Called when a request arrives at a worker.
     pub fn on_request_arriving(&mut self, machine: &Machine, request: &WorkerRequest) {
         let Some(Process::Worker(shell)) = machine.process.as_ref() else { return };
         let Some(reassigned) = self.reassigned.get(&machine.host) else { return };
@@ -167,7 +169,7 @@ impl Reruns {
         if history.ended_state(job, chunk).is_none() {
             for machine in machines.iter().filter(|machine| machine.host != run.host) {
                 let Some(Process::Worker(shell)) = machine.process.as_ref() else { continue };
-                // A worker keeps an old failure only until it is confirmed.
+                // A failed earlier attempt does not count: the worker holds it only until the failure is confirmed.
                 if let Some((state, attempt)) = holds(shell, job, chunk)
                     && (state != holding::ENDED_BADLY || attempt >= current)
                 {

@@ -1,11 +1,12 @@
-//! Guests test access control. A client invites one at a time; each joins, uses the cluster, and has its key revoked.
+//! Tests access control. A client invites one guest user at a time; each guest joins, uses the cluster, and has its key
+//! revoked.
 
 use ledger::Name;
 use wire::{ACCESS_INVITE, ACCESS_JOIN, ACCESS_REVOKE, ChangeAccess, ClientKey, FixedPart, NodeId, Role};
 
 use crate::network::Host;
 
-/// The request that a guest is waiting for.
+/// The steps of the test for one guest, in order. Each step is one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     /// The client invites the guest.
@@ -45,7 +46,7 @@ impl Guests {
         ClientKey(key)
     }
 
-    /// The next request, and the key of its sender. Zero = an operator.
+    /// Returns the next request and its sender's key. The key is all zeros if the sender is an operator.
     pub fn frame(&mut self, operator: NodeId, request: u64) -> (Vec<u8>, ClientKey) {
         self.is_waiting = true;
         let digits: String = self.number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
@@ -65,7 +66,7 @@ impl Guests {
         (fixed.frame(sender, &[]), key)
     }
 
-    /// Handles the answer to the current request. Returns false if it is not the expected one.
+    /// Handles the answer to the current request. Returns false if the request was wrongly accepted or refused.
     pub fn on_answer(&mut self, is_accepted: bool) -> bool {
         self.is_waiting = false;
         let (next, is_allowed) = match self.step {

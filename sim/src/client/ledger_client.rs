@@ -1,8 +1,8 @@
 //! The ledger commands of a client.
 //!
-//! Each client issues coins of its own token, one at a time. At the end, its balance must equal the number of its
-//! commands: less means that an acknowledged command was lost, more that one was applied twice. The first client also
-//! pays for work: it registers the workers and runs a task repeatedly.
+//! Each client issues coins of its own token, one at a time. At the end, its balance must equal the number of coins
+//! that it issued: a lower balance means that an acknowledged command was lost, a higher one that a command was applied
+//! twice. The first client also pays for work: it registers the workers and runs a task repeatedly.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -57,7 +57,7 @@ pub struct LedgerClient {
     cluster: [u8; 16],
     /// Nonce of the last command of each account.
     nonces: BTreeMap<Host, u64>,
-    /// Number of issued coins. Those in the fund of the protocol stay there, because no command pays the workers.
+    /// Number of issued coins. Includes the protocol's fund, which never shrinks because no command pays the workers.
     coins: u64,
     /// Commands that must run first.
     setup: VecDeque<(Host, Kind, Value)>,
@@ -66,7 +66,7 @@ pub struct LedgerClient {
     pub needs_program: bool,
     /// The task exists.
     has_task: bool,
-    /// The repetitions of each run of the task.
+    /// For each run of the task, the number of chunks requested (`times`).
     runs: Vec<u64>,
     /// A command is not answered yet.
     pub is_waiting: bool,
@@ -115,7 +115,7 @@ impl LedgerClient {
         }
     }
 
-    /// The program is stored: creates a task that runs it.
+    /// Queues the commands that create a task for the program. Called once the program is stored.
     pub fn take_program(&mut self, file: &StoredFile) {
         let create = json!({ "repository": format!("file:{}", file.file), "name": TASK });
         let ready = json!({
@@ -127,7 +127,7 @@ impl LedgerClient {
         self.has_task = true;
     }
 
-    /// The next command: one that must run first, a run of the task, or one more coin.
+    /// Returns the next command: a setup command if any is left, and otherwise one that runs the task or issues a coin.
     pub fn frame(&mut self, sender: NodeId, request: u64, random: &mut Random) -> Vec<u8> {
         self.is_waiting = true;
         let me = account("client", self.host);

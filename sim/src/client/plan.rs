@@ -11,7 +11,7 @@ use crate::random::Random;
 pub struct JobPlan {
     pub chunk_count: u32,
     pub behaviour: Behaviour,
-    /// `array` and `arguments` are replaced by the two fields above.
+    /// The job's other options. Its `array` and `arguments` are overwritten from `chunk_count` and `behaviour`.
     pub spec: JobSpec,
     pub input: Option<StoredFile>,
 }

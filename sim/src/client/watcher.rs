@@ -1,4 +1,4 @@
-//! Watches a job, and checks that each chunk ends once and that the job ends last.
+//! Watches a job, and checks that each chunk ends once and that the job ends only after all its chunks.
 
 use wire::event::LogEvent;
 use wire::{BATCH_SNAPSHOT, ChunkSet, Duration, FixedPart, Instant, JobId, NodeId, Reader, Watch, WatchBatch};

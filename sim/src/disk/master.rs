@@ -1,9 +1,10 @@
-//! The disk of a master. Writes are performed in order; a crash loses the pending ones, or only their completion
-//! events.
+//! The disk of a master. Writes are performed in order; in a crash, a pending write is either lost or completes without
+//! being reported.
 //!
 //! The log behaves like raft-engine's. A write is one batch of records with a checksum at the end. A crash during a
 //! write leaves some of its records, the last one possibly garbled; a reader drops a batch with a wrong checksum. A
-//! mark beside the log holds the number of the last synced write, so a reader refuses a log that ends before it.
+//! mark beside the log holds the number of the last synced write, and a reader refuses a log that ends before that
+//! write.
 
 use std::collections::VecDeque;
 
@@ -75,7 +76,7 @@ impl MasterDisk {
         self.busy_until
     }
 
-    /// True if the log ends with an interrupted write that was not read since.
+    /// True if the log ends with an interrupted write that `recover` has not dropped yet.
     pub fn is_torn(&self) -> bool {
         !self.torn.is_empty()
     }
@@ -85,7 +86,7 @@ impl MasterDisk {
         self.pending.iter().any(|write| matches!(write, Write::Persist(_)))
     }
 
-    /// True if the oldest pending write is one for which the core expects `DiskFull`.
+    /// True if the oldest pending write is a log write. Only such a write reports `DiskFull` to the core.
     pub fn is_persist_next(&self) -> bool {
         matches!(self.pending.front(), Some(Write::Persist(_)))
     }
@@ -152,7 +153,7 @@ impl MasterDisk {
         Some(entry)
     }
 
-    /// Flips a bit of the last entry. Its checksum matches the new content.
+    /// Flips a bit of the last entry. The checksum stays valid, so recovery does not detect the change.
     pub fn corrupt_log(&mut self) {
         let entry = self.durable.entries.last_mut().expect("the log has an entry");
         assert!(entry.index > self.snapshot_index, "the entry is in the snapshot");
@@ -168,13 +169,13 @@ impl MasterDisk {
             mark = self.mark;
             self.perform();
         }
-        // The mark is written after the write itself.
+        // The mark is updated after the log, so the crash may leave it one write behind.
         if random.happens(500) {
             self.mark = mark;
         }
         if let Some(Write::Persist(persist)) = self.pending.pop_front() {
             self.torn = self.records(persist);
-            // The write is never complete: its number comes last.
+            // Always drop at least the last record, the write's number, so that the write is incomplete.
             self.torn.truncate(random.between(0, self.torn.len() as u64) as usize);
             if random.happens(500) {
                 self.torn.last_mut().into_iter().for_each(garble);

@@ -8,7 +8,7 @@ use wire::{Duration, ErrorCode, FileId, Instant};
 
 use crate::random::Random;
 
-/// A completed order.
+/// The result of a `DiskOrder`, an operation that the core requested from the disk.
 #[derive(Debug)]
 pub struct StorageWork {
     pub ticket: DiskTicket,
@@ -29,7 +29,7 @@ pub struct StorageDisk {
     files: BTreeMap<FileId, Vec<u8>>,
     /// Damaged files. The damage is detected when a file is read.
     damaged: BTreeSet<FileId>,
-    /// Files deleted by order of the masters, in order.
+    /// Files deleted at the masters' request, in the order of their deletion.
     pub discarded: Vec<FileId>,
     uploads: BTreeMap<u64, Vec<u8>>,
     /// Pending orders, by number.
@@ -172,7 +172,7 @@ impl StorageDisk {
             }
             DiskOrder::EmptyTrash { .. } => DiskOutput::TrashEmptied { is_full: false },
             DiskOrder::Scrub { after } => {
-                // A simulated run is too short for a whole round, so damaged files come first.
+                // A simulated run is too short to scrub all files, so check the damaged ones first.
                 let next = self.damaged.first().copied().or_else(|| self.list().find(|file| *file > after));
                 let is_right = next.is_none_or(|file| self.check(file));
                 DiskOutput::Scrubbed { file: next.unwrap_or(FileId::NIL), length: 0, is_right }

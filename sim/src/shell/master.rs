@@ -50,13 +50,13 @@ impl MasterShell {
             event_bytes_max: identity.event_bytes_max.unwrap_or(context.random.between(1_000, 200_000) as usize),
             log_entries_kept: context.random.between(0, 20),
             // Small, so that short jobs have segments and the records sometimes exceed their limit. Each master has its
-            // own limits. A limit below one batch would make the recovery too slow.
+            // own limits. A record limit below the size of one batch of results would make recovery too slow.
             segment_chunks: context.random.between(2, 40) as u32,
             record_bytes_max: context.random.between(500, 20_000),
             ..Limits::default()
         };
-        // Short, so that unused files are deleted, and clients need them again. Clients delete job records
-        // themselves.
+        // Short, so that some unused files are deleted before clients want to use them again. Job records need no short
+        // retention, because clients delete them explicitly.
         let idle_files_s = Duration::from_millis(context.random.between(2_000, 12_000));
         let retention = Retention { idle_files_s, ..Retention::default() };
         let config = CoreConfig {

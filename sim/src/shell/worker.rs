@@ -17,7 +17,8 @@ use crate::transfer::{Download, Upload};
 /// Maximum number of runs whose outputs are stored in one file.
 const RUNS_PER_FILE_MAX: usize = 16;
 
-/// Most simulated programs run for less than 20 ms.
+/// How often the output of a running program is saved. Short, because most simulated programs run for about 20 ms or
+/// less.
 const SAVE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An event that the shell delivers after a delay.
@@ -200,7 +201,7 @@ impl WorkerShell {
             Action::Start { run, job, chunk, attempt, slot: _, memory: _ } => {
                 self.start_program(run, job, chunk, attempt, context)
             }
-            // Simulated programs ignore it.
+            // Simulated programs ignore warning signals.
             Action::Signal { .. } => {}
             Action::Terminate { run, slot: _ } => {
                 // Some programs ignore the signal.
@@ -353,7 +354,7 @@ impl WorkerShell {
             if let Some(download) = &mut staging.download {
                 match download.messages(&self.storages, now) {
                     Ok(messages) => messages.into_iter().for_each(|(storage, frame)| context.send(storage, frame)),
-                    // Another node may have it.
+                    // This may fail only while the worker's list of storage nodes is incomplete.
                     Err(error) => assert!(self.storages.len() < storages, "cannot fetch a recorded input: {error}"),
                 }
             }

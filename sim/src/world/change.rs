@@ -12,7 +12,7 @@ use crate::network::{self, Host, LinkQuality};
 use crate::role::Process;
 use crate::shell::{self, Disk, DiskPace, Identity, LoadBalancerShell, MasterShell, StorageShell, WorkerShell};
 
-/// Shorter than any write.
+/// Time from the start of a write to the crash of `Change::CrashOnWrite`. Shorter than any write.
 const MOMENT_US: u64 = 50;
 
 /// The start or the end of a fault.
@@ -73,7 +73,7 @@ pub enum Change {
 }
 
 impl World {
-    /// Crashes a machine because of its program, and restarts it soon after.
+    /// Crashes a machine that ran a program with `is_poison`, and restarts it soon after.
     pub(super) fn crash_and_restart(&mut self, host: Host) {
         self.change(Change::Crash { host });
         self.plan(self.now + Duration::from_millis(500), Change::Restart { host });

@@ -18,7 +18,7 @@ pub struct Machine {
     pub name: String,
     /// Number of processes started so far.
     pub boots: u32,
-    /// Boots that were forgotten when its disk was wiped.
+    /// Value of `boots` when its disk was last wiped. The process counts its boots from there.
     pub(super) boots_forgotten: u32,
     pub boot: BootNonce,
     pub process: Option<Process>,

@@ -1,6 +1,6 @@
 # Prints one of 16 strips of the Mandelbrot set:  awk -v strip=1 -v colour=1 -f mandelbrot.awk
 #
-# In colour, each character shows two points, one above the other; otherwise it shows the upper one.
+# In colour, each character shows two points, one above the other. Without colour, it shows only the upper point.
 
 BEGIN {
     split("17 17 18 18 19 20 26 32 38 45 81 117 153 189 230 229 228 221 220 214 208 202 196 160 124 88 52", palette)

@@ -1,14 +1,15 @@
-//! The bugs, and the code that contains them.
+//! The known bugs, and the source edits that introduce them.
 
 /// A bug, as replacements in the source code. The expression `BUG` in a replacement is true while this bug is active.
 pub(super) struct Mutant {
     pub(super) name: &'static str,
-    /// The search for a failing seed begins here: at the first one that failed when the bug was added.
+    /// Where the search for a failing seed starts. This was the first failing seed when the bug was added.
     pub(super) first_seed: u64,
     pub(super) edits: &'static [Edit],
 }
 
-/// Replaces each occurrence of `code` in `file`. Keep `code` short, so that few changes of the file affect it.
+/// Replaces each occurrence of `code` in `file`. Keep `code` short, so that unrelated changes to the file rarely break
+/// it.
 pub(super) struct Edit {
     pub(super) file: &'static str,
     pub(super) code: &'static str,
@@ -83,7 +84,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     ),
     mutant(
-        "a restarted master takes committed entries for applied ones",
+        "a restarted master treats committed entries as already applied",
         1,
         &[edit(
             "master/src/core/raft.rs",
@@ -245,7 +246,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ],
     ),
     mutant(
-        "a load balancer takes free slots of a worker for finished chunks",
+        "a load balancer mistakes a worker's free slots for finished chunks",
         1,
         &[edit(
             "loadbalancer/src/core/report.rs",

@@ -3,13 +3,13 @@
 use crate::{Result, shell};
 use std::path::Path;
 
-/// Moves the contents of a directory to a new disk, which is mounted there: an ext4 file system in a sparse file.
+/// Copies a directory into a new ext4 file system in a sparse file, and mounts that over the directory.
 pub(super) fn mount(directory: &Path) -> Result {
     // No blocks are reserved for root, because all processes run as root.
     run(r#"mkfs.ext4 -q -m 0 -d "$1" "$1.image" 4G; mount -o loop "$1.image" "$1""#, directory)
 }
 
-/// Fills the disk with files of 2 GiB, 1 GiB, and so on down to 4 KiB, as far as they fit.
+/// Fills the disk with files of 2 GiB, 1 GiB, and so on down to 4 KiB, skipping those that do not fit.
 pub(super) fn fill(directory: &Path) -> Result {
     let script = r#"mkdir "$1/ballast"
         for power in $(seq 31 -1 12); do

@@ -1,23 +1,23 @@
 //! The history of a run: all answers of the cluster, and checks that they are consistent.
 //!
-//! Each answer has a term and a log index. So an answer to a request that was sent after another answer had arrived must
-//! not have a smaller index, and everything that refers to the same entry must agree.
+//! Each answer has a term and a log index. If a request was sent after some answer had arrived, its own answer must not
+//! have a smaller index. All answers that refer to the same log entry must agree.
 
 use super::fault::Fault;
 use super::journal::{Journal, Start};
 use crate::Result;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Further errors are not reported.
+/// At most this many errors are reported.
 const ERRORS_MAX: usize = 20;
 
-/// A worker may lose the results of this time before a fault, so that their chunks run again.
+/// Chunks that started up to this long before a fault on their worker may lose their results and run again.
 const LOST_RESULTS_US: u64 = 5_000_000;
 
-/// A worker may run chunks that others have taken over for this time after a fault.
+/// For this long after a fault has ended, its worker may still start chunks that other workers have taken over.
 const OBSOLETE_RUNS_US: u64 = 10_000_000;
 
-/// An answer. All times are microseconds of one clock.
+/// An answer. All times are in microseconds, from the same clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Answer<'a> {
     /// `submit`, `cancel`, `query` or `wait`.
@@ -58,7 +58,8 @@ pub(super) struct LedgerCommand<'a> {
     ended: u64,
     /// The work that was recorded or paid for, in microseconds.
     amount: u64,
-    /// `now`; `before` if an earlier attempt, whose answer was lost, had succeeded; or the reason of a refusal.
+    /// `now` if this attempt took effect, `before` if an earlier attempt did and its answer was lost, or the error code
+    /// of a refusal.
     outcome: &'a str,
 }
 
@@ -87,7 +88,7 @@ pub(super) struct Injection<'a> {
     pub(super) ended: u64,
 }
 
-/// The effects of a fault until the next one.
+/// The longest delays, in microseconds, between the start of a fault and the start of the next one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stall {
     pub(super) fault: Fault,
@@ -112,7 +113,7 @@ pub(super) struct History<'a> {
     books: Books,
     /// Stored files.
     pub(super) files: BTreeSet<&'a str>,
-    /// Files that were read, and `right` or what was wrong with their content.
+    /// Each read of a file: the file's id, and either `right` or the error.
     pub(super) reads: Vec<(&'a str, &'a str)>,
     /// For each guest, `right` or what went wrong.
     pub(super) guests: Vec<&'a str>,
@@ -202,7 +203,7 @@ impl<'a> History<'a> {
         finished.map(|[chunk, _, attempt]| (chunk, attempt))
     }
 
-    /// How many payments were interrupted by a kill of the leader, and how many of these it had made before.
+    /// How many payments were interrupted by a kill of the leader, and how many of these had already taken effect.
     pub(super) fn interrupted_payments(&self) -> (usize, usize) {
         let kills = self.faults.iter().filter(|injection| injection.fault.kills_leader()).map(|kill| kill.begun);
         let kills: Vec<u64> = kills.collect();
@@ -212,7 +213,7 @@ impl<'a> History<'a> {
         (interrupted.len(), interrupted.iter().filter(|payment| payment.outcome == "before").count())
     }
 
-    /// Returns a message for each broken promise, up to `ERRORS_MAX`.
+    /// Returns a message for each violated guarantee, up to `ERRORS_MAX`.
     pub(super) fn check(&self) -> Vec<String> {
         let mut errors = Vec::new();
         self.check_order(&mut errors);
@@ -254,7 +255,8 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Each index has one term, terms increase with the index, and no leader knows entries of later terms.
+    /// Each index has one term, terms increase with the index, and no leader answers from entries of a term later than
+    /// its own.
     fn check_terms(&self, errors: &mut Vec<String>) {
         let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
         for answer in self.answers.iter().filter(|answer| answer.has_entry() && answer.term != 0) {
@@ -276,7 +278,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Each job has one number of its own, and numbers increase with the index.
+    /// Each job has one unique number, and numbers increase with the index.
     fn check_numbers(&self, errors: &mut Vec<String>) {
         let mut jobs: BTreeMap<u64, (&str, u64)> = BTreeMap::new();
         for submit in self.submits() {
@@ -297,7 +299,7 @@ impl<'a> History<'a> {
         }
     }
 
-    /// All acknowledged jobs exist in the end, with one result for each chunk, and no others.
+    /// At the end, every acknowledged job exists, every job was submitted, and every chunk has exactly one result.
     fn check_jobs(&self, errors: &mut Vec<String>) {
         let mut known: BTreeSet<&str> = self.failures.iter().map(|failure| failure.job).collect();
         for submit in self.submits() {
@@ -350,9 +352,8 @@ impl<'a> History<'a> {
             match canceled.get(job) {
                 Some(count) if *count <= final_count => {}
                 None if final_count == 0 => {}
-                count => {
-                    errors.push(format!("{final_count} chunks of job {job} are canceled, but replies said {count:?}"))
-                }
+                count => errors
+                    .push(format!("{final_count} chunks of job {job} are canceled, but replies reported {count:?}")),
             }
         }
         // All requests are valid, and name acknowledged jobs only.
@@ -436,7 +437,7 @@ mod tests {
     const AT_ONCE: &str = "submit 10 20 2 5 a 1 1\nsubmit 11 21 2 5 b 2 1\nsubmit 12 22 3 6 c 3 1\nquery 13 23 3 6 a 1\n\
         end a 1 1 0:finished:1\nend b 2 1 0:finished:1\nend c 3 1 0:finished:1\n";
 
-    /// Recorded and paid work. The leader is killed after the second payment, before it answers.
+    /// Recorded and paid work. The leader is killed after it has made the second payment but before it answers.
     const PAID: &str = "count 1 2 30 now\npay 3 4 30 now\ncount 5 6 12 now\nharm 8 kill-leader m1\npay 7 9 12 before\n\
         count 10 11 5 now\nbooks 47 5 42\n";
 
@@ -451,7 +452,8 @@ mod tests {
         let stalls = History::parse(GOOD, "").unwrap().stalls();
         assert_eq!((stalls.len(), stalls[0].fault.name().as_str(), stalls[0].submit), (1, "kill-leader", 25));
         assert_eq!(History::parse(AT_ONCE, "").unwrap().check(), [""; 0]);
-        // The log may no longer contain the entry of a repeated submit, and a leader knows entries of earlier terms.
+        // The log may no longer contain the entry of a repeated submit, and a leader may answer from entries of earlier
+        // terms.
         assert_eq!(errors_after(AT_ONCE, "submit 12 22 3 6 c", "submit 12 22 0 6 c"), 0);
         assert_eq!(errors_after(AT_ONCE, "query 13 23 3 6 a", "query 13 23 9 6 a"), 0);
         assert_eq!(History::parse(PAID, "").unwrap().check(), [""; 0]);
@@ -461,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_promises_are_found() {
+    fn violated_guarantees_are_found() {
         let broken = [
             ("end b 2 1 0:canceled\n", "", "an acknowledged job is lost"),
             ("end b 2", "end b 3", "the number of a job changes"),
@@ -480,7 +482,7 @@ mod tests {
             ("end a 1 2 0:finished:1,1:finished:2", "end a 1 2 0:finished:1,0:finished:2", "a chunk has two results"),
             ("0:canceled", "0:waiting", "a chunk has not ended"),
             ("cancel 51 60 2 8 b 1\n", "", "a chunk is canceled without a request"),
-            ("cancel 51 60 2 8 b 1", "cancel 51 60 2 8 b 2", "fewer chunks are canceled than replies said"),
+            ("cancel 51 60 2 8 b 1", "cancel 51 60 2 8 b 2", "fewer chunks are canceled than replies reported"),
             ("submit 10 20 1 5 a 1 2\n", "", "a job exists that nobody submitted"),
         ];
         for (from, to, what) in broken {
@@ -489,8 +491,8 @@ mod tests {
         let broken = [
             ("submit 11 21 2 5 b", "submit 11 21 1 5 b", "an index has two terms"),
             ("submit 12 22 3 6 c", "submit 12 22 1 6 c", "a later entry has a smaller term"),
-            ("query 13 23 3 6 a", "query 13 23 2 6 a", "a leader knows an entry of a later term"),
-            ("query 13 23 3 6 a", "query 13 23 1 5 a", "a leader knows an older entry of a later term"),
+            ("query 13 23 3 6 a", "query 13 23 2 6 a", "a leader has an entry of a later term"),
+            ("query 13 23 3 6 a", "query 13 23 1 5 a", "a leader has an older entry of a later term"),
             (
                 "end a 1 1 0:finished:1",
                 "cancel 24 25 3 6 a 1\nend a 1 1 0:canceled",

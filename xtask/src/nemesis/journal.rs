@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 /// One start of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Start<'a> {
-    /// Microseconds, of the same clock as in the history, with a precision of 10 ms.
+    /// Start time in microseconds, from the same clock as the history, with a precision of 10 ms.
     pub(super) at: u64,
     job: &'a str,
     chunk: &'a str,
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_lies_between_starts_and_the_ends_of_the_interval() {
+    fn a_pause_is_bounded_by_starts_or_by_the_ends_of_the_interval() {
         let journal = Journal::parse(JOURNAL).unwrap();
         assert_eq!(journal.longest_pause(19_000_000, 26_000_000), 5_510_000);
         assert_eq!(journal.longest_pause(20_000_000, 21_000_000), 1_000_000);

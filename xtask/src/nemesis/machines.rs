@@ -1,5 +1,5 @@
-//! The cluster of nemesis: created by `zg cluster init`, as for real machines. Each process has its own network address and
-//! disk.
+//! The cluster that nemesis tests. It is created by `zg cluster init`, as for real machines. Each process has its own
+//! network address and disk.
 
 use super::process::Process;
 use super::{disk, network};
@@ -17,7 +17,7 @@ pub(super) const WORKERS: [&str; 2] = ["worker1", "worker2"];
 /// The machine of all clients.
 pub(super) const CLIENTS: &str = "clients";
 const SLOTS_PER_WORKER: u32 = 4;
-/// Also the pause before a process is restarted.
+/// Time between checks of the cluster's state, and thus also the delay before a killed process is restarted.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const POLLS_MAX: u32 = 300;
 
@@ -35,7 +35,7 @@ pub(super) struct Machines {
 }
 
 impl Machines {
-    /// Starts a cluster with the programs in a directory, and waits until it is complete.
+    /// Starts a cluster with the programs in a directory, and waits until all its nodes are up.
     pub(super) fn start(programs: &Path) -> Result<Machines> {
         let names = [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS].concat();
         network::create(&[&names[..], &[CLIENTS]].concat())?;
@@ -62,7 +62,7 @@ impl Machines {
     /// Copies the logs of all processes to a directory.
     pub(super) fn copy_logs(&self, to: &Path) {
         for log in self.processes.iter().map(|process| format!("{}.log", process.name)) {
-            // The report is useful without them too.
+            // Ignore errors: the report is useful even without the logs.
             let _ = std::fs::copy(dir().join(&log), to.join(log));
         }
     }
@@ -109,7 +109,7 @@ impl Machines {
     fn missing(&self, nodes: &[Value]) -> String {
         let is_up = |process: &&Process| {
             let node = nodes.iter().find(|node| node["name"] == process.name && node["state"] == "up");
-            // A restarted process has another pid until it is registered again.
+            // Until a restarted process has registered again, the node list shows its old pid.
             node.is_some_and(|node| node["pid"] == process.pid())
         };
         let down = self.processes.iter().filter(|process| !is_up(process)).map(|process| process.name);
@@ -118,7 +118,7 @@ impl Machines {
         missing.collect::<Vec<_>>().join(", ")
     }
 
-    /// Stops all processes, workers first, and returns a message for each unexpected end of one.
+    /// Stops all processes, workers first, and returns a message for each process that exited unexpectedly.
     pub(super) fn stop(mut self) -> Result<Vec<String>> {
         for process in self.processes.into_iter().rev() {
             self.unexpected_ends.extend(process.stop()?);
@@ -131,7 +131,7 @@ fn role(name: &str) -> &str {
     name.trim_end_matches(|character: char| character.is_ascii_digit())
 }
 
-/// The command of a process, which appends to its log.
+/// Returns the command that starts a process, with standard error appended to its log file.
 fn command(name: &str, programs: &Path) -> Result<Command> {
     let log = File::options().create(true).append(true).open(dir().join(format!("{name}.log")));
     let log = log.map_err(|error| format!("cannot write the log of {name}: {error}"))?;

@@ -55,8 +55,8 @@ fn nft(command: &str) -> Result {
     output("nsenter", &["--net=/run/netns/router", "nft", command]).map(drop)
 }
 
-/// A command that runs a program on a machine. The process id stays that of the command. The kernel kills the program when
-/// this process ends.
+/// Returns a command that runs a program on a simulated machine. The wrappers `exec` the program, so it has the pid of
+/// the spawned child. The kernel kills it when this process ends.
 pub(super) fn command(name: &str, program: &Path) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{name}")).args(["--", "setpriv", "--pdeathsig", "KILL", "--"]).arg(program);

@@ -12,7 +12,7 @@ pub(super) struct Process {
     pub(super) name: &'static str,
     command: Command,
     child: Child,
-    /// We have sent SIGKILL, so that its end is expected.
+    /// True if the process was sent SIGKILL, so its exit is expected.
     is_killed: bool,
 }
 

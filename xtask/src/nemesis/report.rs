@@ -4,13 +4,13 @@ use super::fault::Fault;
 use super::history::{History, Stall};
 use std::fmt::Write;
 
-/// Limits for faults that have one (`Fault::is_bounded`).
+/// Targets for the median and the longest stall after a fault. They apply only if `Fault::is_bounded`.
 const STALL_MEDIAN_MAX_US: u64 = 1_000_000;
 const STALL_MAX_US: u64 = 3_000_000;
 
 pub(super) fn report(history: &History, errors: &[String], machine: &str) -> String {
     let mut text = String::from(
-        "| fault | times | longest submit: median, max | longest time without a start of a chunk: median, max | limits: 1 s, 3 s |\n\
+        "| fault | times | longest submit: median, max | longest gap between chunks: median, max | limits: 1 s, 3 s |\n\
          |---|---|---|---|---|\n",
     );
     let stalls = history.stalls();
@@ -51,19 +51,19 @@ pub(super) fn report(history: &History, errors: &[String], machine: &str) -> Str
         ("answered queries", count("query").to_string()),
         ("answered waits", count("wait").to_string()),
         ("requests without an answer", history.failures.len().to_string()),
-        ("jobs and chunks in the end", format!("{jobs}, {chunks}")),
+        ("jobs and chunks at the end", format!("{jobs}, {chunks}")),
         ("started chunks of 20 ms, restarts", format!("{}, {}", history.journal.len(), history.journal.reruns())),
         ("stored files, reads of files", format!("{}, {}", history.files.len(), history.reads.len())),
-        ("people who joined and were sent away", history.guests.len().to_string()),
+        ("guests who joined and had their key revoked", history.guests.len().to_string()),
         ("payments", history.payments.len().to_string()),
-        ("payments interrupted by a kill of the leader, of these made before it", format!("{interrupted}, {made}")),
-        ("broken promises", errors.len().to_string()),
+        ("payments interrupted by a leader kill, those already made", format!("{interrupted}, {made}")),
+        ("violations", errors.len().to_string()),
     ] {
         line(&mut text, format!("| {name} | {value} |"));
     }
     line(&mut text, format!("\nMeasured with {machine}."));
     if !errors.is_empty() {
-        line(&mut text, "\nBroken promises:\n".into());
+        line(&mut text, "\nViolations:\n".into());
         errors.iter().for_each(|error| line(&mut text, format!("- {error}")));
     }
     text
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_has_the_median_and_maximum_of_its_effects() {
+    fn the_report_shows_the_median_and_maximum_stall_of_each_fault() {
         let text = "submit 0 10000 1 1 a 1 1\nharm 20000 kill-leader m1\nsubmit 15000 415000 2 2 b 2 1\n\
             harm 500000 kill-leader m2\nsubmit 490000 5490000 3 3 c 3 1\n";
         let report = report(&History::parse(text, "0.3 b 0 1 n\n").unwrap(), &[], "two cores");

@@ -48,7 +48,7 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
         violations.push(format!("{path}:1: a core must start with {MATCH_LINTS}"));
     }
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    // True within `use std::…;`, where a group has only the last parts of paths.
+    // True inside a `use std::…;` statement, where a group such as `std::{fs, net}` splits up the full paths.
     let mut imports_std = false;
     for (number, line) in (1..).zip(code.lines().map(str::trim)).filter(|(_, line)| !line.starts_with("//")) {
         imports_std |= line.contains("use std::");

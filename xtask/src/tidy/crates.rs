@@ -25,7 +25,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// May use any package, because it compares our crates with the packages that they use.
+/// The crate that may use any package, because it compares our crates with the packages that they use.
 const WITHOUT_HOMES: &str = "bench";
 
 /// Returns the members of the workspace from its manifest.

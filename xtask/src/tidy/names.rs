@@ -1,4 +1,4 @@
-//! Checks that a word names only one type in the crates that make up the programs.
+//! Checks that type names are unique across the crates that make up the programs.
 
 use super::Violations;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ const PER_ROLE: &[&str] = &["Action", "Config", "CoreConfig", "Event", "Shell", 
 /// Crates that only test and measure the others.
 const EXEMPT: &[&str] = &["bench/", "fuzz/", "sim/", "xtask/"];
 
-/// The place of each type's definition, by its name.
+/// Maps each type name to the `path:line` of its definition.
 #[derive(Default)]
 pub(super) struct TypeNames(BTreeMap<String, String>);
 

@@ -2,7 +2,7 @@
 
 use super::Violations;
 
-/// Names that do not tell what a module is about.
+/// Names that are too vague for a module.
 const EMPTY_NAMES: &[&str] = &["util", "utils", "helper", "helpers", "manager", "handler", "common", "base"];
 
 pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
@@ -10,7 +10,7 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
         violations.push(format!("{path}:1: a file must begin with a `//!` comment that describes it"));
     }
     for part in path.trim_end_matches(".rs").split('/').filter(|part| EMPTY_NAMES.contains(part)) {
-        violations.push(format!("{path}:1: the name `{part}` does not tell what the module is about"));
+        violations.push(format!("{path}:1: the name `{part}` does not describe the module's subject"));
     }
     for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
         if line.starts_with("#[ignore") {
@@ -19,7 +19,7 @@ pub(super) fn check_file(path: &str, text: &str, violations: &mut Violations) {
         let declared = line.split_once("mod ").filter(|(before, _)| before.is_empty() || before.starts_with("pub"));
         let module = declared.and_then(|(_, rest)| rest.split([' ', ';', '{']).next());
         if let Some(module) = module.filter(|module| EMPTY_NAMES.contains(module)) {
-            violations.push(format!("{path}:{number}: the name `{module}` does not tell what the module is about"));
+            violations.push(format!("{path}:{number}: the name `{module}` does not describe the module's subject"));
         }
     }
 }
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_name_must_be_meaningful() {
-        let message = "does not tell what the module is about";
+        let message = "does not describe the module's subject";
         assert_eq!(check("wire/src/util.rs", "//! X.\n"), [format!("wire/src/util.rs:1: the name `util` {message}")]);
         let text = "//! X.\npub mod common {\n}\n";
         assert_eq!(check("wire/src/x.rs", text), [format!("wire/src/x.rs:2: the name `common` {message}")]);

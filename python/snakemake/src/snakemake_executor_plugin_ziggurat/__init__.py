@@ -20,11 +20,11 @@ from .transfer import Step, Transfer, is_sent
 
 # Memory of the Snakemake process that runs a job on a worker.
 _OWN_MEMORY_MIB = 256
-# Seconds between two looks at the arrays. Each takes one small request.
+# Seconds between polls of the arrays' states. A poll takes one small request per array.
 _PAUSE = 0.5
 # Lines of standard error in the message about a failed job.
 _ERROR_LINES = 25
-# The number of the first state of a chunk that has ended.
+# A chunk has ended if its state in `Job.states` is at least this number.
 _FINISHED = 2
 _CAUSES = {"oom": "took more memory than mem_mb", "timeout": "took longer than its runtime", "worker_lost": "lost its workers"}
 
@@ -47,7 +47,8 @@ common_settings = CommonSettings(
     can_transfer_local_files=True,
     job_deploy_sources=False,
     auto_deploy_default_storage_provider=False,
-    # They may be secret. Others never see the environment of a job, but may be shown its files.
+    # Variables may be secret, so keep them out of the command, which is stored in a file. Other users never see a job's
+    # environment, but its files can be shared with them.
     pass_envvar_declarations_to_cmd=False,
 )
 
@@ -69,7 +70,7 @@ class Executor(RemoteExecutor):
         return shlex.quote(self.settings.python or sys.executable)
 
     def additional_general_args(self) -> str:
-        # Overrides a directory of this machine.
+        # Overrides any --directory of the user, which names a path on this machine.
         return "--directory ."
 
     def run_job(self, job: JobExecutorInterface) -> None:
@@ -151,7 +152,7 @@ class Executor(RemoteExecutor):
         super().print_job_error(job_info, msg, **kwargs)
 
     def cancel_jobs(self, active_jobs: list[SubmittedJobInfo]) -> None:
-        # `active_jobs` lacks those whose state is being checked.
+        # Cancel all arrays, because `active_jobs` omits the jobs whose state is being checked.
         for array in self.transfer.arrays if self.transfer else []:
             array.cancel()
 
@@ -174,13 +175,13 @@ def _tracked(snakefile: str) -> list[str]:
 
 
 def _resource(job: JobExecutorInterface, name: str) -> int:
-    """0 = the job does not say."""
+    """Returns how much of a resource the job requests, or 0 if it does not specify an amount."""
     value = job.resources.get(name)
     return math.ceil(value) if isinstance(value, (int, float)) else 0
 
 
 def _members(job: JobExecutorInterface) -> list[JobExecutorInterface]:
-    """The jobs of a group, each after those that it depends on."""
+    """Returns the jobs of a group in dependency order, or the job itself if it is not a group."""
     return list(job) if job.is_group() else [job]
 
 

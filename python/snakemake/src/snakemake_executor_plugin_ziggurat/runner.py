@@ -1,6 +1,7 @@
 """Runs one job of Snakemake on a worker. `transfer.py` sends this file with each array.
 
-It extracts the small files of its chunk, runs the command, and removes them again: the cluster keeps all new files.
+It extracts the small files of its chunk, runs the command, and removes the extracted files again,
+because the cluster would keep them as outputs.
 """
 
 import json
@@ -21,7 +22,7 @@ def extract(archive, names):
 
 
 def relink(product):
-    """Lets links into the directory of the chunk point to the same files on the user's machine."""
+    """Rewrites links that point into the chunk's directory, so that they resolve on the user's machine."""
     below = [] if os.path.islink(product) else os.walk(product)
     for path in [product, *(os.path.join(folder, name) for folder, folders, files in below for name in folders + files)]:
         if os.path.islink(path) and (target := os.readlink(path)).startswith(os.getcwd() + "/"):
@@ -34,10 +35,10 @@ def main():
         plan = json.loads(archive.read(f".ziggurat/{os.environ['ZG_CHUNK']}"))
         names = {*json.loads(archive.read(".ziggurat/sources")), *plan["files"]}
         extract(archive, names)
-    # Programs that are installed beside Snakemake are found, and the home directory need not be writable.
+    # Put caches in TMPDIR, because the home directory may be read-only, and add Snakemake's directory to PATH.
     variables = {"XDG_CACHE_HOME": os.environ["TMPDIR"], **os.environ}
     variables["PATH"] = f"{os.path.dirname(sys.executable)}:{os.environ['PATH']}"
-    # Snakemake makes relative links from its shadow directories, which go wrong below a link.
+    # Snakemake makes relative links from its shadow directories, and these break if TMPDIR contains a link.
     variables["TMPDIR"] = os.path.realpath(os.environ["TMPDIR"])
     os.makedirs(plan["directory"], exist_ok=True)
     code = subprocess.run(["bash", "-c", plan["command"]], cwd=plan["directory"], env=variables).returncode

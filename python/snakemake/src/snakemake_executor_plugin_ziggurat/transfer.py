@@ -1,6 +1,6 @@
 """Sends the files of jobs to the cluster, and fetches the files that they make.
 
-On a worker, each file has its absolute path of this machine below the directory of the chunk, so that paths with `..` work.
+On a worker, the local file /a/b appears as a/b in the chunk's directory, so that paths with `..` still work.
 Large files are inputs of the array, which workers read on demand. Small ones travel together in a zip archive, from which
 `runner.py` extracts those of its chunk.
 """
@@ -18,12 +18,13 @@ from typing import Any, Iterable, Iterator
 
 from ziggurat import Client, Job
 
-# Bytes from which a file is an input of its own.
+# Files of at least this many bytes are sent as separate inputs instead of in the archive.
 _LARGE = 1 << 20
 # A job may have 10,000 inputs, and each chunk reads the whole index of its archive.
 _LARGE_FILES_MAX = 5_000
 _SMALL_FILES_MAX = 20_000
-# Seconds for which an address is used again. The cluster deletes an unused file after a day.
+# Seconds for which an uploaded file is reused instead of uploaded again. The cluster deletes an unused file after a
+# day.
 _ADDRESS_SECONDS = 3_600
 # The directory of our own files in the directory of a chunk.
 _OWN = ".ziggurat"
@@ -50,7 +51,7 @@ class Transfer:
         self.client = client
         self.arrays: list[Job] = []
         self.sources = _walk(sources)
-        # Address and time of the upload, by path, length and time of the last change.
+        # Maps (path, length, modification time) to the address and time of the upload.
         self.stored: dict[tuple[str, int, int], tuple[str, float]] = {}
 
     def submit(self, python: str, steps: list[Step], flags: dict[str, Any]) -> Iterator[tuple[Job, int]]:
@@ -101,13 +102,13 @@ class Transfer:
         return self.stored[key][0]
 
     def fetch(self, array: Job, row: dict[str, Any], paths: list[str]) -> None:
-        """Replaces these files and directories by those of a chunk, as far as it has made them. `row` describes the chunk."""
+        """Replaces each of `paths` with the version that the chunk in `row` produced, if there is one."""
         with tempfile.TemporaryDirectory(dir=".snakemake") as folder:
             with tempfile.TemporaryFile(dir=folder) as packed:
                 array.download(packed, row["chunk"])
                 packed.seek(0)
                 _extract(packed, {_remote(path) for path in paths}, Path(folder))
-            # In the order of their making, so that Snakemake finds each file newer than those that it is made of.
+            # Replace them in dependency order, so that Snakemake finds each file newer than its inputs.
             for path in paths:
                 if os.path.lexists(new := Path(folder, _remote(path))):
                     _replace(Path(path), new)
@@ -124,7 +125,7 @@ def _remote(path: str) -> str:
 
 
 def _is_large(path: str) -> bool:
-    # An input of its own would not be executable.
+    # Executables go into the archive, because a separate input would lose its execute permission.
     return os.path.isfile(path) and os.path.getsize(path) >= _LARGE and not os.access(path, os.X_OK)
 
 
