@@ -1,5 +1,5 @@
-//! The client's requests to masters, and how it handles their answers, over real sockets to masters that follow a
-//! script.
+//! Tests the requests that the client sends and how it handles the answers. The masters follow a script, but the
+//! sockets are real.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,7 +64,7 @@ impl ScriptedMaster {
         ScriptedMaster { server, received, is_over, bell, thread: Some(thread) }
     }
 
-    /// The text by which a follower refers to this master.
+    /// This master's address, as a follower sends it in a `NotLeader` error.
     fn address(&self) -> String {
         let Server { endpoint, key } = self.server.clone();
         wire::MasterAddress { endpoint, key }.to_string()
@@ -134,7 +134,7 @@ fn leads() -> Script {
     Box::new(|message, _| vec![jobs(request_of(message), 0, &[])])
 }
 
-/// A follower that refers to this leader.
+/// A follower that redirects every request to `leader`.
 fn follows(leader: &ScriptedMaster) -> Script {
     let address = leader.address();
     Box::new(move |message, _| vec![refused(request_of(message), ErrorCode::NotLeader, &address)])
@@ -149,14 +149,14 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
     let script = move |message: Message<'_>, before| {
         let Message::Query(query, _) = message else { panic!("{:?} was not expected", message.kind()) };
         if query.subject == Subject::Nodes as u16 {
-            // The client asks for storage nodes once it knows which files exist.
+            // After the queries about the files, the client asks for the list of storage nodes.
             return vec![Answer { request: query.request, index: 5, ..Answer::DEFAULT }.frame(MASTER, b"")];
         }
         let content = |path: &std::path::PathBuf| content::hash_bytes(path.to_string_lossy().as_bytes());
         let hash =
             paths.iter().map(content).find(|hash| FileId::of(*hash) == FileId(query.uuid)).expect("it is one of ours");
         match before {
-            // The second is refused as busy, and the third is lost.
+            // The second query is refused as busy, and the third is lost.
             1 => return vec![refused(query.request, ErrorCode::Busy, "the backlog is full")],
             2 => return vec![],
             _ => {}
@@ -205,7 +205,7 @@ fn a_lost_request_is_sent_again_unchanged() {
 }
 
 #[test]
-fn a_leader_that_only_a_follower_names_is_asked_in_the_same_command() {
+fn a_redirect_to_an_unknown_leader_is_followed_at_once() {
     let (folder, own) = certificates();
     let leader = ScriptedMaster::start(folder.path(), leads());
     let follower = ScriptedMaster::start(folder.path(), follows(&leader));
@@ -312,7 +312,7 @@ fn a_wait_for_a_silent_or_busy_master_is_reported_once_with_the_reason() {
 }
 
 #[test]
-fn a_refusal_is_returned_at_once_in_the_masters_words() {
+fn a_refusal_is_returned_at_once_with_the_masters_message() {
     let (folder, own) = certificates();
     let script = |message: Message<'_>, _| vec![refused(request_of(message), ErrorCode::UnknownJob, "no job '9'")];
     let master = ScriptedMaster::start(folder.path(), Box::new(script));

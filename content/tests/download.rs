@@ -1,4 +1,5 @@
-//! Tests of a download into memory: what it requests from honest and other holders, and what it returns.
+//! Tests of a download into memory: what it requests and returns when the holders (the nodes that have the file) are
+//! honest, send wrong data, or lack the file.
 
 use content::{Download, FetchError, OutlineHasher, hash_bytes};
 use node::Frame;

@@ -93,7 +93,7 @@ fn blocks_are_sent_within_the_credit_and_committed_after_the_last_ack() {
 }
 
 #[test]
-fn an_empty_content_is_committed_at_once() {
+fn an_empty_file_is_committed_at_once() {
     let now = Instant(0);
     let mut put = a_put(0);
     assert_eq!(sent(&mut put, now), ["begin"]);
@@ -164,7 +164,7 @@ fn an_upload_starts_over_once_if_the_receiver_restarted_before_the_commit() {
     assert_eq!((put.held(), sent(&mut put, now)), (0, vec![block(0), block(1)]));
     ack(&mut put, 2 * BLOCK, 2, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
-    // This time the receiver got the whole file from us, so our content is wrong.
+    // This time the whole file was sent, so a hash mismatch means that the sender's content is wrong.
     let refused = PutError::Refused { code: ErrorCode::HashMismatch, detail: "no".into() };
     assert_eq!(refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now), Err(refused));
 }
@@ -180,7 +180,7 @@ fn an_upload_starts_over_if_a_late_commit_ends_it() {
     assert_eq!(sent(&mut put, now), ["begin"]);
     grant(&mut put, 0, 2, 0, now);
     assert_eq!(sent(&mut put, now).len(), 2);
-    // The response to a repetition of the first commit.
+    // A late response to a resent copy of the first commit.
     refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now).expect("not fatal");
     assert_eq!(sent(&mut put, now), ["begin"]);
     grant(&mut put, 0, 2, 0, now);
@@ -241,7 +241,7 @@ fn responses_without_new_bytes_do_not_count_as_progress() {
 }
 
 #[test]
-fn a_receiver_that_is_busy_with_the_commit_makes_progress() {
+fn a_busy_response_to_a_commit_counts_as_progress() {
     let at = |ms| Instant(0) + Duration::from_millis(ms);
     let mut put = a_put(BLOCK);
     sent(&mut put, at(0));

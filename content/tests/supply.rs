@@ -1,4 +1,5 @@
-//! Tests of the supply: which blocks it requests from which holder, and when tickets are answered or fail.
+//! Tests of `Supply`, which fetches files into a cache: which blocks it requests from which holder (a node that has the
+//! file), and when tickets (requests for data) are answered or fail.
 
 #[path = "supply/harness.rs"]
 mod harness;
@@ -77,7 +78,7 @@ fn the_read_ahead_window_of_a_sequential_reader_doubles() {
     supply.deliver_all(A);
     assert_eq!(supply.reads_through(3, 50), ["A: block 50"]);
     assert_eq!(supply.reads_through(4, 70), ["A: block 70"]);
-    // The first stream continues after the jumps.
+    // The first sequential reader keeps its read-ahead window despite the reads elsewhere.
     assert_eq!(supply.touches(4).last().map(String::as_str), Some("A: block 20"));
     assert_eq!(supply.touches(5), ["A: block 21"], "at most 16 blocks are read ahead");
 }
@@ -91,7 +92,7 @@ fn random_reads_cause_no_read_ahead() {
 }
 
 #[test]
-fn reads_come_before_read_ahead_and_whole_files_last() {
+fn reads_have_priority_over_read_ahead_and_read_ahead_over_prefetching() {
     let mut supply = a_supply().blocks(30).in_flight_max(4).ready();
     assert_eq!(supply.wants(Fetching::Whole), ["A: block 0", "A: block 1", "A: block 2", "A: block 3"]);
     assert_eq!(supply.touches(10), [] as [&str; 0]);
@@ -144,7 +145,7 @@ fn a_request_times_out_after_a_later_one_was_answered() {
     supply.sends(A, 1);
     assert_eq!(supply.advance(Duration::from_millis(1_900)), [] as [&str; 0]);
     supply.sends(A, 2);
-    // The last answer took 2.9 s, and a later request was answered 2.9 s ago.
+    // Block 0 times out: the last answer took 2.9 s, and block 1, which was requested later, arrived 2.9 s ago.
     assert_eq!(supply.advance(S(1)), ["A: block 0"]);
 }
 

@@ -111,7 +111,7 @@ fn an_archive_that_expands_beyond_the_limit_is_refused() {
         site.unpack_within(&archive, UnpackLimits { bytes_max: 1 << 20, ..LIMITS }).expect_err("it is refused");
     assert!(matches!(refused, ImageError::TooLarge { .. }), "{refused}");
     assert!(refused.to_string().contains("1048576 bytes"), "{refused}");
-    // The same bytes as a whole archive.
+    // The limit also applies if the archive as a whole is compressed.
     let refused =
         Site::new().unpack_within(&packed, UnpackLimits { bytes_max: 1 << 20, ..LIMITS }).expect_err("it is refused");
     assert!(matches!(refused, ImageError::TooLarge { .. }), "{refused}");

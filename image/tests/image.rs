@@ -183,7 +183,7 @@ fn a_repeated_layer_may_be_a_link() {
 }
 
 #[test]
-fn long_names_are_complete() {
+fn long_names_are_not_truncated() {
     let name = ["long"; 60].join("/");
     let pax = format!("path={name}/pax\n");
     let pax = format!("{} {pax}", pax.len() + 4);

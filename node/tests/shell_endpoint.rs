@@ -19,8 +19,8 @@ const UNBOUND: NodeId = NodeId([3; 16]);
 const STEP: Duration = Duration::from_millis(5);
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A certificate directory, and a server that answers each message with a `watch_batch` with the same request number
-/// and the same further frames.
+/// A certificate directory, and a server that answers each message with a `watch_batch`. The answer echoes the
+/// message's request number and all frames after the first.
 struct Cluster {
     dir: tempfile::TempDir,
     certificate: Certificate,
@@ -111,7 +111,7 @@ struct Peer {
     inbox: Vec<Vec<Vec<u8>>>,
 }
 
-/// A peer that sends as `node`, with a new certificate for `role` and `certified`.
+/// Creates a peer that sends as `node`. Its new certificate names `role` and the node `certified`.
 fn a_peer(cluster: &Cluster, node: Option<NodeId>, role: Option<Role>, certified: Option<NodeId>) -> Peer {
     let name = format!("peer-{}", NodeId::random());
     let certificate = cluster.admit(&name, role, certified);
@@ -326,7 +326,7 @@ fn an_oversized_frame_ends_only_its_own_connection() {
 }
 
 #[test]
-fn a_message_without_end_closes_its_connection_before_it_fills_the_memory() {
+fn an_endless_message_closes_its_connection_before_it_fills_the_memory() {
     let mut cluster = a_cluster();
     let mut honest = a_peer(&cluster, Some(W2), Some(Role::Worker), Some(W2));
     honest.ask(&mut cluster, vec![watch(W2, 1)]);
@@ -335,7 +335,7 @@ fn a_message_without_end_closes_its_connection_before_it_fills_the_memory() {
     raw.socket.send(status(W1), 0).unwrap();
     raw.answer(&mut cluster);
     while raw.monitor.recv_multipart(zmq::DONTWAIT).is_ok() {}
-    // The sender holds the frames until the last one is queued, so they arrive as fast as possible.
+    // ZeroMQ holds back the frames until the last one is queued, so they arrive as fast as possible.
     const FRAMES: usize = 400;
     for _ in 0..FRAMES {
         raw.socket.send(vec![0; 1 << 20], zmq::SNDMORE).unwrap();
@@ -344,7 +344,7 @@ fn a_message_without_end_closes_its_connection_before_it_fills_the_memory() {
     cluster.until("the connection to end", |_| raw.is_refused().then_some(()));
     drop(raw);
     assert_eq!(cluster.received.len(), 2);
-    // Other connections stay.
+    // Other connections stay open.
     honest.ask(&mut cluster, vec![watch(W2, 2)]);
     assert_eq!(honest.endpoint.identity(honest.server).unwrap().node, Some(SERVER));
 }
@@ -498,7 +498,7 @@ fn a_peer_reconnects_to_a_restarted_server() {
     };
     assert_eq!(cluster.address(), address);
     assert_eq!(answered(&worker.ask(&mut cluster, vec![watch(W1, 2)])), Answered::Batch(2));
-    // The new server does not know the old number of the worker.
+    // The worker's old peer number means nothing to the new server.
     assert_ne!(cluster.received[0].1.node, None);
 }
 
@@ -651,7 +651,7 @@ fn a_turn_that_hit_its_limit_does_not_sleep() {
     let mut seen = 0;
     let deadline = Clock.now() + PATIENCE;
     while seen < 50 {
-        // Blocks for ever unless messages are left over from the turn before.
+        // This would block forever if `wait` ignored the messages left over from the previous turn.
         cluster.server.wait(None);
         seen += cluster.server.drain(3, &mut |_, _, frames| {
             assert_eq!(Message::decode(&frames[0]).unwrap().kind(), Kind::Watch);
@@ -675,7 +675,7 @@ fn messages_sent_before_close_are_delivered() {
 #[test]
 fn closing_both_ends_of_a_connection_does_not_block_others() {
     let mut cluster = a_cluster();
-    // One thread of libzmq serves all connections here, and reports the end of each.
+    // A single libzmq thread serves all connections of this process, and reports when each one closes.
     for request in 0..100 {
         let mut other = a_cluster();
         let mut peer = a_peer(&other, Some(W1), Some(Role::Worker), Some(W1));

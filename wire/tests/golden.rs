@@ -1,4 +1,4 @@
-//! The exact bytes of the seed's messages, and messages of older and newer peers.
+//! The exact bytes of the messages of the original protocol (the "seed"), and compatibility with older and newer peers.
 
 use wire::record::{InputCounts, NodeInputs};
 use wire::{

@@ -11,13 +11,13 @@ fn address(master: u64) -> MasterAddress {
     MasterAddress { endpoint: format!("tcp://m{master}:1"), key: ClientKey([master as u8; 32]) }
 }
 
-/// A node with masters 1 and 2 in its settings. Masters have the numbers of their connections.
+/// A node with masters 1 and 2 in its settings. Master N is connected as `PeerId(N)`.
 struct Node {
     link: MasterLink,
     now: Instant,
-    /// Of the last hello.
+    /// Request number of the last hello.
     request: u64,
-    /// Masters that are known after a restart.
+    /// Number of masters that the node has saved for its next start.
     remembered: usize,
 }
 
@@ -59,7 +59,7 @@ impl Node {
         self.describe(actions)
     }
 
-    /// Master `from` welcomes the last hello, in `term`, with this list of masters.
+    /// Master `from` answers the last hello with a welcome in `term` that lists these masters.
     fn is_welcomed(&mut self, from: u64, term: u64, nodes_version: u64, masters: &[u64]) -> Vec<String> {
         let mut body = Writer::new();
         for master in masters {
@@ -118,7 +118,7 @@ fn hello_is_repeated_at_growing_intervals_until_a_master_welcomes_the_node() {
 }
 
 #[test]
-fn a_welcome_to_an_earlier_boot_or_with_a_cut_list_is_ignored() {
+fn a_welcome_for_an_earlier_boot_or_with_a_truncated_list_is_ignored() {
     let mut node = a_node();
     node.waits(Duration::ZERO);
     let mut welcomes = |request, body: &[u8]| {
@@ -145,17 +145,17 @@ fn a_leader_that_does_not_know_the_node_gets_a_hello_at_once() {
 }
 
 #[test]
-fn masters_follow_the_list_but_those_in_the_settings_stay() {
+fn connections_follow_the_list_of_masters_but_configured_masters_stay() {
     let mut node = a_node();
     node.waits(Duration::ZERO);
     assert_eq!(node.is_welcomed(1, 1, 1, &[1, 3]), ["connect tcp://m3:1"]);
     assert_eq!(node.connects(3, address(3)), [""; 0]);
-    // The new master leads, and its list is newer.
+    // The new master becomes the leader. The node sends a hello only once the leader's node list is newer.
     node.receives_heartbeat(3, 2, 1, HEARTBEAT_LEADER);
     assert_eq!((node.leader(), node.waits(Duration::ZERO)), (Some(3), vec![]));
     node.receives_heartbeat(3, 2, 2, HEARTBEAT_LEADER);
     assert_eq!(node.waits(Duration::ZERO), ["hello to 3"]);
-    assert_eq!(node.is_welcomed(3, 2, 2, &[]), [""; 0], "the sender of a list stays");
+    assert_eq!(node.is_welcomed(3, 2, 2, &[]), [""; 0], "the master that sent the list stays connected");
     node.receives_heartbeat(1, 3, 3, HEARTBEAT_LEADER);
     node.waits(Duration::ZERO);
     assert_eq!(node.is_welcomed(1, 3, 3, &[1]), ["disconnect 3"]);
@@ -180,7 +180,7 @@ fn a_leader_named_by_a_follower_is_connected_once() {
 }
 
 #[test]
-fn a_leader_that_steps_down_or_falls_silent_is_unknown() {
+fn a_leader_that_steps_down_or_falls_silent_is_forgotten() {
     let mut node = a_node();
     node.waits(Duration::ZERO);
     node.is_welcomed(1, 1, 1, &[]);
@@ -189,12 +189,12 @@ fn a_leader_that_steps_down_or_falls_silent_is_unknown() {
         node.receives_heartbeat(1, 1, 1, HEARTBEAT_LEADER);
     }
     assert_eq!(node.leader(), Some(1));
-    assert_eq!(node.waits(3_000 * MS), [""; 0], "the registration stands in the log");
+    assert_eq!(node.waits(3_000 * MS), [""; 0], "no new hello: the registration is in the log");
     assert_eq!((node.leader(), node.link.recipients().len()), (None, 2));
     node.receives_heartbeat(2, 2, 1, HEARTBEAT_LEADER);
     assert_eq!((node.leader(), node.link.recipients().len()), (Some(2), 1));
     node.receives_heartbeat(1, 1, 1, HEARTBEAT_LEADER);
-    assert_eq!(node.leader(), Some(2), "1 was replaced and does not know it yet");
+    assert_eq!(node.leader(), Some(2), "the heartbeat of master 1 is from an older term");
     node.receives_heartbeat(2, 2, 1, 0);
     assert_eq!(node.leader(), None);
 }

@@ -1,4 +1,4 @@
-//! Trees: their exact bytes, invalid trees, and that a decoded tree never panics.
+//! Tests that trees have the expected bytes, that invalid trees are refused, and that a decoded tree never panics.
 
 use wire::tree::{EntryKind, PACK_SIZE_MAX, Tree, TreeError, TreeWriter};
 use wire::{Hash, hex};
@@ -6,7 +6,7 @@ use wire::{Hash, hex};
 const HASH: Hash = Hash([0xaa; 32]);
 const PACK: Hash = Hash([0xbb; 32]);
 
-/// The directory `a` with the executable `x`, the symlink `b` to it, and the empty file `c`.
+/// A tree with the directory `a`, the executable `a/x`, the symlink `b` to `a/x`, and the empty file `c`.
 fn a_tree() -> TreeWriter {
     let mut to = TreeWriter::new(1);
     let pack = to.add_stored(PACK, 9);
@@ -50,7 +50,7 @@ fn a_tree_has_these_bytes() {
                 ("0200", _) => 0o777,
                 _ => 0o755,
             };
-            // The lower half is the time's nanoseconds.
+            // The lower half of the last word holds the nanoseconds of the modification time, which are 0 here.
             let numbers = [first, length, mtime, mode << 32].map(word).concat();
             format!("{}{name_length}{kind}{file}{numbers}{hash}", word(name))
         };
@@ -88,7 +88,7 @@ fn a_tree_can_be_read() {
     assert!(Tree::decode(&empty[..]).is_err(), "even an empty root is opened and closed");
 }
 
-/// A tree whose root has these symlinks and one directory `d` with these.
+/// Builds and decodes a tree with the symlinks `in_root` in its root and the symlinks `in_d` in its directory `d`.
 fn links(in_root: &[(&str, &str)], in_d: &[(&str, &str)]) -> Result<(), TreeError> {
     let mut to = TreeWriter::new(0);
     to.open_directory(0);
@@ -118,7 +118,7 @@ fn invalid_names_and_symlinks_are_refused() {
 }
 
 #[test]
-fn files_beyond_their_stored_file_are_refused() {
+fn entries_that_extend_beyond_their_stored_file_are_refused() {
     let with = |place: Option<(u32, u64)>, length: u64| {
         let mut to = TreeWriter::new(0);
         to.add_stored(PACK, 9);
@@ -130,7 +130,7 @@ fn files_beyond_their_stored_file_are_refused() {
     };
     assert_eq!(with(Some((0, 2)), 7), Ok(()));
     assert_eq!(with(None, 0), Ok(()));
-    assert!(with(Some((0, 0)), 9).is_err(), "the whole file has the file's hash");
+    assert!(with(Some((0, 0)), 9).is_err(), "an entry that covers a whole stored file must have its hash");
     let mut to = TreeWriter::new(0);
     let large = to.add_stored(PACK, PACK_SIZE_MAX + 1);
     to.open_directory(0);

@@ -1,4 +1,4 @@
-//! Commands of load balancers: numbers, epochs, duplicates, retracts and kills.
+//! Commands from load balancers: sequence numbers, epochs, duplicates, retracts and kills.
 
 mod support;
 
@@ -34,7 +34,7 @@ fn an_accepted_range_is_acknowledged_to_both_load_balancers_and_starts() {
 #[test]
 fn a_chunk_assigned_twice_starts_once() {
     let mut worker = a_busy_worker();
-    // A repeated command is only answered. In a new command, the chunks are known.
+    // A repeated command is answered but not executed. A new command with the same chunks starts nothing either.
     let again = ["lb1: accepted 0+6 epoch 1 seen 1 credit 0", "lb2: accepted 0+6 epoch 1 seen 1 credit 0"];
     assert_eq!(worker.assign(1, job(J1), 0, 6), again);
     let later = ["lb1: accepted 0+6 epoch 1 seen 2 credit 0", "lb2: accepted 0+6 epoch 1 seen 2 credit 0"];
@@ -80,7 +80,7 @@ fn a_request_without_the_body_of_an_unknown_job_is_refused() {
     let known = WorkerRequest { sequence: 1, flags: wire::REQUEST_KNOWN, ..worker.request(job(J1), 0, 1) };
     let answer = worker.receives(LB1, known.frame(NodeId([1; 16]), &[]));
     assert_eq!(answer, [format!("lb1: error unknown_job about 1: job {} is unknown to this worker", job(J1))]);
-    // The number was not used up.
+    // The refused request did not consume its sequence number.
     assert_eq!(worker.assign(1, job(J1), 0, 1).len(), 4);
     let known = WorkerRequest { sequence: 2, first: 1, ..known };
     assert_eq!(worker.receives(LB1, known.frame(NodeId([1; 16]), &[])).len(), 3);
@@ -151,7 +151,7 @@ fn commands_of_an_older_epoch_are_refused() {
         worker.ask_inventory(LB1, 1),
         ["lb1: error stale_epoch about 0: epoch 1 is stale: the current epoch is 2"]
     );
-    // Each epoch has its own numbers.
+    // Sequence numbers restart in each epoch.
     assert_eq!(worker.assign_as(LB2, 2, 1, job(J1), 1, 1, 1)[0], "lb1: accepted 1+1 epoch 2 seen 1 credit 4");
 }
 
@@ -200,7 +200,7 @@ fn a_kill_is_answered_when_its_chunks_have_stopped() {
     assert_eq!(worker.wait_quietly(Duration::from_secs(2)), ["kill 0"]);
     assert_eq!(worker.ends(job(J1), 0, RunEnd::Signal(9)), ["collect 0 Remains", "lb1: killed 77"]);
     assert_eq!(worker.kill(78, job(J1), 0, 100, 31), ["lb1: killed 78"]);
-    // No result is sent, and the index is that of the cancellation.
+    // No result is sent, and the confirmed log index advances to that of the cancellation.
     assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 31 credit 6"]);
 }
 

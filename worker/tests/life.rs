@@ -1,4 +1,5 @@
-//! The life of a chunk on a worker: inputs, slots, time limits and outputs; and jobs in the seed's form.
+//! The life of a chunk on a worker: inputs, slots, time limits and outputs. Also covers seed jobs, which are sent by
+//! peers that implement only the original protocol (the "seed").
 
 mod support;
 
@@ -164,7 +165,7 @@ fn a_program_gets_its_signal_before_the_time_limit_but_not_at_its_start() {
 }
 
 #[test]
-fn a_program_that_ends_in_the_grace_period_has_timed_out() {
+fn a_program_that_ends_in_the_grace_period_counts_as_timed_out() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.time_limit_ms = 500;
     worker.assign(1, job(J1), 0, 2);
@@ -199,7 +200,7 @@ fn a_new_time_limit_also_holds_for_running_chunks() {
 }
 
 #[test]
-fn all_outputs_are_collected_after_a_success_and_only_streams_after_a_failure() {
+fn all_outputs_are_collected_after_a_success_and_partial_outputs_after_a_failure() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 3);
     assert_eq!(worker.exits(job(J1), 0, RunEnd::Code(0)), ["collect 0 Everything"]);
@@ -210,7 +211,7 @@ fn all_outputs_are_collected_after_a_success_and_only_streams_after_a_failure() 
 }
 
 #[test]
-fn increased_credit_is_sent_once_in_a_turn() {
+fn increased_credit_is_sent_once_per_turn() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 6);
     worker.ends(job(J1), 0, RunEnd::Code(0));
@@ -229,7 +230,7 @@ fn credit_is_worth_a_tenth_of_a_second_of_short_chunks() {
     let at = wire::WallTime(1);
     worker.step(Event::Exited { run, end: RunEnd::Code(0), usage: Default::default(), at });
     worker.step(Event::Collected { run, is_kept: false });
-    // Each slot runs one chunk and has 20 queued; one is running already.
+    // Each of the two slots can take one running chunk and 20 queued ones of 5 ms. One chunk is already running.
     assert_eq!(worker.worker.credit(), 2 * 20 + 2 - 1);
 }
 
@@ -274,7 +275,7 @@ fn a_seed_job_runs_and_is_answered_in_the_seeds_form() {
 }
 
 #[test]
-fn a_seed_job_fails_by_its_program_or_its_inputs() {
+fn a_seed_job_fails_if_its_program_fails_or_its_inputs_are_missing() {
     let mut worker = a_worker().without_masters().with_one_load_balancer().build();
     seed_request(&mut worker, LB1, &[]);
     worker.step(Event::Staged { job: job(J1) });

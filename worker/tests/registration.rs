@@ -1,5 +1,5 @@
-//! Registration with the masters, and the connections to load balancers. `wire/tests/master_link.rs` has the search for
-//! the leader.
+//! Registration with the masters, and the connections to load balancers. Finding the leader is tested in
+//! `wire/tests/master_link.rs`.
 
 mod support;
 
@@ -19,7 +19,7 @@ fn the_first_messages_are_a_hello_and_a_status() {
 }
 
 #[test]
-fn inventories_are_sent_once_the_leader_has_named_its_log_index() {
+fn inventories_wait_until_the_leader_has_sent_its_log_index() {
     let mut worker = a_worker().not_welcome_yet().build();
     // A primary requests an inventory. Its epoch is adopted, but the answer has to wait.
     assert_eq!(worker.ask_inventory(LB1, 3), [""; 0]);
@@ -32,7 +32,7 @@ fn inventories_are_sent_once_the_leader_has_named_its_log_index() {
             "lb2: inventory epoch 3 seen 0 confirmed 17 credit 6",
         ]
     );
-    // A later welcome of the same boot does not raise the index.
+    // Later welcomes do not raise the confirmed index, unless the worker has restarted.
     worker.leads_with_list(MASTER, 1, 2);
     assert_eq!(worker.tick(), ["master: hello 2"]);
     assert_eq!(worker.welcome_to(2, 30, &[]), ["0 storage nodes"]);
@@ -49,7 +49,7 @@ fn load_balancers_listed_only_by_the_masters_are_connected_and_disconnected() {
     );
     let third = Event::Connected { peer: LB2, endpoint: "third" };
     assert_eq!(worker.step(third), ["lb2: idle credit 6", "lb2: inventory epoch 0 seen 0 confirmed 4 credit 6"]);
-    // Load balancers of the settings stay.
+    // Load balancers from the settings stay connected even if the masters do not list them.
     worker.leads_with_list(MASTER, 1, 2);
     worker.tick();
     assert_eq!(worker.welcome_to(2, 5, &[]), ["disconnect lb2", "0 storage nodes"]);
@@ -66,7 +66,7 @@ fn a_connection_that_was_never_established_ends_when_its_load_balancer_moves() {
     worker.tick();
     let done = worker.welcome_to(2, 5, &[a_node(Role::LoadBalancer, "elsewhere")]);
     assert_eq!(done[..2], ["disconnect lb2", "connect loadbalancer elsewhere"]);
-    // The same if the new list came before the connection had an id.
+    // The connection is also closed if the new list arrives before the connection has an id.
     let late = Event::Connecting { peer: PeerId(9), endpoint: "third" };
     assert_eq!(worker.step(late), ["disconnect peer 9"]);
 }

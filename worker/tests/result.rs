@@ -26,7 +26,7 @@ fn results_are_kept_until_confirmed() {
 }
 
 #[test]
-fn a_result_has_the_current_input_counts() {
+fn a_result_carries_the_current_input_counters() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 1);
     worker.ends(job(J1), 0, RunEnd::Code(0));
@@ -151,7 +151,7 @@ fn outputs_with_old_receipts_are_uploaded_again() {
     worker.uploaded(job(J1), &[0]);
     let batch = |n: u32| format!("master: batch {n} j1 attempt 1: 0+1 none with 1 files");
     assert_eq!(worker.tick()[0], batch(1));
-    // The leader is busy until the receipts are too old: storage may soon delete the file.
+    // The leader stays busy until the receipts are so old that storage may soon delete the file.
     for _ in 1..1_800 {
         worker.leads(MASTER, 1);
         worker.master_refuses(1, ErrorCode::Busy);

@@ -14,7 +14,7 @@ fn stored(worker: &mut support::Scenario, save: u64) -> Vec<String> {
     worker.step(Event::Uploaded { file: Some(&a_file()), parcels: &parcels })
 }
 
-/// Advances the time while the master leads, and returns all actions except heartbeats.
+/// Advances the time with a leader heartbeat every second, and returns all actions except heartbeats.
 fn wait(worker: &mut support::Scenario, duration: Duration) -> Vec<String> {
     let mut done = Vec::new();
     for _ in 0..duration.as_micros() / SECOND.as_micros() {
@@ -25,7 +25,7 @@ fn wait(worker: &mut support::Scenario, duration: Duration) -> Vec<String> {
 }
 
 #[test]
-fn a_running_program_is_saved_until_it_ends() {
+fn outputs_are_saved_periodically_until_the_program_ends() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 1);
     assert_eq!(wait(&mut worker, 29 * SECOND), [""; 0]);
@@ -33,7 +33,7 @@ fn a_running_program_is_saved_until_it_ends() {
     assert_eq!(wait(&mut worker, 60 * SECOND), [""; 0], "one at a time");
     assert_eq!(stored(&mut worker, 2), ["master: batch 1 j1 attempt 1: 0+1 worker_lost with 1 files"]);
     assert_eq!(worker.confirm(1, 5), ["release run 2"]);
-    // A save that takes long is not repeated soon.
+    // That save took 60 s, so the pause before the next one is much longer than usual.
     assert_eq!(wait(&mut worker, 600 * SECOND), [""; 0]);
     assert_eq!(wait(&mut worker, 60 * SECOND), ["save j1.0 as 3"]);
     assert_eq!(worker.exits(job(J1), 0, RunEnd::Code(0)), ["release run 3", "collect 0 Everything"]);

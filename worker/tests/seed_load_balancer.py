@@ -1,6 +1,6 @@
-"""A load balancer written from the seed's text alone: five packed structs over ZeroMQ, nothing of ours.
+"""A load balancer that implements only the original protocol (the "seed"), without any code from this project.
 
-It binds a CURVE socket with a certificate in the zcert format, waits for a worker's first words, sends one bare
+It binds a CURVE socket with a certificate in the zcert format, waits for a worker's first message, sends one bare
 57-byte worker_request followed by the program, and prints every worker_status that comes back.
 
 usage: seed_load_balancer.py DIRECTORY PROGRAM
@@ -37,7 +37,7 @@ def main(directory, program):
     print("bound", f"tcp://127.0.0.1:{port}", public_key.decode(), flush=True)
 
     worker, first = router.recv_multipart()
-    assert first[0] == 2, f"the worker's first words are of type {first[0]}, not worker_status"
+    assert first[0] == 2, f"the worker's first message has type {first[0]}, not worker_status"
     assert len(first) >= WORKER_STATUS.size
     print("hello", first[: WORKER_STATUS.size].hex(), flush=True)
 

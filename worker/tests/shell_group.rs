@@ -13,7 +13,7 @@ use worker::slot::{Groups, SlotEvent, SlotLink, SlotReport, SlotSettings, StartE
 
 const MIB: u64 = 1 << 20;
 
-/// Uses this many bytes of memory, and prints the number.
+/// A shell function that uses `$1` bytes of memory and prints that number.
 const TAKE: &str = "take() { head -c $1 /dev/zero | tail | wc -c; }";
 
 /// Returns `None` if groups cannot be created, which is an error only for root.
@@ -125,7 +125,7 @@ fn a_fork_bomb_is_stopped_by_the_process_limit() {
     let mut limits = groups_of(node).into_iter().map(|home| home.join("0/pids.max")).filter(|path| path.exists());
     let limit = limits.next().expect("processes are counted here");
     assert_eq!(fs::read_to_string(&limit).expect("a file"), "4096\n");
-    // A low limit spares the machine.
+    // Lower the limit, so that the fork bomb does not overload the machine.
     fs::write(&limit, "50").expect("ours");
     let start = dir.script("while :; do sleep 1000 & done");
     // The shell exits when it cannot fork.

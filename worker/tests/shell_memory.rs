@@ -11,7 +11,7 @@ use wire::Cause;
 use wire::job::JobSpec;
 
 const MIB: u64 = 1 << 20;
-/// Uses as much memory as it reads, because the input contains no line end.
+/// `tail` keeps all 200 MB in memory, because its input contains no newline.
 const TAKE_200_MB: &str = "head -c 200000000 /dev/zero | tail | wc -c";
 
 /// Only root can always create control groups, which most of these tests need.
@@ -140,7 +140,7 @@ fn a_program_that_repeatedly_kills_its_slot_process_does_not_stop_the_worker() {
 #[test]
 fn a_worker_whose_slot_processes_cannot_start_exits_without_failing_a_chunk() {
     let mut site = Site::new();
-    // Without a mount its only children are slot processes: a watchdog would be restarted repeatedly.
+    // Without a mount, the worker's only children are slot processes. With one, it would keep restarting its watchdog.
     let mut running = site.start_in_cluster_with("fuse = false");
     assert_eq!(site.shell("true", JobSpec::default()).0.cause, Cause::None);
     // Simulates an upgrade of the machine: from now on the executable cannot be loaded.

@@ -16,7 +16,7 @@ use site::wait_until;
 use wire::job::Input;
 use wire::{Cause, JobId};
 
-/// A process outside of the worker that runs a shell command.
+/// Starts a shell command in a process that does not belong to the worker.
 fn reader(command: &str) -> Child {
     Command::new("sh").args(["-c", command]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started")
 }
@@ -87,7 +87,7 @@ fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
     let read = "cat \"$ZG_INPUT_DIR/f\" >/dev/null; echo begun; exec sleep 1000";
     let job = mounted.begin(&inputs, read, "said");
     let path = format!("{}/fs/job/{job}/zg/work/f", mounted.dir().display());
-    // It reads the cache file directly, and does not depend on the worker.
+    // With passthrough, this reader reads the cache file directly and does not depend on the worker.
     let mut passing = reader(&format!("exec 3<{path}; echo; sleep 2; exec cksum <&3"));
     wait_until("the file is open", Duration::from_secs(10), || {
         fs::read_link(format!("/proc/{}/fd/3", passing.id())).is_ok()
@@ -97,7 +97,7 @@ fn a_killed_worker_leaves_no_mount_and_no_waiting_process() {
     running.kill();
     wait_until("the mount is gone", Duration::from_secs(5), || mounted.listed().is_empty());
     wait_until("its directories are gone", Duration::from_secs(5), || !mounted.dir().exists());
-    // A process that waits for a dead file system could not end.
+    // A reader that was still blocked on the dead file system would never exit.
     for reader in &mut readers {
         wait_until("the reader fails", Duration::from_secs(15), || reader.try_wait().expect("we own it").is_some());
     }
@@ -125,7 +125,7 @@ impl OutputOf for Child {
 fn the_next_start_removes_a_leftover_mount() {
     let Some(mut mounted) = Mounted::new() else { return };
     let mut running = mounted.site.start_in_cluster();
-    // Neither the watchdog nor the worker can unmount it.
+    // Kill the watchdog and then the worker, so that neither can unmount.
     for process in watchdogs(&running) {
         signal(process, Signal::KILL);
     }
@@ -214,9 +214,9 @@ fn a_cached_input_that_was_changed_is_never_shown() {
         }
         let mut said = mounted.run(&inputs, sum);
         if said.0 == Cause::InputMissing {
-            // Seen in one of 25 runs under load, and not traced. Probably the last program's file is closed only now,
-            // and a change detected at that point is attributed to every run that uses the file. The bytes that were
-            // read must still be right.
+            // This happens in one of 25 runs under load, and the cause is not confirmed. Probably the previous
+            // program's file is closed only now, and a change detected at that point is attributed to every run that
+            // uses the file. The bytes that were read must still be right.
             assert_eq!(said.1, right, "round {round}");
             said = mounted.run(&inputs, sum);
         }
@@ -248,7 +248,8 @@ fn a_failed_read_fails_the_chunk_whatever_its_program_reports() {
 fn unread_blocks_are_not_fetched() {
     let Some(mut mounted) = Mounted::new() else { return };
     let content = bytes(200 * MIB);
-    // Store the file before the worker starts: it would consider a peer dead that is busy for so long.
+    // Store the file before the worker starts. The simulated peers do not respond meanwhile, so a running worker would
+    // consider them dead.
     let inputs = [mounted.input(&content, b"f")];
     let mut running = mounted.site.start_in_cluster();
     let before = mounted.site.bytes_asked;
@@ -262,7 +263,7 @@ fn unread_blocks_are_not_fetched() {
     assert_eq!((cause, sum.as_bytes()), (Cause::None, &*expected.stdout), "{stderr}");
     let moved = mounted.site.bytes_asked - before;
     assert!(moved <= 20 * MIB as u64, "{moved}");
-    // Cached blocks are not fetched again, even after a restart. A file that is read to its end is complete then.
+    // Cached blocks are not fetched again, even after a restart. So reading the whole file fetches only the rest.
     assert_eq!(running.terminate(), Some(0));
     let mut running = mounted.site.start_in_cluster();
     let (cause, whole, _) = mounted.run(&inputs, "cksum <\"$ZG_INPUT_DIR/f\"");
@@ -343,7 +344,7 @@ fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
     assert_eq!(plain(&with), plain(&without));
 }
 
-/// Checks that readers that wait for data are released after the worker receives this signal.
+/// Checks that readers blocked on missing data are released after the worker receives this signal.
 fn waiting_readers_are_released_after(killing: Signal) {
     let Some(mut mounted) = Mounted::new() else { return };
     let inputs = [mounted.input(&bytes(64 * MIB), b"f")];
@@ -357,7 +358,7 @@ fn waiting_readers_are_released_after(killing: Signal) {
             _ => reader(&format!("exec grep -c x {path}")),
         })
         .collect();
-    // Time for the readers to block.
+    // Give the readers time to block.
     std::thread::sleep(Duration::from_secs(1));
     assert!(readers.iter_mut().all(|reader| reader.try_wait().expect("we own it").is_none()), "all readers wait");
     signal(running.child.id(), killing);
@@ -384,7 +385,7 @@ fn waiting_readers_of_a_stopped_worker_are_released() {
 }
 
 #[test]
-fn a_flipped_bit_is_repaired_in_the_cache_and_an_error_in_storage() {
+fn a_flipped_bit_in_the_cache_is_repaired_and_one_in_storage_fails_the_read() {
     let Some(mut mounted) = Mounted::new() else { return };
     let mut running = mounted.site.start_in_cluster();
     let content = bytes(24 * MIB);

@@ -23,7 +23,7 @@ struct Sandboxed {
 }
 
 impl Sandboxed {
-    /// Returns one slot for each level that this machine allows: as root, both.
+    /// Returns one slot for each available sandbox level: `Full` and `User` as root, otherwise only `User`.
     fn all() -> Vec<Sandboxed> {
         if rustix::process::geteuid().is_root() {
             vec![Self::new(SandboxLevel::Full), Self::new(SandboxLevel::User)]
@@ -93,7 +93,7 @@ fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots() {
             dir.display(),
         );
         let start = sandboxed.script(&script);
-        // The slot process and the shell.
+        // The only visible processes are the slot process and the shell.
         assert_eq!(sandboxed.run(start), "2\n2\n");
     }
 }
@@ -115,7 +115,7 @@ fn no_path_leads_out_through_the_open_files_of_the_slot() {
         let look = "for fd in /proc/1/fd/*; do ls $fd/ 2>/dev/null; done; ls /dev/pts
             for at in /dev/*; do test -b $at && echo $at; done; true";
         let start = sandboxed.script(look);
-        assert_eq!(sandboxed.run(start), "ptmx\n", "and neither terminals of others nor disks are there");
+        assert_eq!(sandboxed.run(start), "ptmx\n", "no foreign terminal and no disk is visible");
     }
 }
 
@@ -129,7 +129,7 @@ fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot() {
         assert_eq!(sandboxed.run(start), "a\nb\n.:\nsub\n\n./sub:\nnew\na\nread-only\n");
         assert_eq!(fs::read_to_string(sandboxed.dir.path("zg/out/a.txt")).expect("it is there"), "a\nmore\n");
         assert_eq!(fs::read_to_string(sandboxed.dir.path("job/work/a.txt")).expect("it is there"), "a\n");
-        // As the worker cleans a slot.
+        // Clean the slot as the worker would.
         for name in ["zg/work", "zg/out"] {
             fs::remove_dir_all(sandboxed.dir.path(name)).expect("removed");
             fs::create_dir(sandboxed.dir.path(name)).expect("created");
@@ -188,7 +188,7 @@ fn a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there() {
 }
 
 #[test]
-fn equal_chunks_make_equal_bytes_in_every_slot_and_attempt() {
+fn identical_chunks_produce_identical_output_in_every_slot() {
     let mut site = Site::new();
     let mut running = site.start_in_cluster_with("sandbox = true");
     let text = b"int main() { return 0; }\n";
@@ -209,7 +209,7 @@ fn equal_chunks_make_equal_bytes_in_every_slot_and_attempt() {
     assert!(streams.iter().all(|other| *other == streams[0]), "{streams:?}");
     assert_eq!(site.results[&(job, 0)].sandbox, site.results[&(job, 7)].sandbox);
 
-    // An existing input is not an output, and a program sent with the job has the same name everywhere.
+    // An unchanged input does not count as an output, and a program sent with the job has the same path in every slot.
     let declared = JobSpec { arguments: words(&["./tool"]), array: ArraySpec::plain(1), ..spec };
     let job = site.run(b"#!/bin/sh\necho $0\n", &[file], &declared);
     let result = site.results[&(job, 0)];

@@ -1,4 +1,4 @@
-//! A load balancer written in Python from the seed's text alone runs a program on a real worker.
+//! A load balancer in Python that implements only the original protocol (the "seed") runs a program on a real worker.
 
 use std::io::{BufRead, BufReader, Lines};
 use std::path::Path;
@@ -26,7 +26,7 @@ fn start_peer(dir: &Path, program: &str) -> (Running, Lines<BufReader<ChildStdou
     (Running(child), lines)
 }
 
-/// Starts a worker that knows only the peer, without masters and storage.
+/// Starts a worker that connects only to the peer, without masters or storage.
 fn start_worker(dir: &Path, endpoint: &str, key: &str) -> Running {
     let node = NodeId::random();
     let own = Certificate::new().with("role", Role::Worker).with("node", node);

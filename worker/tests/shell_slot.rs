@@ -118,7 +118,7 @@ fn a_megabyte_of_arguments_arrives() {
 #[test]
 fn a_program_starts_with_no_signal_blocked_or_ignored_and_only_its_three_files() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
-    // `ls` itself has the directory open.
+    // The fourth open file is the directory that `ls` is listing.
     let script = "sed -n 's/^Sig\\(Blk\\|Ign\\):\t//p' /proc/self/status; ls /proc/self/fd | wc -l; nice";
     assert_eq!(run(&mut slot, dir.script(script)).end, RunEnd::Code(0));
     let stdout = String::from_utf8(dir.stdout()).expect("numbers");
@@ -268,7 +268,7 @@ fn a_waiting_run_starts_after_the_previous_one_unless_it_is_cancelled() {
 fn the_cpu_time_of_every_descendant_counts() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
     dir.file("busy", "#!/bin/sh\ni=0; while [ $i -lt 100000 ]; do i=$((i+1)); done; echo $$ >done\n", 0o755);
-    // Only the slot process reaps the busy process.
+    // The busy process is an orphan, so only the slot process can reap it and see its CPU time.
     let orphan = "(setsid ./busy &) ; while [ ! -s done ]; do sleep 0.01; done";
     let nothing = run(&mut slot, dir.script("while [ ! -s /etc/passwd ]; do sleep 0.01; done"));
     let end = run(&mut slot, dir.script(orphan));
@@ -300,7 +300,7 @@ fn killing_the_worker_ends_the_slot_process_and_its_run() {
     SlotCommand::Start(start).append_to(&mut frame).expect("short enough");
     std::io::Write::write_all(&mut &link, &frame).expect("the slot process reads it");
     let pids = [dir.pid_in("main"), dir.pid_in("daemon"), slot.id()];
-    // From now on only this process holds the link, as a worker would.
+    // This `sleep` stands in for the worker: from now on it is the only process that holds the link.
     let mut worker = Program::new("sleep").arg("1000").stdin(OwnedFd::from(link)).spawn().expect("sleep exists");
     assert_eq!(pids.map(is_alive), [true; 3]);
     worker.kill().expect("it runs");
@@ -330,7 +330,7 @@ fn the_death_of_a_slot_process_is_an_event_and_kills_its_run() {
 #[test]
 fn the_slot_process_ignores_signals() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
-    // Until its first report it reacts to signals like any other process.
+    // Run a program first: until its first report, the slot process reacts to signals like any other process.
     assert_eq!(run(&mut slot, dir.script("exit 0")).end, RunEnd::Code(0));
     for signal in ["TERM", "INT", "HUP", "USR1", "PIPE", "TSTP"] {
         Program::new("kill").args(["-s", signal, &slot.pid().to_string()]).status().expect("kill exists");

@@ -228,7 +228,7 @@ fn a_read_fetches_only_its_block_and_keeps_it_in_memory() {
         });
         let got = rx.recv_timeout(TIMEOUT).expect("answered");
         assert_eq!(got, content[offset as usize..offset as usize + 5]);
-        // The next read finds it too, until a reader has freed it.
+        // Later reads find the block in memory too, until a reader frees it.
         let block = site.supplier.recent_block(wanted.file, offset + 5).expect("it is recent");
         assert_eq!(block.covers(offset + 5, 5), Some(&content[offset as usize + 5..offset as usize + 10]));
         site.supplier.free_block(&block);
@@ -289,7 +289,7 @@ fn a_damaged_file_fails_immediately_until_it_is_repaired_and_delays_no_others() 
     }
     assert!(clock.now().since(started) < Duration::from_secs(10), "a request waited for the damaged file");
     assert!(site.read(rotten, 0, MIB).expect("that block is right") == content[..MIB]);
-    assert!(site.storages[0].blocks_asked() <= 99 + 4, "what was right was kept");
+    assert!(site.storages[0].blocks_asked() <= 99 + 4, "correct blocks are not fetched again");
     write(content[MIB]);
     assert_eq!(site.supplier.fetch(rotten, NeededData::Whole, TIMEOUT), Ok(3 * MIB as u64));
 }

@@ -81,7 +81,7 @@ fn outputs_nested_ten_thousand_directories_deep_fail_only_their_chunk() {
     assert_eq!(streams.stdout(), "out\n");
     assert_eq!(streams.stderr(), "zg: the outputs are nested more than 256 directories deep\n");
     runs_succeed_after(&mut site, "true");
-    // Deleting the test directory could not follow the nested directories.
+    // Wait for the worker to delete the outputs: they are nested too deeply for the cleanup of the test directory.
     let is_gone = |name: &str| fs::read_dir(site.path(name)).is_ok_and(|mut entries| entries.next().is_none());
     wait_until("the outputs are deleted", TIMEOUT, || is_gone("data/outbox") && is_gone("data/trash"));
     assert_eq!(running.terminate(), Some(0));

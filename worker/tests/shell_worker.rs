@@ -1,4 +1,5 @@
-//! A real worker runs real programs, for a peer that knows only the seed's structs and for a simulated cluster.
+//! A real worker runs real programs, both for a simulated cluster and for a peer that implements only the original
+//! protocol (the "seed").
 
 mod site;
 
@@ -39,7 +40,7 @@ fn run_as_a_seed_peer(site: &mut Site, worker: PeerId, job: JobId, program: &[u8
     statuses
 }
 
-/// Returns the worker's connection, which is known from its first status of state 0.
+/// Waits for the worker's first status, which has state 0 (idle), and returns the connection that it arrived on.
 fn first_status(site: &mut Site) -> PeerId {
     let mut worker = None;
     wait_until("the worker connects", TIMEOUT, || {
@@ -53,7 +54,7 @@ fn first_status(site: &mut Site) -> PeerId {
 }
 
 #[test]
-fn a_peer_that_knows_only_the_seeds_structs_can_run_a_program() {
+fn a_peer_that_implements_only_the_original_protocol_can_run_a_program() {
     let mut site = Site::new();
     let mut running = site.start_alone();
     let worker = first_status(&mut site);
@@ -350,5 +351,5 @@ fn a_stored_program_runs_in_any_directory() {
     let streams = site.streams(result.bundle);
     assert_eq!((result.cause, streams.stdout()), (Cause::None, &*format!("{} 3\n", elsewhere.display())));
     assert_eq!(streams.outputs["kept-3.txt"], b"kept\n");
-    assert!(elsewhere.join("kept-3.txt").exists(), "a file in a directory of the user's stays there");
+    assert!(elsewhere.join("kept-3.txt").exists(), "an output in the user's own directory stays there");
 }

@@ -1,4 +1,4 @@
-//! The gateway under requests that are too large, too slow or random, and the web page in a browser.
+//! Tests the gateway with requests that are too large, too slow or random, and tests the web page in a browser.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use crate::dev::{Dev, SOON, cases, run, run_cases};
 use crate::gateway::Http;
 use crate::processes::signal;
 
-/// The gateway's limit on open files and connections. The test connects more silent clients than this.
+/// The limit on open files that the test sets for the gateway. It then connects more silent clients than this.
 const FILES_MAX: u64 = 200;
 const SILENT: usize = 250;
 
@@ -35,7 +35,7 @@ fn on_one_cluster() {
     let cases = cases![
         // First, because it expects a cluster without jobs.
         the_web_page_registers_an_image_runs_it_submits_a_job_and_cancels_one,
-        large_bodies_and_silent_clients_keep_no_other_client_out,
+        large_bodies_and_silent_clients_do_not_block_other_clients,
         the_api_matches_its_openapi_document,
     ];
     run_cases(dev, cases);
@@ -44,7 +44,7 @@ fn on_one_cluster() {
 /// Tests the web page in a real browser, driven by `page.py`.
 fn the_web_page_registers_an_image_runs_it_submits_a_job_and_cancels_one(dev: &Dev) {
     let http = Http::of(dev);
-    // Without an image that step is left out.
+    // If the image path is empty, the script skips the steps that need an image.
     let image = if can_run_containers() { an_image(dev.folder(), "image", "{}", &[]) } else { PathBuf::new() };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/page.py");
     // Debian's own Python, which has selenium (`cargo xtask setup`).
@@ -57,7 +57,7 @@ fn the_web_page_registers_an_image_runs_it_submits_a_job_and_cancels_one(dev: &D
     assert_eq!(said.code, Some(0), "{}\n{}", said.stderr, dev.logs());
 }
 
-/// The status of the response to a request that announces a body of 10 GiB and sends 2 MiB of it.
+/// Announces a body of 10 GiB, sends 2 MiB of it, and returns the status of the response.
 fn response_to_a_large_body(http: &Http, line: &str, token: &str) -> String {
     let mut stream = TcpStream::connect(&http.address).expect("it listens");
     let length = 10_u64 << 30;
@@ -66,7 +66,7 @@ fn response_to_a_large_body(http: &Http, line: &str, token: &str) -> String {
         http.address
     );
     stream.write_all(head.as_bytes()).expect("sent");
-    // Above the limit for any body except a file. The gateway may close the connection during the write.
+    // This exceeds the limit for any body except a file. The gateway may close the connection during the write.
     let _ = stream.write_all(&[b' '; 2 << 20]);
     let mut answer = [0; 12];
     stream.set_read_timeout(Some(SOON)).expect("set");
@@ -74,7 +74,7 @@ fn response_to_a_large_body(http: &Http, line: &str, token: &str) -> String {
     String::from_utf8_lossy(&answer[9..]).into_owned()
 }
 
-fn large_bodies_and_silent_clients_keep_no_other_client_out(dev: &Dev) {
+fn large_bodies_and_silent_clients_do_not_block_other_clients(dev: &Dev) {
     let http = Http::of(dev);
     for (line, token, status) in [
         ("POST /api/v1/files", "wrong", "401"),
@@ -89,7 +89,7 @@ fn large_bodies_and_silent_clients_keep_no_other_client_out(dev: &Dev) {
     let limit = libc::rlimit { rlim_cur: FILES_MAX, rlim_max: FILES_MAX };
     // SAFETY: `limit` is read, and nothing is written.
     assert_eq!(unsafe { libc::prlimit(gateway, libc::RLIMIT_NOFILE, &limit, std::ptr::null_mut()) }, 0);
-    // A client that was connected before the others is served.
+    // A client that connected before the silent ones is still served.
     let mut first = TcpStream::connect(&http.address).expect("it listens");
     first.write_all(b"POST /api/v1/files HTTP/1.1\r\n").expect("sent");
     let silent: Vec<TcpStream> = (0..SILENT).filter_map(|_| TcpStream::connect(&http.address).ok()).collect();
@@ -102,18 +102,18 @@ fn large_bodies_and_silent_clients_keep_no_other_client_out(dev: &Dev) {
     let mut answer = String::new();
     first.read_to_string(&mut answer).expect("it answers");
     assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
-    // The silent ones are disconnected, and then there is room again.
+    // The gateway eventually disconnects the silent clients, which makes room for new ones.
     dev.wait_until("another client is served", || http.get("/api/v1/status").status == 200);
     assert_eq!(Http::process(dev), gateway, "the gateway was restarted");
     drop(silent);
-    // The next gateway has the usual limits.
+    // Restart the gateway, so that the following cases run with the usual limits.
     signal(gateway, libc::SIGKILL);
 }
 
-/// schemathesis makes requests from the API's own description, and checks the responses against it.
+/// schemathesis generates requests from the OpenAPI document, and checks the responses against the document.
 fn the_api_matches_its_openapi_document(dev: &Dev) {
     let http = Http::of(dev);
-    // `schemathesis.toml` names a stored file, and `last` for a job that has ended.
+    // `schemathesis.toml` refers to this file by its id, and to this job as `last`.
     assert_eq!(http.ask("POST", "/api/v1/files", b"hi\n").json()["id"], "0b8b6024-8fad-8ac6-9fac-221b7e01a8b9");
     let job = dev.submit(&["--array", "1-2", "--", "echo", "hi"]);
     dev.wait(&job);

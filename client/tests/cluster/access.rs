@@ -1,4 +1,4 @@
-//! Access tokens, and answers while storage is silent.
+//! Access tokens, and the gateway's behavior while storage does not respond.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::dev::Dev;
 use crate::gateway::Http;
 
-/// Makes a token, and sends requests with it.
+/// Creates a token, and returns an HTTP client that uses it.
 fn with_token(dev: &Dev, arguments: &[&str]) -> Http {
     let made = dev.json(&[&["token", "new"], arguments].concat());
     let token = made["token"].as_str().unwrap_or_else(|| panic!("{made}")).to_owned();
@@ -75,7 +75,7 @@ pub fn status_is_answered_while_storage_is_silent(dev: &Dev) {
 
     dev.signal("storage1", libc::SIGSTOP);
     std::thread::scope(|scope| {
-        // More than the gateway has connections to masters.
+        // Send more requests than the gateway has connections to the masters.
         let waiting: Vec<_> = (0..12).map(|_| scope.spawn(outputs)).collect();
         std::thread::sleep(Duration::from_millis(500));
         let clock = Clock::new();

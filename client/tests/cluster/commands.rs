@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use crate::dev::{CommandOutput, Dev, run, wait_for, zg};
 
-/// Runs a line as a person types it into a shell, in a directory with three tables and nothing else.
+/// Runs a command line in bash, in a directory that initially holds only `fa/a.fa`, `fa/b.fa` and `fa/c.fa`.
 fn typed(dev: &Dev, line: &str) -> CommandOutput {
     let directory = dev.folder().join("typed");
     if !directory.exists() {
@@ -19,7 +19,7 @@ fn typed(dev: &Dev, line: &str) -> CommandOutput {
     let programs = Path::new(env!("CARGO_BIN_EXE_zg")).parent().expect("it is in a directory");
     let path = std::env::var("PATH").expect("there is one");
     let mut shell = Command::new("bash");
-    // The settings of the person who runs the tests are not used, as with `zg`.
+    // Use the same environment as `dev::zg`, which hides the settings of the person who runs the tests.
     shell.envs(zg(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
     shell.env("PATH", format!("{}:{path}", programs.display())).env("ZG_CLUSTER", &dev.cluster);
     shell.args(["-c", line]).current_dir(directory).stdin(Stdio::null());
@@ -36,11 +36,11 @@ pub fn arguments_reach_the_program_as_they_were_typed(dev: &Dev) {
     assert_eq!(printed(&format!("zg run -- printf '%s|' {words}")), expected);
 }
 
-pub fn a_text_in_the_arguments_is_replaced_if_asked_for(dev: &Dev) {
+pub fn a_placeholder_in_the_arguments_is_replaced_on_request(dev: &Dev) {
     let sorted = |line: &str| typed(dev, &format!("set -o pipefail; {line} | sort")).expect_success().text();
     let expected = "1 a.fa\n2 b.fa\n3 c.fa\n";
     assert_eq!(sorted("cd fa && ls *.fa | zg run --each-line /dev/stdin -I {} --input {} -- wc -l {}"), expected);
-    // Paths keep their directories, whatever else is in these.
+    // An input keeps its directory prefix, but the other files of that directory are not sent.
     let line = "find . -name '[ab].fa' | zg run --each-line - -I {} --input {} -- sh -c 'wc -l {}; ls fa | wc -l'";
     assert_eq!(sorted(line), "1 ./fa/a.fa\n2\n2\n2 ./fa/b.fa\n");
     assert_eq!(sorted("zg run --array 5-6 -I @ -- echo @ {} x@@"), "5 {} x55\n6 {} x66\n");
@@ -110,7 +110,7 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
     typed(dev, "zg run ./interpreted").expect_error(127, &["needs /opt/no-such-interpreter"]);
 }
 
-pub fn streams_go_to_files_of_the_machine_if_asked_for(dev: &Dev) {
+pub fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker(dev: &Dev) {
     let line = "zg run --array 1-2 --stdout 'out-%{CHUNK}%%' --stderr err -- sh -c 'echo $ZG_CHUNK; echo e >&2'";
     let said = typed(dev, line).expect_success();
     assert_eq!((said.text().as_str(), said.stderr.contains("e\n")), ("", false), "{said:?}");

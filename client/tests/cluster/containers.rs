@@ -21,8 +21,8 @@ fn on_one_cluster() {
     }
     let cases = cases![
         crun_runs_images,
-        a_program_changes_nothing_for_the_next_and_its_errors_are_clear,
-        a_slot_whose_chunk_was_killed_runs_the_next_of_its_job,
+        programs_do_not_affect_each_other_and_start_errors_are_clear,
+        a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed,
         nothing_of_a_container_outlives_its_chunk_or_its_worker,
         a_hostile_image_fails_its_chunks_and_says_why,
         // Last, because no worker runs containers after it.
@@ -48,8 +48,8 @@ fn output_of(program: &str, arguments: &[&str], folder: &Path) -> String {
     String::from_utf8(output.stdout).expect("text")
 }
 
-/// Builds the image `NAME.tar` from busybox and the files in `NAME/root`, in the format of `docker save`. `layer` =
-/// further arguments of the `tar` that packs its only layer.
+/// Builds the image `NAME.tar` from busybox and the files in `NAME/root`, in the format of `docker save`. `layer` holds
+/// further arguments for the `tar` command that packs the image's only layer.
 pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> PathBuf {
     let folder = folder.join(name);
     let programs = folder.join("root/bin");
@@ -71,7 +71,7 @@ pub fn an_image(folder: &Path, name: &str, settings: &str, layer: &[&str]) -> Pa
     folder.with_extension("tar")
 }
 
-/// The mounts of containers below `folder` that any process of this machine has.
+/// Lists the container mounts below `folder`, in the mount namespaces of all processes on this machine.
 fn mounts_below(folder: &Path) -> Vec<String> {
     let folder = folder.to_str().expect("text");
     let entries = fs::read_dir("/proc").expect("it reads").flatten();
@@ -92,7 +92,7 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
         test $(ls /proc | grep -c '^[0-9]*$') -lt 8; echo $OF_IMAGE $OF_JOB $(grep -c : /proc/net/dev)";
     let run = ["run", "--image", "image.tar", "--array", "1-8", "--input", "in.txt", "--env", "OF_JOB=too"];
     let said = dev.zg(&[&run[..], &["--output", "*.txt", "--", "sh", "-c", script]].concat()).expect_success();
-    // Its own root and processes, and no network but its loopback.
+    // Each container has its own root directory and process table, and no network interface except loopback.
     assert_eq!(said.text(), "an input\nyes too 1\n".repeat(8));
     assert_eq!(said.stderr.matches("to error").count(), 8, "{said:?}");
     for chunk in dev.chunks("last") {
@@ -130,9 +130,9 @@ fn crun_runs_images(dev: &Dev) {
     expect_images_run(dev, "crun");
 }
 
-fn a_program_changes_nothing_for_the_next_and_its_errors_are_clear(dev: &Dev) {
+fn programs_do_not_affect_each_other_and_start_errors_are_clear(dev: &Dev) {
     an_image(dev.folder(), "plain", "{}", &[]);
-    // If a program changes no file, the next one reuses its directories, but with modes and owners reset.
+    // If a program changes no file, the next program reuses the container's directories, with modes and owners reset.
     let script = "/bin/busybox stat -c %a%u / && /bin/busybox chmod 700 / && /bin/busybox chown 7 /";
     let said = dev.zg(&["run", "--image", "plain.tar", "--array", "1-20", "--", "sh", "-c", script]).expect_success();
     assert_eq!(said.text(), "7550\n".repeat(20));
@@ -140,14 +140,14 @@ fn a_program_changes_nothing_for_the_next_and_its_errors_are_clear(dev: &Dev) {
     let run = |image: &str, more: &[&str]| dev.zg(&[&["run", "--image", image], more].concat());
     run("plain.tar", &["--", "/etc/passwd"]).expect_error(126, &["ermission denied"]);
     run("plain.tar", &[]).expect_error(126, &["no command of its own"]);
-    // A program that is sent along runs in the image too.
+    // A program that is sent with the job also runs inside the image.
     dev.write("program", "#!/bin/sh\nls /\necho \"$1\"; exit 4\n");
     let shipped = run("plain.tar", &["--", "./program", "an argument"]);
     assert_eq!((shipped.code, shipped.text().ends_with("an argument\n")), (Some(4), true), "{shipped:?}");
 }
 
-fn a_slot_whose_chunk_was_killed_runs_the_next_of_its_job(dev: &Dev) {
-    // Process 1 of a container ignores SIGTERM, so these are killed.
+fn a_slot_runs_the_next_chunk_of_a_job_after_one_was_killed(dev: &Dev) {
+    // Process 1 of a container ignores SIGTERM, so the first two chunks have to be killed at their time limit.
     let script = "test $ZG_CHUNK -gt 2 || exec sleep 1000";
     let run = ["--image", "plain.tar", "--array", "1-8", "--time-limit", "2s", "--", "sh", "-c", script];
     let job = dev.submit(&run);
@@ -191,7 +191,7 @@ fn a_hostile_image_fails_its_chunks_and_says_why(dev: &Dev) {
     assert!(said.stderr.contains("no output matches 'link/passwd'"), "{said:?}");
 }
 
-/// Lets a worker run containers through a Docker Engine.
+/// Configures a worker to run containers through a Docker Engine.
 pub fn use_docker(dev: &Dev, worker: &str, socket: &Path) {
     dev.configure(&[worker], |settings| format!("docker_socket = '{}'\n{settings}", socket.display()));
 }

@@ -2,7 +2,7 @@
 
 use crate::dev::{Dev, run};
 
-/// A program that ends when this file exists.
+/// Returns a shell command that waits until the file `name` exists.
 fn until_there_is(dev: &Dev, name: &str) -> String {
     format!("while ! [ -e '{}/{name}' ]; do sleep 0.05; done", dev.folder().display())
 }
@@ -59,7 +59,7 @@ pub fn a_held_job_starts_when_it_is_released(dev: &Dev) {
     dev.zg(&["job", "hold", &job]).expect_error(1, &["has already ended"]);
 }
 
-pub fn a_job_begins_later_if_asked_for(dev: &Dev) {
+pub fn a_job_waits_for_its_begin_time(dev: &Dev) {
     dev.zg(&["submit", "--begin", "99999999999h", "--", "true"]).expect_error(2, &["99999999999h", "ten years"]);
     let waited = dev.zg(&["run", "--begin", "3s", "--", "true"]).expect_success();
     assert!(waited.stderr.contains("it begins at"), "{waited:?}");

@@ -57,9 +57,8 @@ impl CommandOutput {
 /// The name of a test case, and the function that runs it.
 pub type Case = (&'static str, fn(&Dev));
 
-/// Runs test cases one after the other against the same cluster, because starting a cluster takes longer than most of
-/// them.
-/// A case that fails does not keep the others from running; the last message names all that failed.
+/// Runs test cases one after the other against the same cluster, because starting a cluster takes longer than most
+/// cases do. A failed case does not stop the others; the final panic message lists all failed cases.
 ///
 /// The environment variable `CASE` selects the cases whose name contains its value.
 pub fn run_cases(dev: Dev, cases: &[Case]) {
@@ -240,7 +239,7 @@ impl Dev {
         });
     }
 
-    /// Changes the settings of nodes and restarts them.
+    /// Changes the settings of the given nodes and restarts the nodes.
     pub fn configure(&self, names: &[&str], change: impl Fn(&str) -> String) {
         for name in names {
             let path = self.cluster.join(format!("{name}.toml"));
@@ -285,7 +284,7 @@ impl Dev {
 
 impl Drop for Dev {
     fn drop(&mut self) {
-        // Both fail only when it has ended already.
+        // Both calls fail only if the process has already ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
         if let Some(reader) = self.reader.take() {
@@ -294,7 +293,7 @@ impl Drop for Dev {
     }
 }
 
-/// `zg` without a cluster. It finds neither a cluster nor settings of the person who runs the tests.
+/// Returns a `zg` command that finds neither a cluster nor the settings of the person who runs the tests.
 pub fn zg(arguments: &[&str]) -> Command {
     let mut command = Command::new(ZG);
     command.args(arguments).stdin(Stdio::null()).env_remove("ZG_CLUSTER");
@@ -302,7 +301,7 @@ pub fn zg(arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs a command to its end, and kills it if that takes longer than the longest test may.
+/// Runs a command to completion. Kills it and panics if it takes longer than three times `SOON`.
 pub fn run(command: &mut Command) -> CommandOutput {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name);
@@ -323,7 +322,7 @@ pub fn wait_for(child: &mut Child) -> ExitStatus {
     until(|| child.try_wait().expect("it is ours")).expect("it ends")
 }
 
-/// Calls `find` again and again until it returns something; `None` if that takes too long.
+/// Polls `find` until it returns a value. Returns `None` if that takes longer than `SOON`.
 pub fn until<T>(find: impl FnMut() -> Option<T>) -> Option<T> {
     until_within(SOON, find)
 }

@@ -1,4 +1,5 @@
-//! Full disks: a job that fills one fails, and no other does. Each cluster has a small disk of its own.
+//! Full disks: a job that fills a disk fails, and other jobs are not affected. Each cluster has a small disk of its
+//! own.
 
 use std::ffi::CString;
 use std::fs;
@@ -17,7 +18,7 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// `None` without the right to mount.
+    /// Returns `None` if this process may not mount file systems.
     fn mount(mebibytes: u32) -> Option<SmallDisk> {
         let folder = short_folder();
         let target = CString::new(folder.path().as_os_str().as_bytes()).expect("no NUL");
@@ -68,7 +69,7 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
         "head -c 400000000 /dev/zero",
         "for n in $(seq 400); do head -c 1000000 /dev/zero >\"$ZG_SCRATCH_DIR/$n\" || exit 1; done",
         "head -c 400000000 /dev/zero >\"$ZG_OUTPUT_DIR/x\"; sleep 60",
-        // A file without a name is in no directory.
+        // An open file that was deleted takes space, but appears in no directory.
         "exec 3>x; rm x; head -c 400000000 /dev/zero >&3; sleep 60",
     ];
     for flood in floods {
@@ -80,7 +81,7 @@ fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
         let logs = dev.zg(&["job", "logs", &job, "--stderr"]).expect_success().text();
         assert!(logs.contains("filled the disk of its worker"), "{flood}: {logs}");
         assert!(dev.zg(&["job", "logs", &job]).expect_success().text().starts_with("begun\n"), "{flood}");
-        // The room is back, and the next job runs.
+        // The space has been freed, so the next job runs.
         assert_eq!(dev.zg(&["run", "--", "echo", "next"]).expect_success().text(), "next\n");
     }
     dev.expect_finished(&neighbour);

@@ -12,7 +12,7 @@ use crate::containers::{can_run_containers, expect_images_run, use_docker};
 use crate::dev::{Dev, until};
 use crate::processes::{command_lines, signal};
 
-/// A Docker Engine. Dropping it ends it with all of its containers.
+/// A Docker Engine. Dropping it stops the daemon and all of its containers.
 struct Engine {
     daemon: Child,
     socket: PathBuf,
@@ -20,7 +20,7 @@ struct Engine {
 }
 
 impl Engine {
-    /// `None` if this machine cannot run one.
+    /// Starts an engine, or returns `None` if this machine cannot run one.
     fn start() -> Option<Self> {
         let is_there = Command::new("dockerd").arg("--version").output().is_ok();
         if !is_there || !can_run_containers() {
@@ -57,14 +57,13 @@ impl Engine {
         let _ = self.daemon.wait();
     }
 
-    /// Starts again after a kill, as a service manager does it: first, every process that the engine had started is
-    /// gone.
+    /// Restarts the engine after it was killed. Like a service manager, this first kills the old engine's containerd.
     fn restart(&mut self) {
         let note = self.socket.with_file_name("exec/containerd/containerd.pid");
         let pid = fs::read_to_string(&note).expect("it had one");
-        // SAFETY: kill takes no pointers. It may have ended by itself.
+        // SAFETY: kill takes no pointers. The result is ignored because the process may have ended already.
         unsafe { libc::kill(pid.trim().parse().expect("a pid"), libc::SIGKILL) };
-        // A zombie would count as alive.
+        // Remove the pid file, or the new engine would mistake a zombie for a running containerd.
         fs::remove_file(note).expect("it is there");
         self.daemon = Self::daemon(self.socket.parent().expect("it is in a folder"));
         self.wait();
@@ -83,14 +82,15 @@ impl Engine {
         listed.lines().map(str::to_owned).collect()
     }
 
-    /// The process of the slot that runs a container here, and its child that stands for the container.
+    /// Returns the pids of the slot process that runs a container on this engine, and of its child, which represents
+    /// the container.
     fn slot_and_container(&self) -> (libc::pid_t, libc::pid_t) {
         let socket = self.socket.to_str().expect("text");
         let find = || {
             let is_meant = |words: &[String]| ["run", socket].iter().all(|word| words.iter().any(|it| it == word));
             let (container, _) = command_lines().find(|(_, words)| is_meant(words))?;
             let stat = fs::read_to_string(format!("/proc/{container}/stat")).ok()?;
-            // Behind the name in brackets: the state, then the parent.
+            // The name in parentheses is followed by the state and then the parent's pid.
             Some((stat.rsplit(')').next()?.split_whitespace().nth(1)?.parse().ok()?, container))
         };
         until(find).expect("a container runs")
@@ -114,7 +114,7 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     let dev = Dev::start(1);
     use_docker(&dev, "worker1", &engine.socket);
     expect_images_run(&dev, "docker");
-    // Files in the image's own directories stay in the engine.
+    // Files written to the image's own directories stay inside the engine, so they cannot be outputs.
     let lost = dev.zg(&["run", "--image", "entry.tar", "--output", "*.txt", "--", "echo x > x.txt"]);
     lost.expect_error(126, &["/srv", "$ZG_OUTPUT_DIR"]);
     let busy = "BEGIN { for (i = 0; i < 20000000; i++) n += i }";
@@ -132,8 +132,8 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     dev.wait(&job);
     engine.expect_containers(0);
 
-    // The engine dies, and its container goes on alone. Its output so far is kept, and the slot is free when both are
-    // gone.
+    // The engine dies while its container keeps running. The chunk fails, but its output so far is kept. The slot is
+    // free once both the engine and the container are gone.
     let job = submit();
     dev.wait_until("the container writes", || dev.zg(&["job", "logs", &job]).text().contains("begun"));
     engine.end(libc::SIGKILL);
@@ -142,7 +142,7 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     assert_eq!((&chunk["state"], &chunk["signal"]), (&"failed".into(), &9.into()), "{chunk}");
     let logs = dev.zg(&["job", "logs", "--stderr", &job]);
     assert!(logs.text().contains("the container is lost"), "{logs:?}");
-    // A chunk that comes meanwhile waits for the engine.
+    // A chunk that arrives while the engine is down waits for it.
     let early = dev.submit(&["--image", "image.tar", "--", "true"]);
     std::thread::sleep(Duration::from_secs(3));
     engine.restart();
@@ -158,7 +158,7 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     dev.signal("worker1", libc::SIGSTOP);
     signal(slot, libc::SIGKILL);
     signal(container, libc::SIGKILL);
-    assert_eq!(engine.containers().len(), 1, "an engine's container goes on by itself");
+    assert_eq!(engine.containers().len(), 1, "the container keeps running in the engine");
     dev.restart(&["worker1"]);
     dev.wait_until("only the next attempt's container runs", || {
         let now = engine.docker(&["ps", "--all", "--quiet", "--no-trunc"]);

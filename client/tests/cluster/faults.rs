@@ -1,7 +1,7 @@
-//! Nodes of a cluster that survives the loss of any one node of each role are killed, stopped, drained and replaced.
+//! Kills, stops, drains and replaces nodes in a cluster that survives the loss of one node of each role.
 //!
-//! The simulator shows what must hold under all faults, and `cargo xtask nemesis` injects many more into real
-//! processes. These tests show the commands that people use, and that nothing runs twice.
+//! The simulator checks the guarantees under all kinds of faults, and `cargo xtask nemesis` injects many more faults
+//! into real processes. These tests cover the commands that people use, and check that no chunk runs twice.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +20,8 @@ fn on_one_cluster() {
         follow::followers_miss_no_line_when_leader_load_balancer_and_worker_die,
         files_are_stored_and_read_while_a_storage_node_is_stopped,
         a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over,
-        workers_can_be_restarted_again_and_again_under_one_chunk,
-        // Last, because the cluster has another storage node after it.
+        a_chunk_survives_repeated_restarts_of_its_worker,
+        // Last, because it replaces one of the cluster's storage nodes.
         files_of_a_forgotten_storage_node_are_copied_to_its_successor,
     ];
     run_cases(Dev::start_with(2, &["--phase", "3"]), cases);
@@ -54,7 +54,7 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &De
         &journal.to_string_lossy(),
     ];
     let job = dev.submit(&words);
-    // Each chunk appends its number when it starts, so the file lists every start, also one that the cluster did not
+    // Each chunk appends its number when it starts, so the file lists every start, even those that the cluster did not
     // record.
     let started = || std::fs::read_to_string(&journal).unwrap_or_default();
     dev.wait_until("a third of the chunks have started", || started().lines().count() as u64 >= CHUNKS / 3);
@@ -73,7 +73,7 @@ fn every_chunk_runs_once_when_leader_load_balancer_and_storage_node_die(dev: &De
     all_are_up(dev);
 }
 
-fn workers_can_be_restarted_again_and_again_under_one_chunk(dev: &Dev) {
+fn a_chunk_survives_repeated_restarts_of_its_worker(dev: &Dev) {
     let job = dev.submit(&["--", "sleep", "1000"]);
     let is_running = || dev.job(&job)["chunks"]["running"] == 1;
     for _ in 0..4 {

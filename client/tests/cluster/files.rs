@@ -14,7 +14,7 @@ use crate::{inputs, transfers, trees};
 fn on_one_cluster() {
     let cases = cases![
         a_stored_file_is_restored_unchanged,
-        a_file_is_written_into_a_pipe_and_through_a_link_and_replaces_neither,
+        get_writes_into_a_pipe_or_through_a_link_without_replacing_it,
         standard_input_is_stored,
         trees::a_stored_directory_is_restored_unchanged_and_jobs_read_it,
         trees::grep_and_python_read_a_directory_of_a_thousand_files,
@@ -33,7 +33,7 @@ fn a_stored_file_is_restored_unchanged(dev: &Dev) {
     let file = put["file"]["id"].as_str().expect("an id").to_owned();
     assert_eq!(put["file"]["length"], 20_000_003);
     assert_eq!(put["file"]["blake3"], content::hash_bytes(&content).to_string());
-    assert_eq!(dev.json(&["file", "put", &name]), put, "the same again is the same file");
+    assert_eq!(dev.json(&["file", "put", &name]), put, "storing the same content again gives the same file");
 
     let stat = dev.json(&["file", "stat", &file]);
     assert_eq!((&stat["file"]["id"], &stat["file"]["copies"]), (&put["file"]["id"], &json!(1)));
@@ -48,7 +48,7 @@ fn a_stored_file_is_restored_unchanged(dev: &Dev) {
     dev.zg(&["file", "cat", &format!("{file}@20000000+9")]).expect_error(2, &["20000000+9", "zg file stat"]);
 }
 
-fn a_file_is_written_into_a_pipe_and_through_a_link_and_replaces_neither(dev: &Dev) {
+fn get_writes_into_a_pipe_or_through_a_link_without_replacing_it(dev: &Dev) {
     dev.write("five", "five\n");
     let file = &dev.put("five");
     let pipe = dev.folder().join("pipe");

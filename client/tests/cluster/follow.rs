@@ -29,7 +29,7 @@ impl Reader {
         });
     }
 
-    /// Reads to the end: no line from `first` on is missing or repeated.
+    /// Reads to the end, and asserts that no line from number `first` on is missing or repeated.
     fn expect_rest(mut self, first: usize) {
         let rest: Vec<String> = self.lines.map(|line| line.expect("text")).collect();
         let (end, lines) = rest.split_last().expect("it ends");
@@ -44,7 +44,7 @@ pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
     let go = dev.folder().join("end of lines");
     let path = go.to_string_lossy().into_owned();
     let mut run = Reader::start(dev, &["run", "--host-tmp", "--", "sh", "-c", SCRIPT, &path]);
-    // The program cannot end before these have been read.
+    // The program only ends once `go` exists, so these lines arrive while it is running.
     run.expect_lines(1..4);
     let mut logs = Reader::start(dev, &["job", "logs", "last", "--follow"]);
     logs.expect_lines(1..3);

@@ -22,7 +22,7 @@ fn on_one_cluster() {
         other_machines_are_served_over_tls_and_an_interrupted_upload_resumes,
         a_proxy_serves_the_gateway_below_a_path,
         requests_without_a_token_or_from_another_origin_are_refused,
-        the_sample_succeeds_only_if_every_run_does,
+        the_sample_script_succeeds_only_if_every_run_does,
         openapi::every_option_of_a_job_is_a_field_of_its_request,
         openapi::all_lists_match_the_openapi_document,
         access::a_token_allows_its_scope_until_it_is_revoked_or_expires,
@@ -64,7 +64,7 @@ impl Reply {
 }
 
 impl Http {
-    /// For the gateway of a cluster, with the access token that `zg dev` made.
+    /// Returns a client for the cluster's gateway, with the access token that `zg dev` created.
     pub fn of(dev: &Dev) -> Self {
         let read = |name: &str| std::fs::read_to_string(dev.cluster.join(name)).ok();
         let settings = read("gateway1.toml").expect("it has settings");
@@ -77,7 +77,7 @@ impl Http {
         http
     }
 
-    /// The same with the token of a new account.
+    /// Creates an account, and returns a client that uses a token of that account.
     pub fn of_new_user(dev: &Dev, name: &str) -> Self {
         dev.zg(&["user", "add", name]).expect_success();
         let as_user = |words: &[&str]| dev.zg(&[&["--cluster", name], words].concat()).expect_success();
@@ -85,13 +85,13 @@ impl Http {
         Self { token: as_user(&["token", "new"]).text().trim().to_owned(), ..Self::of(dev) }
     }
 
-    /// The process of the gateway. It is not a node of the cluster, so no command lists it.
+    /// Finds the gateway's pid in `/proc`. The gateway is not a node of the cluster, so no command lists it.
     pub fn process(dev: &Dev) -> libc::pid_t {
         let settings = dev.cluster.join("gateway1.toml");
         until(|| Some(processes_of(&settings).first()?.0)).expect("there is a gateway")
     }
 
-    /// Sends a request of HTTP 1.0, whose response ends with the connection. Status 0 stands for no response.
+    /// Sends an HTTP/1.0 request, and reads until the connection closes. Status 0 means that there was no response.
     pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
         let mut head = format!("{method} {path} HTTP/1.0\r\ncontent-length: {}\r\n", body.len());
         if !headers.iter().any(|(name, _)| *name == "host") {
@@ -131,7 +131,7 @@ impl Http {
         self.ask("POST", path, body.to_string().as_bytes())
     }
 
-    /// Repeats a GET until its response is as wanted.
+    /// Repeats a GET request until the response satisfies `is_it`.
     pub fn wait(&self, path: &str, is_it: impl Fn(&Value) -> bool) -> Value {
         until(|| Some(self.get(path).json()).filter(&is_it)).unwrap_or_else(|| panic!("{:?}", self.get(path)))
     }
@@ -300,7 +300,7 @@ fn other_machines_are_served_over_tls_and_an_interrupted_upload_resumes(dev: &De
         ask("/api/v1/files", &["-X", "POST", "-H", named, "-C", &here.to_string(), "-T", local]).expect("it answers");
     assert_eq!(status, 201, "{stored}");
     let file = serde_json::from_str::<Value>(&stored).expect("JSON")["id"].as_str().expect("a uuid").to_owned();
-    assert!(dev.zg(&["file", "cat", &file]).stdout == whole, "it came as it was");
+    assert!(dev.zg(&["file", "cat", &file]).stdout == whole, "the stored file equals the original");
     // A file that is stored already does not have to be sent.
     let path = format!("/api/v1/files/{file}");
     assert_eq!(ask(&path, &["-X", "PUT", "-H", &all]).map(|(status, _)| status), Some(200));
@@ -384,7 +384,8 @@ fn requests_without_a_token_or_from_another_origin_are_refused(dev: &Dev) {
         "origin_refused"
     );
     assert_eq!(with("GET", "/openapi.json", &[]).status, 401);
-    // A browser sends a cookie with every request, also with those of other pages and to other ports of this machine.
+    // A browser sends a cookie with every request, even from other pages and to other ports of this machine. So the
+    // cookie alone allows only reading.
     let begun = with("POST", "/session", &[("authorization", &bearer)]);
     let cookie = begun.head.lines().find_map(|line| line.strip_prefix("set-cookie: ")?.split(';').next());
     let cookie = cookie.unwrap_or_else(|| panic!("{begun:?}"));
@@ -429,7 +430,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
     let task = http.wait("/task/1/", |task| task["status"] == "READY" || task["status"] == "ERROR");
     assert_eq!((&task["available"], &task["name"], &task["error"]), (&json!(true), &json!("Prüfung Ω"), &Value::Null));
 
-    // E-58 of the specification, and its result.
+    // contracts.md E-58: run a task three times, then read the result.
     let run = http.post("/task/1/", &json!({ "operation": "RUN", "times": 3, "parameters": { "MODE": "fast" } }));
     assert_eq!((run.status, run.json()), (200, json!({ "result_id": 1 })), "{run:?}");
     let result = http.wait("/result/1/", |result| !result["end"].is_null());
@@ -444,7 +445,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
     let detail = http.get("/result/2/detail/4/").json();
     assert_eq!((&detail["exit_code"], &detail["error"]), (&json!(3), &json!("exit code 3")));
 
-    // E-59: a run that has started is not canceled, but killed.
+    // E-59: CANCEL has no effect on a run that has started; only KILL ends it.
     http.post("/task/1/", &json!({ "command": ["sleep", "60"] }));
     http.wait("/result/3/", |result| result["counts"]["RUNNING"] == 1);
     assert_eq!(http.post("/result/3/", &json!({ "operation": "CANCEL" })).json()["affected"], 0);
@@ -453,7 +454,7 @@ fn an_image_is_registered_run_and_stopped_through_the_task_api(dev: &Dev) {
     assert_eq!((&killed["affected"], &killed["status"]), (&json!(1), &json!("KILLED")), "{killed}");
     assert_eq!(http.post("/result/3/", &json!({ "operation": "KILL" })).code(), "result_finished");
 
-    // A filter applies before the limit of a page.
+    // Filters are applied before the page limit.
     let ids = |path: &str| -> Vec<Value> {
         http.get(path).json().as_array().expect("a list").iter().map(|result| result["id"].clone()).collect()
     };
@@ -533,7 +534,7 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs(dev: &De
     dev.wait_until("the image is released", || needed_by(&second) == 0);
 }
 
-fn the_sample_succeeds_only_if_every_run_does(dev: &Dev) {
+fn the_sample_script_succeeds_only_if_every_run_does(dev: &Dev) {
     let http = Http::of(dev);
     for (line, code, status) in [("echo $ZG_CHUNK", 0, "COMPLETE"), ("[ $ZG_CHUNK != 3 ]", 1, "ERROR")] {
         dev.write(status, format!("#!/bin/sh\n{line}\n"));

@@ -6,7 +6,7 @@ fn submit_file(dev: &Dev, arguments: &[&str]) -> String {
     dev.json(&[&["submit", "--file"], arguments].concat())["job"]["number"].to_string()
 }
 
-pub fn jobs_of_a_file_follow_each_other_and_use_their_results(dev: &Dev) {
+pub fn jobs_of_a_graph_run_in_dependency_order_and_pass_on_results(dev: &Dev) {
     dev.write("words", "one two three\n");
     dev.write(
         "graph.toml",
@@ -50,7 +50,7 @@ command = ["false"]
     let job = |position: u64| (graph.parse::<u64>().expect("a number") + position).to_string();
     let record = dev.job(&graph);
     assert_eq!((record["jobs"].as_u64(), record["state"].as_str()), (Some(5), Some("finished")), "{record}");
-    // The jobs are numbered so that each one follows earlier ones.
+    // The jobs are numbered in dependency order, not in the order of the file, so look them up by name.
     let named = |name: &str| {
         let numbers = (1..=5).map(job);
         numbers.into_iter().find(|number| dev.job(number)["name"] == name).expect("a job with this name")
@@ -68,7 +68,7 @@ command = ["false"]
     dev.zg(&["job", "logs", &graph]).expect_error(2, &["is a graph", &job(1), &job(5)]);
 }
 
-pub fn a_wrong_file_submits_nothing(dev: &Dev) {
+pub fn an_invalid_graph_file_submits_nothing(dev: &Dev) {
     let before = dev.submit(&["--noop"]);
     let cases = [
         ("[[job]]\ncommand = ['true']\ncpu = 2", "--cpu"),
@@ -142,9 +142,9 @@ pub fn a_resubmitted_job_reruns_its_aborted_dependents(dev: &Dev) {
         dev.json(&["job", "resubmit", &format!("{first}.failed"), "--with-dependents"])["job"]["number"].to_string();
     let record = dev.wait(&again);
     assert_eq!((record["jobs"].as_u64(), record["state"].as_str()), (Some(4), Some("finished")), "{record}");
-    // Two chunks of the first job failed, and those that follow them were aborted.
+    // Only the first job's two failed chunks, and the aborted chunks that depend on them, run again.
     assert_eq!(record["chunks"]["total"], 6);
-    // The old results and the new ones are together.
+    // The resubmitted `sum` job reads both the old and the new results.
     let sum = record["number"].as_u64().expect("a number") + 4;
     assert_eq!(dev.zg(&["job", "logs", &sum.to_string()]).text(), "1 2 3 3\n");
 }

@@ -50,7 +50,7 @@ fn a_node_reports_how_its_programs_have_read_their_inputs(dev: &Dev) {
     let inputs = ["small", "middle", "large"].map(|name| ["--input", name]).concat();
     let script = "cd $ZG_INPUT_DIR; cat small middle >/dev/null; dd if=large of=/dev/null bs=1M skip=20 count=1 2>&1";
     dev.zg(&[&["run"], &inputs[..], &["--", "sh", "-c", script]].concat()).expect_success();
-    // The numbers come with the result.
+    // The worker sends its counters with the chunk's result, so they are up to date.
     let now = inputs_of(dev, "worker1");
     let count = |name: &str| now[name].as_u64().expect("a number") - before[name].as_u64().unwrap_or(0);
     // Where the kernel does not allow passthrough, everything is read through the worker.
@@ -71,7 +71,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
     dev.write("shared", bytes(9 * MIB, 3));
     let go = dev.folder().join("go");
     let look = "stat -c '%d %i' \"$ZG_INPUT_DIR/$1\" && cat \"$ZG_INPUT_DIR/$1\" | sha256sum";
-    // The first keeps it open until the second has seen it too.
+    // The first job keeps the file open until the second job has read it too.
     let hold = format!(
         "exec 3<\"$ZG_INPUT_DIR/$1\"; {look}; touch '{0}.is'; until test -e '{0}'; do sleep 0.01; done",
         go.display()
@@ -83,7 +83,11 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
         .expect_success();
     fs::write(&go, "").expect("written");
     dev.expect_finished(&first);
-    assert_eq!(dev.zg(&["job", "logs", &first]).text(), second.text(), "one inode: one place in the page cache");
+    assert_eq!(
+        dev.zg(&["job", "logs", &first]).text(),
+        second.text(),
+        "both jobs see one inode and share its page cache"
+    );
     assert_eq!(second.text().lines().count(), 2);
     assert_eq!(fetched() - before, 9 * MIB as u64);
 }

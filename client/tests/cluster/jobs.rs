@@ -18,11 +18,11 @@ fn on_one_cluster() {
         a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on,
         an_array_gives_each_chunk_its_number_and_its_logs_are_in_order,
         every_chunk_of_a_job_without_a_program_is_recorded,
-        names_with_spaces_newlines_and_other_scripts_reach_the_program_unchanged,
+        names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged,
         outputs_of_one_job_are_inputs_of_the_next,
         a_script_is_sent_along_with_its_flags,
         lines_and_standard_input_reach_the_chunks,
-        a_failure_is_retried_as_the_flags_say,
+        a_failure_is_retried_according_to_the_retry_flags,
         the_same_submit_twice_is_one_job,
         a_canceled_job_leaves_nothing_running,
         interrupting_a_run_cancels_its_job,
@@ -30,21 +30,21 @@ fn on_one_cluster() {
         a_run_prints_a_chunk_as_soon_as_it_has_ended,
         errors_of_jobs_are_json_if_asked_for,
         commands::arguments_reach_the_program_as_they_were_typed,
-        commands::a_text_in_the_arguments_is_replaced_if_asked_for,
+        commands::a_placeholder_in_the_arguments_is_replaced_on_request,
         commands::standard_input_is_passed_on_request_and_noted_if_unread,
         commands::a_pattern_is_expanded_if_quoted_and_explained_if_not,
         commands::a_command_that_cannot_work_is_refused_with_its_cause,
-        commands::streams_go_to_files_of_the_machine_if_asked_for,
+        commands::stdout_and_stderr_can_be_redirected_to_files_on_the_worker,
         commands::the_sandbox_of_nodes_and_chunks_is_shown,
         dependencies::a_job_starts_when_its_dependencies_have_ended,
         dependencies::a_job_that_can_never_start_is_aborted_with_the_cause,
         dependencies::a_held_job_starts_when_it_is_released,
-        dependencies::a_job_begins_later_if_asked_for,
+        dependencies::a_job_waits_for_its_begin_time,
         dependencies::failures_are_explained_by_their_cause,
         dependencies::failed_chunks_run_again_with_their_numbers_and_lines,
         dependencies::some_chunks_of_a_job_are_canceled,
-        graphs::jobs_of_a_file_follow_each_other_and_use_their_results,
-        graphs::a_wrong_file_submits_nothing,
+        graphs::jobs_of_a_graph_run_in_dependency_order_and_pass_on_results,
+        graphs::an_invalid_graph_file_submits_nothing,
         graphs::a_canceled_graph_starts_nothing,
         graphs::a_job_waits_for_the_one_that_makes_its_inputs,
         graphs::a_resubmitted_job_reruns_its_aborted_dependents,
@@ -131,7 +131,7 @@ fn every_chunk_of_a_job_without_a_program_is_recorded(dev: &Dev) {
     dev.zg(&["submit"]).expect_error(2, &["COMMAND"]);
 }
 
-fn names_with_spaces_newlines_and_other_scripts_reach_the_program_unchanged(dev: &Dev) {
+fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged(dev: &Dev) {
     let name = "häuser und\nwege";
     dev.write(name, "content\n");
     let script = r#"cat "$ZG_INPUT_DIR/$1" "$ZG_INPUT_DIR/dir/$1"; printf '%s|' "$@" "$K"
@@ -141,7 +141,7 @@ fn names_with_spaces_newlines_and_other_scripts_reach_the_program_unchanged(dev:
     let tail = ["--", "sh", "-c", script, "sh", name, "a  b", ""];
     let said = dev.zg(&[&["run"], &arguments[..], &tail].concat()).expect_success();
     assert_eq!(said.text(), format!("content\ncontent\n{name}|a  b||v w\nü|"));
-    assert!(said.stderr.contains("stored häuser und\u{fffd}wege (8 B) as "), "no name ends a line: {said:?}");
+    assert!(said.stderr.contains("stored häuser und\u{fffd}wege (8 B) as "), "newlines in names are masked: {said:?}");
     dev.zg(&["submit", "--input", "no\n\x1b(2J", "--", "true"])
         .expect_error(3, &["no file no\u{fffd}\u{fffd}(2J. See"]);
 
@@ -193,7 +193,7 @@ fn lines_and_standard_input_reach_the_chunks(dev: &Dev) {
     assert_eq!(said.text(), format!("0:one:{input}1:two words:{input}2::{input}3:four:{input}"));
 }
 
-fn a_failure_is_retried_as_the_flags_say(dev: &Dev) {
+fn a_failure_is_retried_according_to_the_retry_flags(dev: &Dev) {
     let script = "[ $ZG_ATTEMPT = 3 ]";
     let job = dev.submit(&["--retries", "2", "--retry-on", "exit=1", "--", "sh", "-c", script]);
     dev.expect_finished(&job);
@@ -240,7 +240,7 @@ fn interrupting_a_run_cancels_its_job(dev: &Dev) {
 }
 
 fn interrupting_a_run_whose_job_has_ended_cancels_nothing(dev: &Dev) {
-    // More than a pipe and a block hold: `zg` is still printing when the signal comes.
+    // The output is larger than a pipe buffer and a block, so `zg` is still printing when the signal arrives.
     let mut command = dev.command(&["run", "--", "head", "-c", "16777216", "/dev/zero"]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
     let mut printed = child.stdout.take().expect("piped");

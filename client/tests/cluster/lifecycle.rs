@@ -10,7 +10,7 @@ use crate::dev::{Dev, run, short_folder, until, wait_for, zg};
 use crate::processes::{Mark, mounts_of, processes_of, signal};
 
 #[test]
-fn a_stopped_cluster_leaves_nothing_and_resumes_and_a_killed_one_leaves_nothing_either() {
+fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() {
     let dev = Dev::start(1);
     let (dir, mark) = (dev.cluster.clone(), Mark::new());
     dev.write("kept", "kept");
@@ -36,7 +36,7 @@ fn a_stopped_cluster_leaves_nothing_and_resumes_and_a_killed_one_leaves_nothing_
     let mut told = String::new();
     BufReader::new(run.stderr.take().expect("piped")).read_line(&mut told).expect("text");
     assert!(told.contains("waiting for a master at tcp://") && told.contains("zg job info 3"), "{told}");
-    assert!(clock.now().since(killed_at) < wire::Duration::from_secs(5), "a command that waits says so soon");
+    assert!(clock.now().since(killed_at) < wire::Duration::from_secs(5), "a waiting command reports the wait promptly");
     run.kill().expect("it runs");
     run.wait().expect("it is ours");
     dev.wait_until("no process is left", || processes_of(&dir).is_empty());

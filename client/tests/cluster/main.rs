@@ -1,8 +1,8 @@
-//! Clusters of real processes, driven through `zg` as a person does it.
+//! Tests with clusters of real processes, driven through `zg` as a user would drive them.
 //!
-//! Cases that leave a cluster as they found it share one: each `on_one_cluster` starts a cluster and runs its cases one
-//! after the other (`dev::run_cases`). Guarantees that the simulator (`sim/tests`) or the tests of a single role show
-//! are not repeated here: these tests are about sockets, mounts, disks, signals, and the texts that people read.
+//! Cases that do not disturb each other share a cluster: each `on_one_cluster` starts a cluster and runs its cases one
+//! after the other (`dev::run_cases`). The cases do not repeat the checks of the simulator (`sim/tests`) or of the
+//! tests of a single role. They cover sockets, mounts, disks, signals, and the texts that people read.
 
 mod abuse;
 mod access;

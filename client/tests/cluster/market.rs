@@ -1,4 +1,4 @@
-//! The market, with a command line for each side.
+//! The market, used from the command line by buyers and sellers.
 
 use client::{Cluster, Connection};
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::dev::{Dev, cases, run_cases, until};
 
 const ENDPOINT: &str = "tcp://10.0.0.5:7021";
-/// The accounts that offer the time of a worker each, for 3 units a block.
+/// Each of these accounts offers the time of one worker, for 3 units (0.0003 ZIG) per block.
 const SELLERS: [&str; 3] = ["bob", "carol", "dave"];
 
 #[test]
@@ -16,7 +16,7 @@ fn on_a_cluster_with_a_market() {
     let cases = cases![
         bought_workers_run_the_job_and_are_paid_for_it,
         anybody_can_verify_the_history_and_see_who_earned_what,
-        the_others_decide_and_are_paid_when_a_bought_worker_is_gone,
+        the_remaining_workers_decide_and_are_paid_when_a_bought_worker_is_gone,
         a_worker_that_lies_is_not_paid_and_loses_its_deposit,
         the_majority_of_three_copies_decides_and_the_differing_copy_is_kept,
         a_waiting_worker_exchanges_endpoints_with_its_buyer,
@@ -25,9 +25,9 @@ fn on_a_cluster_with_a_market() {
     run_cases(dev, cases);
 }
 
-/// Gives alice money, and lets the others offer time.
+/// Gives alice money, and registers the sellers on the market.
 fn open_market(dev: &Dev) {
-    // The masters begin the ledger by themselves, but only after one leads.
+    // The masters initialize the ledger automatically, but only once they have a leader, so retry until then.
     let opens = |name| until(|| (dev.zg(&["account", "new", name]).code == Some(0)).then_some(()));
     assert!(opens("alice").is_some(), "{}", dev.logs());
     dev.json(&["account", "issue", "alice", "10.0000 ZIG"]);
@@ -39,7 +39,7 @@ fn open_market(dev: &Dev) {
     }
 }
 
-/// Units that an account has.
+/// Returns the balance of an account in units of 0.0001 ZIG.
 fn units(dev: &Dev, account: &str) -> i64 {
     let balances = dev.json(&["account", "balances", account]);
     let balance = balances["balances"][0]["balance"].as_str().expect("a balance");
@@ -52,7 +52,7 @@ fn uuid_of(dev: &Dev, node: &str) -> String {
     node["id"].as_str().expect("an id").to_owned()
 }
 
-/// Buys time of some sellers, runs a command on it, and returns the settled agreement.
+/// Buys time from the given sellers, runs a command on it, and returns the settled agreement.
 fn buy_and_run(dev: &Dev, sellers: &[&str], array: &str, program: &str) -> Value {
     let (workers, count) = (sellers.join(","), sellers.len().to_string());
     let bought =
@@ -89,7 +89,7 @@ pub fn bought_workers_run_the_job_and_are_paid_for_it(dev: &Dev) {
     assert_eq!(others["chunks"].as_array().expect("a list").len(), 30);
 }
 
-/// It does not need the earlier cases, but has more to check after them.
+/// This case works alone, but has more history to verify if it runs after the others.
 pub fn anybody_can_verify_the_history_and_see_who_earned_what(dev: &Dev) {
     buy_and_run(dev, &["bob", "carol"], "1-3", "true");
     let verified = dev.json(&["ledger", "audit"])["audit"].clone();
@@ -104,7 +104,7 @@ pub fn anybody_can_verify_the_history_and_see_who_earned_what(dev: &Dev) {
     assert_eq!(earnings[0]["sum"], format!("{sum:.4} ZIG"));
 }
 
-pub fn the_others_decide_and_are_paid_when_a_bought_worker_is_gone(dev: &Dev) {
+pub fn the_remaining_workers_decide_and_are_paid_when_a_bought_worker_is_gone(dev: &Dev) {
     let before = SELLERS.map(|seller| units(dev, seller));
     dev.signal("worker3", libc::SIGSTOP);
     let agreement = buy_and_run(dev, &SELLERS, "1-3", "echo $ZG_CHUNK");
@@ -135,7 +135,7 @@ pub fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept(dev: 
     let job = dev.json(&["submit", "--redundancy", "3", "--array", "1-8", "--wait", "--", "sh", "-c", &lie]);
     let number = job["job"]["number"].as_u64().expect("a number");
     assert_eq!(dev.zg(&["job", "logs", "last"]).text(), "5\n".repeat(8));
-    // worker4 may have run chunks of the same copy, so not all of them need to differ.
+    // worker4 may have run some chunks of the same copy as the lying worker1, so not every chunk has to differ.
     let copies = dev.json(&["job", "list", "--all"])["jobs"].clone();
     let copies = copies.as_array().expect("a list").iter().filter(|job| job["number"].as_u64() > Some(number));
     let differing: Vec<String> = copies.map(|copy| copy["number"].to_string()).collect();
@@ -145,7 +145,7 @@ pub fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept(dev: 
         .expect_error(2, &["5 different owners", "the maximum here is 4"]);
 }
 
-/// The senders of the letters to an account.
+/// Returns the senders of the letters in an account's mailbox.
 fn writers(connection: &mut Connection, account: &str) -> Vec<Value> {
     let account = connection.view(&format!("accounts/{account}")).expect("it is there").body;
     let key = account["pubkey"].as_str().expect("it has a key");

@@ -13,7 +13,7 @@ fn expect_runs(dev: &Dev) {
     dev.expect_finished(&job);
 }
 
-/// The node that has joined with its files in `dir`.
+/// Returns the id of the node that keeps its files in `dir`, or `None` if it has not joined yet.
 fn node_in(dir: &Path) -> Option<String> {
     let settings = fs::read_to_string(dir.join("settings.toml")).ok()?;
     settings.lines().find_map(|line| Some(line.strip_prefix("node = \"")?.strip_suffix('"')?.to_owned()))
@@ -44,7 +44,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_directory() {
             masters().iter().any(|node| node["id"] == *id && is_member(node))
         });
         expect_runs(&dev);
-        // A leader hands over before it is removed.
+        // If this master is the leader, it hands over the leadership before it is removed.
         dev.zg(&["node", "remove-master", &format!("master{n}")]).expect_success();
         expect_runs(&dev);
     }
@@ -62,11 +62,11 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_directory() {
 }
 
 #[test]
-fn a_cluster_grows_from_one_master_by_one_command_for_each_process() {
+fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let folder = short_folder();
     let dir = folder.path().join("c");
     let zg = |arguments: &[&str]| run(zg(arguments).current_dir(folder.path()));
-    // Masters bind host names on all addresses.
+    // A master that is given a host name listens on all addresses.
     let first = address("m1").replace("127.0.0.1", "localhost");
     let said = zg(&["cluster", "init", "c", "--master", &first]).expect_success().text();
     assert!(said.contains("zg-master m1.toml"), "{said}");
@@ -104,7 +104,7 @@ fn a_cluster_grows_from_one_master_by_one_command_for_each_process() {
     let events = zg(&["events"]).text();
     assert!(events.contains("invite 1 nodes with role storage"), "{events}");
 
-    // A worker that ends without work is no longer listed, and comes back without its invitation.
+    // A worker that exits while idle is listed neither as up nor as lost. It can restart without its invitation.
     let worker = processes.pop().expect("it was started last");
     let data = folder.path().join("worker");
     let id = node_in(&data).expect("it has joined");

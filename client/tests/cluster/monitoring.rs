@@ -1,4 +1,4 @@
-//! Numbers for monitoring, as every process serves them.
+//! The metrics that every process serves, and the alert rules that use them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::dev::{Dev, until};
 
-/// The samples that a process serves in the format of OpenMetrics.
+/// Fetches the OpenMetrics samples that a process serves.
 fn scrape(address: &str) -> BTreeMap<String, f64> {
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").expect("sent");
@@ -33,7 +33,7 @@ pub fn every_role_serves_metrics_at_its_listed_address(dev: &Dev) {
     dev.wait(&job);
     let list = fs::read(dev.cluster.join("metrics.json")).expect("it is there");
     let list: Value = serde_json::from_slice(&list).expect("it is JSON");
-    // Waits until each sample has at least this value. Numbers are a second old at most.
+    // Waits until each sample has at least the given value. Metrics may lag by up to a second.
     let expect = |node: &str, wanted: &[(&str, f64)]| {
         let target = list.as_array().expect("a list").iter().find(|target| target["labels"]["node"] == node);
         let address = target.expect("it is listed")["targets"][0].as_str().expect("an address");
@@ -65,7 +65,7 @@ pub fn every_role_serves_metrics_at_its_listed_address(dev: &Dev) {
     expect("storage1", &[("ziggurat_storage_file_bytes", 5000.0), (received, 5000.0)]);
 }
 
-/// The alert rules, as operators get them.
+/// The alert rules that are shipped to operators.
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../doc/alerts.yml");
 
 #[test]

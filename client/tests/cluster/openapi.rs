@@ -1,4 +1,4 @@
-//! Checks responses against the OpenAPI document. Unlike a validator of JSON Schema, this also refuses fields that the
+//! Checks responses against the OpenAPI document. Unlike a JSON Schema validator, this also refuses fields that the
 //! document does not describe.
 
 use std::sync::OnceLock;
@@ -55,7 +55,7 @@ fn check(document: &Value, schema: &Value, value: &Value) -> Result<(), String> 
     }
 }
 
-/// Reads all lists, and the lists of each account. Run it after other cases, which fill them.
+/// Reads all lists, and the lists of each account. Run it after other cases, so that the lists are not empty.
 pub fn all_lists_match_the_openapi_document(dev: &Dev) {
     let http = Http::of(dev);
     let accounts = http.get("/api/v1/accounts").json();
@@ -75,7 +75,8 @@ pub fn all_lists_match_the_openapi_document(dev: &Dev) {
 }
 
 pub fn every_option_of_a_job_is_a_field_of_its_request(dev: &Dev) {
-    // `each_line` is `entries`. `agreement` takes a signed command. The others concern the client's own machine.
+    // These options have no field of the same name: `each_line` is called `entries`, `agreement` needs a signed
+    // command, and the others only affect the client's own machine.
     let others = "each_line agreement file wait follow get label ignore_failures cluster json quiet color help";
     let document = Http::of(dev).get("/openapi.json").json();
     let help = dev.zg(&["submit", "-h"]).text();

@@ -5,8 +5,8 @@ every error in the browser's console.
 
 usage: page.py URL TOKEN IMAGE FOLDER GATEWAY
 
-IMAGE is the archive of a container image, or empty where no containers run. The browser keeps what it needs in FOLDER.
-GATEWAY is a process that may die. The variable ZG contains the path of zg, which submits the graph `map.toml`.
+IMAGE is the archive of a container image, or empty where no containers run. FOLDER holds the browser's profile.
+GATEWAY is the gateway's pid; the last step kills it. The variable ZG holds the path of zg, for submitting jobs.
 """
 
 import os
@@ -61,7 +61,7 @@ class Person:
     def __init__(self, folder):
         options = ChromeOptions()
         options.binary_location = "/usr/bin/chromium"
-        # Chromium's sandbox refuses root.
+        # Chromium's sandbox does not work as root.
         sandbox = ["no-sandbox"] if os.geteuid() == 0 else []
         for flag in [*FLAGS, *sandbox, f"user-data-dir={folder}"]:
             options.add_argument(f"--{flag}")
@@ -97,7 +97,7 @@ class Person:
             field.send_keys(text)
 
     def sees(self, *texts):
-        """Waits for all of them at once."""
+        """Waits until the page shows all of these texts at the same time."""
         self.until(" and ".join(texts), lambda: all(text in self.text() for text in texts))
 
     def rows(self, table):

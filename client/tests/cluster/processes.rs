@@ -21,12 +21,13 @@ impl Mark {
         Mark(format!("ZG_TEST_MARK={}", NodeId::random()))
     }
 
-    /// For `--env`.
+    /// Returns `NAME=VALUE`, to be passed to `--env`.
     pub fn variable(&self) -> &str {
         &self.0
     }
 
-    /// The processes that have the variable. `zg` itself has it in its arguments only.
+    /// Lists the processes with the variable in their environment. `zg` is not among them: it only has it as an
+    /// argument.
     pub fn processes(&self) -> Vec<libc::pid_t> {
         // A process that exits during the check does not count.
         let has_it = |pid: &libc::pid_t| {
@@ -81,7 +82,7 @@ pub fn mounts_of(cluster: &Path) -> Vec<String> {
     mounts.lines().filter(|line| nodes.iter().any(|node| line.contains(node))).map(str::to_owned).collect()
 }
 
-/// A program of a cluster that a test starts itself. Dropping it kills the process.
+/// A cluster process that a test starts directly, without `zg dev`. Dropping it kills the process.
 pub struct Process(Child);
 
 impl Process {
@@ -127,13 +128,13 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both fail only when it has ended already.
+        // Both calls fail only if the process has already ended.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// `NAME=HOST:PORT` on this machine, where that port and the next are free now.
+/// Returns `NAME=127.0.0.1:PORT`, where both PORT and PORT + 1 are currently free.
 pub fn address(name: &str) -> String {
     let free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port));
     let port = until(|| {

@@ -9,11 +9,11 @@ use serde_json::{Value, json};
 use crate::containers::{an_image, can_run_containers};
 use crate::dev::{Dev, run, until};
 
-/// Serves the volume, and counts in it how often the container has started.
+/// Appends a line to a file on the volume at every start of the container, then serves the volume over HTTP.
 const SERVER: &str = "sh /serve";
 const SCRIPT: &str = "echo start >> /data/starts; exec busybox httpd -f -h /data -p $PORT";
 
-/// The content of a page of the container, if it answers.
+/// Fetches a page from the container's web server. Returns `None` if the server does not answer.
 fn page(path: &str) -> Option<String> {
     let mut connection = TcpStream::connect("127.0.0.1:31000").ok()?;
     write!(connection, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
@@ -26,12 +26,12 @@ fn next_action(dev: &Dev) -> Value {
     dev.json(&["reservation", "info", "1"])["reservation"]["next_action"].clone()
 }
 
-/// One after the other: the first containers of both clusters have the same port.
+/// The two cases cannot run in parallel, because each cluster gives its first container the same port.
 #[test]
 fn on_two_clusters() {
     if can_run_containers() {
         a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_reservation();
-        the_story_of_the_research_grid_adds_up();
+        the_research_grid_example_passes_its_checks();
     }
 }
 
@@ -72,7 +72,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     let starts = |count: usize| until(|| (page("/starts")? == "start\n".repeat(count)).then_some(()));
     assert!(starts(1).is_some(), "{}\n{}", dev.json(&["reservation", "info", "1"]), dev.logs());
 
-    // Its resources are its own: other jobs do not fit beside it, though nothing else runs.
+    // The container's resources are reserved, so a job that needs all CPUs has to wait, even across a restart.
     let cpus = dev.node("worker1")["cpus"].as_f64().expect("a number").to_string();
     let large = dev.submit(&["--cpus", &cpus, "--", "true"]);
     dev.restart(&["worker1"]);
@@ -100,8 +100,8 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     assert_eq!(units("carol") + units("farmer"), 100_000);
 }
 
-/// The story in `examples/research-grid` has its own checks: what the jobs find, and that no money is lost.
-fn the_story_of_the_research_grid_adds_up() {
+/// Runs `examples/research-grid`, which itself checks the results of its jobs and that no money is lost.
+fn the_research_grid_example_passes_its_checks() {
     let dev = Dev::start_with(3, &["--phase", "3"]);
     assert!(until(|| (dev.zg(&["ledger", "show"]).code == Some(0)).then_some(())).is_some(), "{}", dev.logs());
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/research-grid/run.sh");

@@ -16,16 +16,16 @@ fn on_one_cluster() {
         results_are_inputs_without_being_copied,
         names_modes_times_and_holes_are_kept,
         everything_that_a_canceled_chunk_wrote_can_be_read,
-        files_beside_a_missing_output_can_be_read,
-        a_link_to_an_output_becomes_the_file,
-        files_of_both_directories_are_kept,
+        other_files_can_be_read_if_a_declared_output_is_missing,
+        an_output_that_is_a_link_resolves_to_its_target,
+        files_of_the_working_and_output_directories_are_kept,
         links_are_followed_inside_the_results,
-        a_chunk_gets_the_result_of_the_same_chunk,
+        a_chunk_can_read_the_same_numbered_chunk_of_another_job,
         results_with_holes_are_inputs_too,
         a_job_without_files_is_not_an_error,
         a_path_that_is_too_long_hides_no_other_file,
         the_next_attempt_finds_the_files_of_the_previous_one,
-        a_running_program_is_saved,
+        the_outputs_of_a_running_program_are_saved,
         files_of_a_run_on_a_killed_worker_can_be_read,
         a_failed_chunk_keeps_only_the_requested_outputs,
         results_of_a_large_array_are_listed_on_first_access,
@@ -55,7 +55,7 @@ fn the_results_of_an_array_are_a_directory(dev: &Dev) {
     assert_eq!(dev.zg(&["job", "cat", "last/*/part.txt"]).expect_success().text(), joined);
     assert_eq!(dev.zg(&["job", "cat", "last.7/part.txt"]).expect_success().text(), "part 7\n");
 
-    // The second time, nothing is missing.
+    // Fetching a second time succeeds too, although all files already exist.
     for _ in 0..2 {
         dev.zg(&["job", "get", "last"]).expect_success();
         let read = |name: &str| fs::read_to_string(dev.folder().join("parts").join(name)).expect("it is there");
@@ -129,7 +129,7 @@ fn everything_that_a_canceled_chunk_wrote_can_be_read(dev: &Dev) {
     dev.zg(&["run", "--input", "job:last", "--", "true"]).expect_error(2, &["1 canceled chunk"]);
 }
 
-fn files_beside_a_missing_output_can_be_read(dev: &Dev) {
+fn other_files_can_be_read_if_a_declared_output_is_missing(dev: &Dev) {
     let made = ["run", "--output", "x.bam", "--output", "x.bai", "--", "sh", "-c", "echo data > x.bam"];
     assert_ne!(dev.zg(&made).code, Some(0));
     dev.wait_until("its files are stored", || dev.zg(&["job", "cat", "last/x.bam"]).text() == "data\n");
@@ -141,7 +141,7 @@ fn files_beside_a_missing_output_can_be_read(dev: &Dev) {
     });
 }
 
-fn files_of_both_directories_are_kept(dev: &Dev) {
+fn files_of_the_working_and_output_directories_are_kept(dev: &Dev) {
     let script = "mkdir res $ZG_OUTPUT_DIR/res; echo table > res/t; echo log > $ZG_OUTPUT_DIR/res/log; echo 1 > same
         echo 2 > $ZG_OUTPUT_DIR/same; mkdir D; echo d > D/f; ln -s $PWD/D $ZG_OUTPUT_DIR/link; echo e > $(printf 'M\\374')";
     for sandbox in [&["--host-tmp"][..], &["--no-sandbox"]] {
@@ -167,7 +167,7 @@ fn links_are_followed_inside_the_results(dev: &Dev) {
     assert_eq!(run("/3:three", "cat three/latest") + &run("", "cat job-*/1/latest"), "3\n1\n");
 }
 
-fn a_chunk_gets_the_result_of_the_same_chunk(dev: &Dev) {
+fn a_chunk_can_read_the_same_numbered_chunk_of_another_job(dev: &Dev) {
     dev.zg(&["run", "--array", "1-3", "--", "sh", "-c", "echo $ZG_CHUNK > part"]).expect_success();
     let next = ["run", "--array", "1-3", "-I", "N", "--input", "job:last.N/part:cN", "--", "cat", "cN"];
     dev.zg(&next).expect_success();
@@ -197,7 +197,7 @@ for i in range(45): name = '%0100d' % i; os.mkdir(name); os.chdir(name)";
 }
 
 fn the_next_attempt_finds_the_files_of_the_previous_one(dev: &Dev) {
-    // Each attempt is stopped after a second, and saves its state. The second saves nothing.
+    // Each attempt is stopped after a second, and saves its state. Only attempt 2 saves no state.
     let script = "n=$(cat $ZG_PREVIOUS_DIR/state || echo 0); cat $ZG_PREVIOUS_DIR/deep/er; ls $ZG_PREVIOUS_DIR >&2
         test $ZG_ATTEMPT -gt 1 && touch $ZG_PREVIOUS_DIR/x && exit 9
         trap 'test $ZG_ATTEMPT = 2 || echo $((n + 1)) > $ZG_OUTPUT_DIR/state; exit 1' TERM
@@ -210,7 +210,7 @@ fn the_next_attempt_finds_the_files_of_the_previous_one(dev: &Dev) {
     assert_eq!(dev.list(&["chunk", "list", "last"], "chunks")[0]["attempt"], 4);
 }
 
-fn a_link_to_an_output_becomes_the_file(dev: &Dev) {
+fn an_output_that_is_a_link_resolves_to_its_target(dev: &Dev) {
     dev.zg(&["run", "--", "sh", "-c", "echo w > real; ln -s real link; ln -s /etc/passwd away"]).expect_success();
     let ran = dev.zg(&["run", "--input", "job:last:.", "--", "cat", "link"]).expect_success();
     assert!(ran.text() == "w\n" && ran.stderr.contains("'away' is left out"), "{}", ran.stderr);
@@ -220,7 +220,7 @@ fn a_link_to_an_output_becomes_the_file(dev: &Dev) {
     assert_eq!(dev.zg(&["job", "cat", "last/model.bin"]).expect_success().text(), "w\n");
 }
 
-fn a_running_program_is_saved(dev: &Dev) {
+fn the_outputs_of_a_running_program_are_saved(dev: &Dev) {
     let script =
         "echo started; cd $ZG_OUTPUT_DIR; echo 1 > state; sleep 2; echo 2 > state; ln -s state last; sleep 1000";
     dev.submit(&["--save-every", "500ms", "--", "sh", "-c", script]);
@@ -234,7 +234,7 @@ fn files_of_a_run_on_a_killed_worker_can_be_read(dev: &Dev) {
         "test $ZG_ATTEMPT = 2 && exit; echo log; echo data > result; echo out > $ZG_OUTPUT_DIR/out; sleep 1000";
     let job = dev.submit(&["--", "sh", "-c", script]);
     dev.wait_until("the chunk writes", || dev.zg(&["job", "logs", &job]).text() == "log\n");
-    // Once a second, workers record their runs in files that begin with 1.
+    // Once a second, a worker records each run in the slot's file `run`. A first byte of 1 marks a valid record.
     let slots = || fs::read_dir(dev.cluster.join("worker1/slot")).expect("it reads").flatten();
     let is_noted = || slots().any(|slot| fs::read(slot.path().join("run")).is_ok_and(|run| run.first() == Some(&1)));
     dev.wait_until("the worker has recorded the run", is_noted);

@@ -3,11 +3,11 @@
 use crate::dev::Dev;
 
 const CHUNKS: usize = 120;
-/// Two whole segments, and the rest.
+/// Chunks per segment (a file of archived records). This gives two full segments and a partial one.
 const SEGMENT_CHUNKS: usize = 50;
 const SEGMENTS: usize = 3;
 
-/// All that commands print about the chunks of a job.
+/// Returns the output of the commands that show the chunks of a job.
 fn answers(dev: &Dev, job: &str) -> Vec<String> {
     let chunk = |selector: &str| format!("{job}.{selector}");
     let (one, some) = (chunk("7"), chunk("[45-55,101]"));

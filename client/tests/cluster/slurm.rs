@@ -1,4 +1,4 @@
-//! Slurm's commands. `client/tests/tools` has the tools that call them.
+//! Slurm's commands. Third-party tools that call them are tested in `client/tests/tools`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,7 @@ fn on_a_cluster_with_slurm_commands() {
     dev.zg(&["slurm", "bin"]).expect_success();
     let cases = cases![
         a_script_runs_where_it_was_submitted,
-        elements_have_ids_that_other_commands_take,
+        array_elements_have_ids_that_other_commands_accept,
         a_requeued_element_starts_again_under_its_id,
         a_signal_precedes_the_time_limit,
         nextflow_can_parse_the_output_of_its_calls,
@@ -62,10 +62,10 @@ fn a_script_runs_where_it_was_submitted(dev: &Dev) {
     assert_eq!(said.text(), format!("{number}|count|FAILED|3:0|00:10:00\n"));
     let said = slurm(dev, &format!("sacct -n -P -o JobID,State -j {number}"));
     assert_eq!(said.text(), format!("{number}|FAILED\n{number}.batch|FAILED\n"));
-    assert_eq!(slurm(dev, "srun -n 2 echo hi").text(), "hi\nhi\n", "outside a job, it is one");
+    assert_eq!(slurm(dev, "srun -n 2 echo hi").text(), "hi\nhi\n", "outside a job, srun submits one");
 }
 
-fn elements_have_ids_that_other_commands_take(dev: &Dev) {
+fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {
     fs::create_dir(dev.folder().join("out")).expect("made");
     let job = slurm(dev, "sbatch --parsable --array 1-3 -o out/%A-%2a job.sh 0").expect_success().text();
     let job = job.trim();

@@ -56,11 +56,11 @@ pub fn a_killed_put_or_get_resumes_where_it_was(dev: &Dev) {
     cut(dev, &get, |_| part.metadata().is_ok_and(|metadata| metadata.len() > CUT_AFTER));
     let begun = inode(&part);
     let got = dev.folder().join("huge2");
-    assert!(!got.exists(), "a name appears only with all its bytes");
+    assert!(!got.exists(), "the file appears only once it is complete");
     dev.zg(&get).expect_success();
     assert!(fs::read(&got).expect("it is there") == content);
     assert_eq!(inode(&got), begun, "the download that was cut off is finished");
-    // Other bytes in the place of the partial download are replaced.
+    // A partial download with wrong content is replaced.
     fs::write(&part, &content[1..]).expect("written");
     dev.zg(&get).expect_success();
     assert!(fs::read(&got).expect("it is there") == content && !part.exists());

@@ -1,4 +1,4 @@
-//! Directories: stored, read by jobs and by programs that know nothing of clusters, and restored as they were.
+//! Directories are stored, read by ordinary programs in jobs, and restored unchanged.
 
 use std::fmt::Write;
 use std::fs::{self, Permissions};
@@ -8,7 +8,7 @@ use std::process::Command;
 
 use crate::dev::Dev;
 
-/// Makes a directory with one of everything that a stored tree can have, all of it modified long ago.
+/// Creates a directory with every kind of entry that a stored tree supports, all with an old modification time.
 fn make(root: &Path) {
     fs::create_dir_all(root.join("sub/empty")).expect("made");
     fs::write(root.join("häuser und\n'wege'"), "names\n").expect("written");
@@ -26,7 +26,7 @@ fn make(root: &Path) {
     assert!(touch.status().expect("find starts").success());
 }
 
-/// Every path with the attributes that a stored tree keeps.
+/// Lists every path below `root`, with the attributes that a stored tree keeps.
 fn look(root: &Path) -> Vec<String> {
     let mut seen = Vec::new();
     let mut waiting = vec![root.to_owned()];
@@ -57,7 +57,7 @@ pub fn a_stored_directory_is_restored_unchanged_and_jobs_read_it(dev: &Dev) {
     let tree = put["file"]["id"].as_str().expect("an id").to_owned();
     assert_eq!(put["file"]["tree"]["files"], 54);
     assert_eq!(put["file"]["tree"]["stored_files"], 2, "one pack and one large file");
-    assert_eq!(dev.json(&["file", "put", "data set"]), put, "the same again is the same tree");
+    assert_eq!(dev.json(&["file", "put", "data set"]), put, "storing it again gives the same tree");
     let stat = dev.json(&["file", "stat", &tree]);
     assert_eq!((&stat["file"]["class"], &stat["file"]["tree"]), (&"tree".into(), &put["file"]["tree"]));
 
@@ -65,7 +65,7 @@ pub fn a_stored_directory_is_restored_unchanged_and_jobs_read_it(dev: &Dev) {
     assert_eq!(look(&dev.folder().join("got")), look(&source));
     dev.zg(&["file", "get", &tree, "got"]).expect_error(2, &["got already exists"]);
 
-    // By the path, and by the address of what is stored.
+    // Pass the directory once by its local path and once by the id of the stored tree.
     let script =
         "cd \"$ZG_INPUT_DIR/$1\" && pwd | grep -q '/d$' && sub/run here && cat sub/link sub/49 && stat -c %Y sub/49
         && cat 'häuser und\n'\\''wege'\\''' && find . | wc -l && ! touch new 2>/dev/null || test -w /";

@@ -22,7 +22,7 @@ fn on_one_cluster() {
         programs_run_as_the_unix_user_of_their_owner,
         containers_run_as_the_unix_user_of_their_owner,
         a_shared_job_can_be_read_but_not_changed,
-        a_worker_of_a_person_runs_only_their_jobs,
+        a_personal_worker_runs_only_the_jobs_of_its_owner,
         a_token_has_the_rights_of_its_account,
         a_removed_person_has_no_access,
     ];
@@ -40,7 +40,7 @@ fn containers_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     let own = zg(dev, "ann", &["run", "--", "id", "-u"]).text();
     assert_eq!(said("ann"), format!("{own}data\n/tmp\n"));
     assert_ne!(said("bob"), said("ann"));
-    // Operators get the user that the image names.
+    // An operator's job runs as the user that the image specifies.
     let run = ["run", "--image", "web.tar", "--", "id", "-u"];
     assert_eq!(dev.zg(&run).expect_success().text(), "1234\n");
 }
@@ -130,7 +130,7 @@ fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
     }
     zg(dev, "bob", &["file", "rm", &file]).expect_error(3, &[]);
     zg(dev, "bob", &["run", "--input", &file, "--", "true"]).expect_error(3, &[]);
-    // A person with the same content can store it too.
+    // Another user who has the same content can store it too, and then has access.
     assert_eq!(zg(dev, "bob", &["--quiet", "file", "put", "secret"]).text().trim(), file);
     assert_eq!(zg(dev, "bob", &["file", "cat", &file]).expect_success().text(), "42");
     zg(dev, "ann", &["file", "rm", &file]).expect_success();
@@ -159,7 +159,7 @@ fn a_shared_job_can_be_read_but_not_changed(dev: &Dev) {
     assert!(zg(dev, "bob", &["events"]).text().contains("only ann may change it"));
 }
 
-fn a_worker_of_a_person_runs_only_their_jobs(dev: &Dev) {
+fn a_personal_worker_runs_only_the_jobs_of_its_owner(dev: &Dev) {
     zg(dev, "bob", &["invite", "storage"]).expect_error(1, &["ask an operator"]);
     zg(dev, "bob", &["invite", "worker"]).expect_success();
     let (invitation, dir) = (dev.folder().join("worker.invitation"), dev.folder().join("w"));
@@ -198,7 +198,7 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     zg(dev, "ann", &["user", "set-unix-user", "ann", "nobody:65534"]).expect_error(1, &["ask an operator"]);
     dev.zg(&["user", "set-unix-user", "ann", "root:0"]).expect_error(2, &["belong to the system"]);
     dev.zg(&["user", "set-unix-user", "ann", "nobody:65534"]).expect_success();
-    // Until the directory is theirs, they cannot write there, or to another one with --stdout.
+    // Until ann's Unix user owns the directory, her jobs cannot write to it, either directly or with --stdout.
     assert_ne!(zg(dev, "ann", &write).code, Some(0));
     let said = zg(dev, "ann", &["run", "--stdout", &format!("{home}/log"), "--", "true"]);
     assert!(said.code == Some(126) && said.stderr.contains("Permission denied"), "{said:?}");

@@ -1,6 +1,8 @@
 """Runs our Python packages, and unmodified tools from PyPI, on a cluster of three workers.
 
-usage: run.py DIRECTORY, which has the programs of the cluster. Needs root: the tools run as the user `nobody`. The variable
+usage: run.py DIRECTORY
+
+DIRECTORY contains the `zg*` executables. Needs root, because the tools run as the user `nobody`. The variable
 CASE selects the cases whose names contain its value.
 """
 
@@ -15,7 +17,7 @@ from pathlib import Path
 
 from cases import CASES
 
-# Seconds.
+# Time limit of one case, in seconds.
 TIME_MAX = 120
 USER, USER_ID = "nobody", 65534
 

@@ -77,7 +77,7 @@ impl Builder {
         supply
     }
 
-    /// The file is open and has its outline but no blocks, and the window has its maximum size.
+    /// Builds a supply whose file is open and has its outline but no blocks. The request window has its maximum size.
     pub fn ready(self) -> SupplyTest {
         let warm = self.settings.blocks_in_flight_max as u64;
         let blocks = vec![BlockState::Absent; content::blocks(self.length) as usize];
@@ -95,9 +95,9 @@ pub struct SupplyTest {
     wanted: Wanted,
     length: u64,
     is_opened: bool,
-    /// The last task with each text.
+    /// The id of the latest task, by its description, such as `fill 2`.
     works: BTreeMap<String, SupplyTaskId>,
-    /// The last request to each holder for each part.
+    /// The number of the latest request, by holder and requested part.
     requests: BTreeMap<(PeerId, String), u64>,
 }
 
@@ -324,7 +324,7 @@ impl SupplyTest {
             .count()
     }
 
-    /// Uses another file from now on.
+    /// Switches to another file for all following calls.
     pub fn switch_file(&mut self, number: u64, length: u64) {
         let hash = hash_bytes(&number.to_le_bytes());
         self.length = length;

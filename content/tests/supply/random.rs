@@ -1,5 +1,5 @@
-//! Property tests: random events, with holders that are slow, silent, busy or wrong. Each ticket is answered or
-//! fails before its deadline, and never with unverified data.
+//! Property tests: random events, with holders that are slow, silent, busy or wrong. Each ticket is answered or fails
+//! before its deadline, and is never answered with unverified data.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -74,7 +74,7 @@ fn incident() -> impl Strategy<Value = Incident> {
     ]
 }
 
-/// A file and the state of its blocks in the cache. There is no content: flags say whether data is right.
+/// A file and the state of its blocks in the cache. There is no real content: flags record whether data is correct.
 struct File {
     wanted: Wanted,
     length: u64,
@@ -328,7 +328,7 @@ impl World {
         self.requests.clear();
         for file in 0..FILES {
             if files_max < FILES {
-                // There is no room for all.
+                // The supply cannot hold all files at once, so forget the others first.
                 (0..FILES).for_each(|other| self.run(&Incident::Forget { file: other }));
             }
             self.ask(file, NeededData::Whole, Duration::from_secs(60));
@@ -352,7 +352,7 @@ impl World {
 enum HolderCopy {
     Here {
         is_outline_right: bool,
-        /// For each block, repeated cyclically.
+        /// Whether each block is correct. The list is repeated to cover the whole file.
         are_right: Vec<bool>,
     },
     Unknown,
@@ -395,7 +395,7 @@ fn can_be_had(copies: &FileCopies, length: u64, need: NeededData) -> Option<bool
     is_sure.then_some(can)
 }
 
-/// Runs the requests without any passing of time. Returns for each the result and the expected result.
+/// Runs the requests without advancing the time. Returns the actual and the expected result of each.
 fn all_at_once(files: &[FileCopies], asks: &[(usize, NeededData)]) -> Vec<(Option<bool>, Option<bool>)> {
     let mut world = World::new(true, FILES);
     let mut expected = Vec::new();
@@ -453,7 +453,7 @@ proptest! {
         let is_any_away = files.iter().flatten().any(|copy| matches!(copy, HolderCopy::Away));
         for (fared, expected) in all_at_once(&files, &asks) {
             match fared {
-                // It may be waiting for a holder that does not answer.
+                // A ticket may only stay pending if some holder does not answer.
                 None => prop_assert!(is_any_away),
                 Some(_) => prop_assert_eq!(fared, expected),
             }

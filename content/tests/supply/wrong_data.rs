@@ -1,5 +1,5 @@
-//! Tests with wrong data: it is requested from another holder, does not affect other data, and fails at once if all
-//! holders have it wrong.
+//! Tests with holders that send wrong data. A wrong block is requested from another holder and does not affect other
+//! blocks. A read fails at once if every holder's copy of the block is wrong.
 
 use content::{BlockState, Fetching, NeededData, Outcome};
 use wire::{Duration, ErrorCode};
@@ -100,7 +100,7 @@ fn a_damaged_file_does_not_delay_others() {
     supply.wants(Fetching::Whole);
     assert_eq!(supply.opened(&[BlockState::Absent], false), ["A: block 0"]);
     supply.sends(A, 0);
-    // It has no ticket, so it is not requested again.
+    // No ticket waits for the block, so it is not requested again.
     assert_eq!(supply.done("fill 0", Outcome::Wrong), ["distrust A"]);
     assert_eq!(supply.advance(S(60)), [] as [&str; 0]);
     supply.switch_file(1, 6);
@@ -186,7 +186,7 @@ fn a_holder_that_does_not_support_outlines_fails_at_once() {
     let mut supply = a_supply().blocks(4).build();
     supply.asks(1, NeededData::Whole, S(600));
     assert_eq!(supply.opened(&[BlockState::Absent; 4], false), ["A: outline 0"]);
-    // It ignores the field and sends the content.
+    // The holder ignores the request's `part` field and sends the file's content.
     assert_eq!(supply.sends_instead_of_outline(A), ["distrust A", "fail 1: Wrong from A"]);
 }
 

@@ -54,7 +54,7 @@ impl Layer {
         self.add(EntryType::Link, name, 0o644, target, b"")
     }
 
-    /// The whole tar.
+    /// Appends the end marker and returns the tar archive.
     pub fn end(mut self) -> Vec<u8> {
         self.0.resize(self.0.len() + 1024, 0);
         self.0
@@ -73,7 +73,7 @@ pub fn config(layers: &[Vec<u8>], settings: &str) -> String {
     format!(r#"{{"os":"linux","config":{settings},"rootfs":{{"type":"layers","diff_ids":[{ids}]}}}}"#)
 }
 
-/// An archive in the format of `docker save`. `stored` are the layers, possibly compressed.
+/// An archive in the format of `docker save`. `stored` holds the layers, possibly compressed.
 pub fn saved(config: &str, stored: &[Vec<u8>]) -> Vec<u8> {
     let mut archive = Layer::default();
     let mut names = Vec::new();
@@ -129,7 +129,7 @@ impl Site {
         unpacked
     }
 
-    /// Returns the error of an invalid image.
+    /// Unpacks an invalid image and returns the error message.
     pub fn refusal(&self, archive: &[u8]) -> String {
         let refused = self.unpack(archive).expect_err("it is refused");
         assert!(!refused.is_of_machine(), "{refused}");

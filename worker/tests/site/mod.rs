@@ -148,7 +148,7 @@ impl Site {
 
     fn start(&self, more: &str) -> Running {
         let node = self.node();
-        // Most tests exchange files with programs.
+        // The sandbox is off by default, because most tests share files with the programs that they run.
         let sandbox = if more.contains("sandbox") { "" } else { "sandbox = false" };
         let settings = format!(
             "dir = 'data'\nname = 'w'\nnode = '{node}'\ncertificate = 'worker.key_secret'\nslots = 2\n\
@@ -169,7 +169,7 @@ impl Site {
         Running { child }
     }
 
-    /// Starts a worker that knows one load balancer and no other peer.
+    /// Starts a worker whose only peer is one load balancer.
     pub fn start_alone(&self) -> Running {
         self.start(&format!("loadbalancers = {}", self.load_balancer.server()))
     }
@@ -268,13 +268,14 @@ impl Site {
                 let frame = heartbeat.frame(self.master.node, &[]);
                 self.master.send(came.from, frame);
             }
-            // The worker ends.
+            // The worker is shutting down.
             Message::ChangeNode(..) => {}
             other => panic!("the master did not expect {other:?}"),
         }
     }
 
-    /// A worker that was suspended for long reconnects and repeats its request, so an answer may not reach it.
+    /// Answers a message to the storage node. Send errors are ignored, because a worker that was suspended for a long
+    /// time reconnects and repeats its request.
     fn on_storage(&mut self, came: &Came) {
         let node = self.storage.node;
         let answer: Vec<Vec<u8>> = match Message::decode(&came.frames[0]).expect("a worker speaks well") {
@@ -372,7 +373,7 @@ impl Site {
         (result, self.streams(result.bundle))
     }
 
-    /// Reads the contents of a bundle.
+    /// Reads a chunk's standard output, standard error and output files from its bundle.
     pub fn streams(&self, bundle: Option<Bundle>) -> Streams {
         let Some(bundle) = bundle else { return Streams::default() };
         let stored = &self.files[&bundle.file];

@@ -82,7 +82,7 @@ impl Drop for Mounted {
             let path = line.split(' ').nth(4).expect("a place");
             let _ = Command::new("umount").args(["-f", "-l", path]).status();
         }
-        // A worker that is killed while mounting leaves them to its next start.
+        // A worker that is killed while mounting leaves these directories behind until its next start.
         let _ = (fs::remove_dir(self.dir().join("fs")), fs::remove_dir(self.dir()));
     }
 }

@@ -125,7 +125,7 @@ impl Scenario {
         let mut actions = Vec::new();
         self.worker.step(event, self.now, &mut actions);
         self.worker.check_invariants();
-        // No earlier attempt has left files.
+        // The worker asks the masters for files left by earlier attempts. Answer such queries at once: there are none.
         let asked = |action: &Action| match action {
             Action::Send { to, frame } => match Message::decode(frame) {
                 Ok(Message::Query(query, _)) => Some((*to, query.request)),
@@ -168,7 +168,7 @@ impl Scenario {
         done
     }
 
-    /// Like `wait`, but returns no heartbeats and hellos.
+    /// Like `wait`, but omits heartbeats and hellos.
     pub fn wait_quietly(&mut self, duration: Duration) -> Vec<String> {
         let mut done = self.wait(duration);
         done.retain(|word| !word.contains("idle") && !word.contains("hello"));
@@ -269,7 +269,7 @@ impl Scenario {
         self.leads_with_list(master, term, 1)
     }
 
-    /// A heartbeat of the leader with the given version of its list of nodes.
+    /// Delivers a leader heartbeat that announces this version of the node list.
     pub fn leads_with_list(&mut self, master: PeerId, term: u64, nodes_version: u64) -> Vec<String> {
         let heartbeat =
             LeaderHeartbeat { term, flags: wire::HEARTBEAT_LEADER, nodes_version, ..LeaderHeartbeat::DEFAULT };
@@ -285,7 +285,7 @@ impl Scenario {
         self.receives(MASTER, wire::error_frame(THEM, code, Some(Kind::WorkerStatus), batch, JobId::NIL, ""))
     }
 
-    /// The chunk's program ends 100 ms later, which keeps the credit at its minimum.
+    /// Advances the time by 100 ms and ends the chunk's program. Runs this long keep the credit at its minimum.
     pub fn exits(&mut self, job: JobId, chunk: u32, end: RunEnd) -> Vec<String> {
         self.now = self.now + Duration::from_millis(100);
         let (_, run) = self.runs[&(job, chunk)];
@@ -298,14 +298,14 @@ impl Scenario {
         self.step(Event::Collected { run, is_kept })
     }
 
-    /// The chunk's program ends without outputs, and its slot is cleaned.
+    /// Ends the chunk's program without outputs, and reports its slot as cleaned.
     pub fn ends(&mut self, job: JobId, chunk: u32, end: RunEnd) -> Vec<String> {
         let mut done = self.exits(job, chunk, end);
         done.extend(self.collected(job, chunk, false));
         done
     }
 
-    /// The outputs of these chunks are uploaded in one file.
+    /// Reports that the outputs of these chunks were uploaded in one file.
     pub fn uploaded(&mut self, job: JobId, chunks: &[u32]) -> Vec<String> {
         let file = a_file();
         let parcels: Vec<Parcel> = chunks
@@ -463,7 +463,7 @@ fn runs(body: &[u8], num_items: u32) -> String {
     format!("{}{ages}", holds(records_bytes(items)))
 }
 
-/// The queued (q), running (r) and ended chunks, with attempts above 1: `, q 3+2 r 1+1@2`.
+/// Describes the queued (q), running (r) and ended chunks, such as `, q 3+2 r 1+1@2`. `@` marks attempts above 1.
 fn holds(items: &[u8]) -> String {
     let words = records::<ChunkItem>(items).expect("whole items").iter().map(|item| {
         let state = match item.state {
