@@ -12,7 +12,7 @@ fn registration(account: &str, n: u8, roles: u16) -> Body {
 #[test]
 fn e18_anybody_can_register_an_account_once() {
     let mut world = World::new();
-    // The specification has 4 accounts before dora.
+    // Start without alice: in the specification's example, only four accounts exist before dora.
     world.ledger = ledger::Ledger::new(&genesis(), NOW).0;
     let register = |n: u8, account: &str, body| command(n, account, 1, Kind::RegisterAccount, &body);
     let dora = Body::default().name("dora").raw(&public(4)).u16(0).text("dora@example.org").text("").text("");

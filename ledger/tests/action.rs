@@ -137,7 +137,7 @@ fn the_ledger_unpacks_the_arguments_of_every_action() {
     let mut world = World::with_money();
     for (kind, named) in Kind::ALL {
         let arguments = kind.action().arguments;
-        // Amounts have a lower limit than numbers.
+        // Use small numbers: some are amounts of money, which cannot be as large as `u64::MAX`.
         let small = |(name, of): &(&str, Type)| match of {
             Type::U64 | Type::Optional(Type::U64) => ((*name).to_owned(), json!(7)),
             _ => ((*name).to_owned(), sample(of)),

@@ -1,4 +1,5 @@
-//! A simulated market with liars, testers that help them, and accounts that come back under new names: cheating never pays.
+//! Simulates a market to show that cheating never pays. It includes workers that fake outputs, testers that collude
+//! with them, and accounts that come back under new names.
 
 mod support;
 
@@ -9,11 +10,11 @@ use ledger::{ComparedChunks, Kind, Name, majority};
 use support::*;
 
 const ROUNDS: u64 = 10_000;
-/// Blocks of an agreement, and the price of each.
+/// Length of an agreement in blocks, and the price per block.
 const LENGTH: u64 = 10;
 const PRICE: u64 = 5;
 const DEPOSIT: u64 = LENGTH * PRICE;
-/// Chunks of each job, and how many of them testers run again.
+/// Number of chunks per job, and how many of them the testers run again.
 const CHUNKS: u64 = 100;
 const SAMPLE: u64 = 8;
 
@@ -61,7 +62,7 @@ struct Market {
 }
 
 impl Market {
-    /// A new account with a deposit. Names and keys are numbered.
+    /// Adds a worker account with a deposit. Its name and key are derived from a counter.
     fn join(&mut self, conduct: Conduct) {
         let number = self.conduct.len();
         let letter = |place: u32| char::from(b'a' + (number / 26_usize.pow(place) % 26) as u8);
@@ -80,7 +81,7 @@ impl Market {
         let world = &mut self.world;
         let everybody: Vec<Name> = self.conduct.keys().copied().collect();
         let wanted = Body::default().u32(1).u64(LENGTH).u64(DEPOSIT).raw(&[0]).text("").u32(0);
-        // Without the checks of `World::accept`, which take longer with each round.
+        // Bypass `World::accept`, whose checks get slower with each round.
         let mut accept = |kind, body| {
             let command = world.command("alice", kind, body);
             world.ledger.apply(&command, NOW).reply.outcome.expect("it is valid")

@@ -7,12 +7,12 @@ use ledger::{Kind, Ledger, StoredShard};
 use sha2::{Digest, Sha256};
 use support::*;
 
-/// Rows that a shard keeps in memory.
+/// Maximum number of rows that a shard keeps in memory.
 const ROWS_MAX: usize = 4096;
 const SHARD: u16 = 120;
 const FILE: [u8; 16] = [7; 16];
 
-/// Times whose rows of bob are all in one shard.
+/// Returns the job times for which bob's row falls into `SHARD`.
 fn times() -> impl Iterator<Item = u64> {
     let is_in_shard = |time: &u64| {
         let digest =
@@ -22,11 +22,11 @@ fn times() -> impl Iterator<Item = u64> {
     (1..).filter(is_in_shard)
 }
 
-/// bob has one job for each time.
+/// Creates a world in which bob has one recorded job for each of `times`.
 fn at_work(times: &[u64]) -> World {
     let mut world = World::with_protocol("500.0000 ZIG", ONE, ONE);
     for time in times {
-        // Not by `accept`, which checks all invariants each time.
+        // Bypass `accept`, which would check all invariants after every command.
         let command = world.command("clusterjobs", Kind::NewJob, job(*time));
         assert_eq!(world.ledger.apply(&command, NOW).reply.outcome, Ok(Vec::new()));
     }

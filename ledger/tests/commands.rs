@@ -20,7 +20,7 @@ fn a_world() -> World {
     World::with_protocol("500.0000 ZIG", ONE_TENTH, HALF)
 }
 
-/// The code with which a command is kept out of the log.
+/// Expects the command to be refused before it enters the log, and returns the error code.
 fn refused(world: &World, command: &[u8]) -> String {
     let Admission::Refused(reply) = world.ledger.admit(command) else { panic!("the command would enter the log") };
     reply.outcome.expect_err("a refusal is an error").code.into_owned()
@@ -149,8 +149,8 @@ fn journal_and_snapshot_formats_are_stable() {
     let pay = |quantity| Body::default().name("zgtoken").name("alice").name("bob").asset(quantity).text("");
     world.accept("alice", Kind::Transfer, pay("12.3456 ZIG"));
     assert_eq!(world.submit("alice", Kind::Transfer, pay("12.345 ZIG")), Err("symbol_mismatch"));
-    // If these change, journals fail their audit and snapshots cannot be loaded after an upgrade. Only a reworded
-    // rejection, which the snapshot contains, is harmless.
+    // If these hashes change, existing journals fail their audit and snapshots cannot be loaded after an upgrade. The
+    // only harmless cause is a reworded rejection message: the snapshot contains its text.
     let hash = "a8a94b81d152a4437506489b81e3e505499b41a26ea818b16d86689b85bce5fa";
     let snapshot = "3012a3c4df5954c2aa0ff2abb2f123c49237ab55dad044c6573b360325f2f0fc";
     let encoded = sha2::Sha256::digest(world.ledger.encode());

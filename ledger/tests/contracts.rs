@@ -214,7 +214,7 @@ fn e30_paying_oneself_returns_money_from_the_fund() {
     let time = Body::default().name("alice").name("alice").u64(10);
     world.accept("clusterjobs", Kind::UpdateDispatcher, time);
     let returned = world.accept("alice", Kind::Payout, payout("alice", "dispatcher"));
-    assert_eq!(returned.last(), Some(&0), "no other account gets it");
+    assert_eq!(returned.last(), Some(&0), "no money goes to another account");
     assert_eq!(world.ledger.protocol(name("alice"), name("alice")).unwrap().fund, asset("0.0040 ZIG"));
     assert_eq!((times(&world, "alice", ContributorRole::Dispatcher), world.units("alice")), ((10, 0), 9_999_960));
 }

@@ -6,7 +6,7 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(format!("{ROOT}/{path}")).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The ids of a row and the tests that it names.
+/// Parses a table row into its specification ids and the tests that it names.
 fn row(line: &str) -> Option<(Vec<&str>, Vec<&str>)> {
     let ids: Vec<&str> = line.strip_prefix("| ")?.split(" |").next()?.split(", ").collect();
     let is_id =
@@ -35,7 +35,7 @@ fn every_id_has_a_row_and_every_row_a_test() {
     }
 }
 
-/// A reader of a test sees which example of the specification it shows.
+/// Each test file must cite the examples of the specification that it covers, so that readers can look them up.
 #[test]
 fn tests_cite_the_examples_that_they_show() {
     let page = read("doc/contracts.md");

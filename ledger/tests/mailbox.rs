@@ -16,7 +16,7 @@ fn topic() -> Address {
     hex(C5_ADDRESS).try_into().expect("20 bytes")
 }
 
-/// From alice to K(n).
+/// An unsigned letter from alice to the key K(n).
 fn draft(n: u8, ttl: u32, payload: &[u8]) -> Draft<'_> {
     Draft { from: name("alice"), to: public(n), topic: topic(), ttl, payload }
 }

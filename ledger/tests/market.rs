@@ -54,7 +54,7 @@ fn refused(value: u64, reason: &str) -> Bought {
     Bought { address: [0; 20], cost: 0, returned: value, end: 0, reason: reason.into() }
 }
 
-/// At height 1000, bob, carol and dave offer time: each with a price and the longest agreement.
+/// A market at height 1000 in which bob, carol and dave each offer time, with a price and a maximum agreement length.
 fn a_market() -> World {
     let mut world = World::with_money();
     for (n, (worker, price, max_length)) in (20..).zip([("bob", 3, 100), ("carol", 5, 50), ("dave", 4, 80)]) {
@@ -70,7 +70,7 @@ fn a_market() -> World {
 
 const ALL: [&str; 3] = ["bob", "carol", "dave"];
 
-/// Buys 40 blocks of bob and carol for 320 units.
+/// Buys 40 blocks of time from bob and carol for 320 units.
 fn a_deal(world: &mut World) -> Bought {
     let wanted = Wanted { workers: &["bob", "carol"], ..PLAIN };
     bought(&world.accept("alice", Kind::BuyContract, wanted.body()))
@@ -120,7 +120,7 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     // S1-F1: the end is a height, not a length.
     assert_eq!((deal.cost, deal.returned, deal.end, deal.reason.as_str()), (320, 80, 1040, ""));
     assert_eq!(world.units("alice"), before - 320);
-    // dave is the only other worker, and has enough to lose.
+    // dave becomes the tester: he is the only other worker, and his deposit is large enough.
     assert_eq!(testers(&world, deal.address), ["dave"]);
     world.tick_with(&["bob"], 1001);
     assert_eq!(state(&world, deal.address), AgreementState::Created);
@@ -137,7 +137,7 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     // S1-F3: registering again does not release bob.
     world.accept("bob", Kind::RegisterMarketWorker, offer(3, 100, false));
     assert_eq!(world.ledger.market_worker(name("bob")).unwrap().agreement, Some(deal.address));
-    // carol's node is down after ten blocks.
+    // carol's node goes down after ten blocks.
     world.tick_with(&ALL, 1011);
     world.tick_with(&["bob"], 1039);
     assert_eq!(state(&world, deal.address), AgreementState::Active);
@@ -185,7 +185,7 @@ fn an_account_with_wrong_outputs_is_not_paid_and_loses_its_deposit() {
     world.tick_with(&ALL, 1040);
     // E-38: a mismatch found after the last block has no effect.
     compare(&mut world, deal.address, "bob", 0, 1);
-    // carol loses 200 units, and no account gets them: the client is only refunded her price.
+    // carol forfeits 200 units of her deposit, which are destroyed. The client only gets back the payment for carol.
     assert_eq!((world.units("bob"), world.units("carol"), world.units("alice")), (120, 0, before - 120));
     let deposit = |who: &str| world.ledger.market_worker(name(who)).unwrap().deposit;
     assert_eq!((deposit("bob"), deposit("carol"), deposit("dave")), (300, 50, 120));
@@ -314,7 +314,7 @@ fn s1_28_testers_rotate_if_configured() {
     world.tick_with(&all, 106);
     // S1-F5: different volunteers, neither client nor worker.
     let mut drawn = testers(&world, deal.address);
-    assert_eq!(drawn[..2], first, "former testers may still be at work");
+    assert_eq!(drawn[..2], first, "earlier testers stay listed, as they may still be running chunks");
     drawn.sort();
     assert_eq!(drawn, volunteers);
     world.tick_with(&all, 107);

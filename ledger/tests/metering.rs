@@ -89,7 +89,7 @@ fn a_fund_covers_its_debts_before_new_work() {
     let covered = |world: &World| world.ledger.covered_time(name("alice"), name("alice"));
     assert_eq!(covered(&world), 5_000_000);
     world.ledger.meter(&work(1_000_000), NOW);
-    assert_eq!(covered(&world), 4_000_000, "it is not recorded yet");
+    assert_eq!(covered(&world), 4_000_000, "metered time counts even before it is recorded");
     world.ledger.settle_work(7, NOW);
     assert_eq!(covered(&world), 4_000_000);
     world.accept("bob", Kind::Claim, Body::default());
@@ -129,7 +129,7 @@ fn metered_time_that_cannot_be_recorded_emits_an_event() {
     let mut world = at_work();
     world.ledger.meter(&work(5), NOW);
     world.accept("clusterjobs", Kind::ConnectRegistry, Body::default().name("x"));
-    assert_eq!(dropped(&world.ledger.settle_work(7, NOW).events), [], "it waits for a registry");
+    assert_eq!(dropped(&world.ledger.settle_work(7, NOW).events), [], "the time is kept until a registry is connected");
     let delete = Body::default().name("alice").name("alice");
     assert_eq!(world.submit("alice", Kind::DeleteProtocol, delete), Err("not_connected"));
     world.accept("clusterjobs", Kind::ConnectRegistry, Body::default().name("clusterreg"));

@@ -76,7 +76,7 @@ fn e45_a_reservation_passes_through_all_states() {
     assert_eq!(step(&world, 7), NextAction::Deleted);
 }
 
-/// Registers a reservation and signs it until its nodes may deploy it.
+/// Registers a reservation and adds all signatures that its nodes need to deploy it.
 fn deploy(world: &mut World, json: &str) -> u32 {
     let id = world.reserve(json, 41);
     world.accept("alice", Kind::SignProvision, sign(id, 42, &reservation_signature(42, id, json, "provision")));
@@ -408,7 +408,7 @@ fn farm_owners_register_nodes_and_sign_for_them() {
     assert_eq!(world.submit("alice", Kind::RegisterNode, node(2, 2)), Err("node_bound"), "no operator has bound it");
     let bind = |account: &str, uuid: u8| Body::default().name(account).raw(&[1]).raw(&[uuid; 16]);
     world.accept("operator", Kind::BindNode, bind(&account_of(30), 2));
-    // Without a farm and a node, they are those of the sender and of the account.
+    // Farm 0 stands for the sender's farm, and the nil uuid for the node that is bound to the account.
     assert_eq!(
         world.submit(&account_of(42), Kind::RegisterNode, farm_node(0, &account_of(42), [0; 16], "0 ZIG/cpu-hour")),
         Err("node_bound")
@@ -452,7 +452,7 @@ fn case_13_reservations_cannot_exceed_the_free_capacity() {
     assert_eq!(order(&mut world, &containers(&[3])), Err("capacity_exceeded"));
     assert_eq!(order(&mut world, &JSON.replace(r#""size":10"#, r#""size":201"#)), Err("capacity_exceeded"));
     assert!(order(&mut world, &containers(&[2])).is_ok());
-    // They were not signed in time, so the node is free again.
+    // The reservations expire unsigned, which frees the node again.
     world.ledger.tick(1_700_000_600_000_000);
     let later = containers(&[8]).replace("1700000600", "1700000700");
     assert!(order(&mut world, &later).is_ok());

@@ -1,7 +1,7 @@
 """A second implementation of the ledger's encodings, written from contracts.md alone.
 
-It shows that the text is enough to sign commands without our client. `vectors` prints the vectors of the text under
-their names; `command` writes the bytes of a signed command for any cluster.
+It shows that the document is enough to sign commands without our client. `vectors` prints the document's test vectors
+with their names; `command` writes the bytes of a signed command for any cluster.
 
 usage: second.py vectors
        second.py command CLUSTER ACCOUNT NONCE SECRET ACTION ARGUMENTS
@@ -70,7 +70,7 @@ def listed(encode):
     return lambda values: u32(len(values)) + b"".join(map(encode, values))
 
 
-# Together these actions have arguments of all types that could be misread.
+# Together, these actions cover all argument types whose description could be misread.
 ACTIONS = {
     "regaccount": (0x0001, [name, key, u16, string, string, string]),
     "toktransfer": (0x0007, [name, name, name, asset, string]),

@@ -29,7 +29,7 @@ fn refusal(world: &World, path: &str) -> String {
     world.ledger.view(path).expect_err(path).code.into_owned()
 }
 
-/// With the protocol of C-2.
+/// A world with a protocol like the one that command C-2 adds.
 fn at_work() -> World {
     World::with_protocol("500.0000 ZIG", ONE_TENTH, HALF)
 }
@@ -53,7 +53,7 @@ fn accounts_show_their_key_and_node_id() {
     assert_eq!(shown(&world, "accounts/clusterreg")["pubkey"], Value::Null);
 }
 
-/// E-9: two halves, each little-endian.
+/// E-9: a uuid is encoded as two halves, each little-endian.
 const CLUSTER_ON_THE_WIRE: [u8; 16] =
     [0x77, 0x66, 0x55, 0x44, 0x33, 0x22, 0x11, 0, 0xff, 0xee, 0xdd, 0xcc, 0xbb, 0xaa, 0x99, 0x88];
 
@@ -249,7 +249,7 @@ fn acknowledge(world: &mut World, worker: &str, address: &str) {
 
 const ADDRESS: &str = "0xe703775d0ecd2094821d47f4859c7a92ec7b4009";
 
-/// At height 1000 alice buys time of bob and carol. erin tests them.
+/// At height 1000, alice buys time from bob and carol, with erin as the tester.
 fn an_agreement() -> World {
     let mut world = World::with_money();
     world.register("carol", 20);
@@ -399,7 +399,7 @@ fn k8_farm_nodes_show_reserved_resources() {
     let json = [JSON.trim_end_matches('}'), &container].concat().replace(r#""quorum_min":1"#, r#""quorum_min":0"#);
     world.reserve(&json, 41);
     let reserved = |world: &World| shown(world, &format!("farms/nodes/{NODE}"))["reserved"].take();
-    assert_eq!(reserved(&world), json!({"cpu":3,"memory":512,"hdd":0,"ssd":10}), "from the beginning");
+    assert_eq!(reserved(&world), json!({"cpu":3,"memory":512,"hdd":0,"ssd":10}), "reserved before the farmer signs");
     let signature = key(43).sign(format!("1{json}farmer43").as_bytes()).to_bytes();
     world.accept("alice", Kind::SignFarmer, Body::default().u32(1).u32(43).raw(&signature));
     assert_eq!(

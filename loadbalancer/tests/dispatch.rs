@@ -118,7 +118,7 @@ fn a_job_in_an_image_waits_for_workers_that_run_containers_if_there_are_any() {
     let mut scenario = a_load_balancer();
     scenario.join(&mut plain);
     scenario.submit_with(j(1), 1, &in_image);
-    // The worker reports why the chunk fails, and the job does not wait forever.
+    // No worker runs containers, so the chunk is assigned anyway: it fails with a reason instead of waiting forever.
     assert_eq!(scenario.sent(), [assign_with_body(w(1), 1, j(1), r(0, 1), 1)]);
     scenario.join(&mut able);
     able.credit = 0;
@@ -133,7 +133,7 @@ fn a_job_in_an_image_waits_for_workers_that_run_containers_if_there_are_any() {
 }
 
 #[test]
-fn a_missing_worker_that_runs_containers_is_waited_for_an_hour() {
+fn a_job_waits_an_hour_for_a_missing_worker_that_runs_containers() {
     let in_image = JobSpec { image_input: Some(0), inputs: vec![Input::default()], ..JobSpec::default() };
     let (mut plain, mut able) = (Worker::number(1), Worker::number(2));
     plain.lacks_containers = true;
@@ -202,7 +202,7 @@ fn the_tail_of_a_queue_is_retracted_for_an_idle_worker() {
     scenario.register(&mut two);
     two.epoch = 1;
     scenario.receives(two.peer, &two.inventory(&[]));
-    // The first worker has eight chunks more than slots; the second has room for four.
+    // The first worker has eight more chunks than slots; the second has room for four.
     let sent = scenario.sent();
     assert_eq!(sent[sent.len() - 1], Output::Retract { to: w(1), sequence: 2, job: j(1), range: r(6, 4) });
     (one.seen, one.credit) = (2, 4);
@@ -328,13 +328,13 @@ fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
     let assigns = |sent: &[Output]| sent.iter().any(|sent| matches!(sent, Output::Assign { .. }));
     assert!(!assigns(&scenario.sent()));
     scenario.log(&[change(JobControl { begin_at: WallTime(5), ..JobControl::default() })]);
-    assert!(!assigns(&scenario.sent()), "it begins later");
+    assert!(!assigns(&scenario.sent()), "its begin time has not come yet");
     scenario.log(&[change(JobControl::default())]);
     assert!(assigns(&scenario.sent()));
 }
 
-/// A worker holds two chunks, and the first fails. `waits` lists the following attempts in the log, each with its delay
-/// in milliseconds.
+/// A worker holds two chunks, and the first fails. `waits` lists the retries that the log then records, each as an
+/// attempt number and a delay in milliseconds.
 fn after_a_failure(waits: &[(u32, u64)]) -> (Scenario, Worker) {
     let mut scenario = a_load_balancer();
     let mut one = Worker::number(1);
@@ -365,8 +365,9 @@ fn a_failed_chunk_waits_before_it_starts_again() {
 }
 
 #[test]
-fn a_chunk_that_another_primary_started_again_has_the_latest_attempt() {
-    // The first wait is over at the primary that logged the second failure, but not here.
+fn a_chunk_retried_by_another_primary_is_assigned_with_the_latest_attempt() {
+    // Another primary has already run attempt 2, which failed too, while the delay before that attempt is still running
+    // on this load balancer.
     let (mut scenario, _one) = after_a_failure(&[(2, 1_000), (3, 0)]);
     assert_eq!(assigned(scenario.sent()), Some(assign(w(1), 2, j(1), r(0, 1), 3)));
 }
@@ -407,7 +408,7 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
     let sent = scenario.sent();
     // The other job's unstarted chunks are retracted.
     assert!(matches!(sent[..], [.., Output::Retract { job, .. }] if job == j(1)), "{sent:?}");
-    // A load balancer that starts now learns the same from a snapshot.
+    // A newly started load balancer gets the exclusive placement from a snapshot.
     let (first, second) = (submit(j(1), 8, &JobSpec::default()), submit(j(2), 1, &JobSpec::default()));
     let placed = LogEvent::JobPlaced { job: j(2), nodes: vec![w(1)], is_exclusive: true };
     let mut scenario = a_load_balancer();
@@ -439,7 +440,7 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
     let assigned = |sent: Vec<Output>| -> Vec<JobId> {
         sent.iter().filter_map(|sent| if let Output::Assign { job, .. } = sent { Some(*job) } else { None }).collect()
     };
-    assert_eq!(assigned(scenario.sent()), [j(1), j(3)], "one job is too large for the rest of the worker");
+    assert_eq!(assigned(scenario.sent()), [j(1), j(3)], "job 2 does not fit beside the container");
     scenario.log(&[LogEvent::JobEnded { job: j(1), state: wire::JobState::Canceled, at: WallTime(1) }]);
     assert_eq!(assigned(scenario.sent()), [j(2)]);
 }

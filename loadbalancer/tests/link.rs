@@ -1,4 +1,4 @@
-//! Registration with the masters, and heartbeats. `wire/tests/master_link.rs` has the search for the leader.
+//! Registration with the masters, and heartbeats. Finding the leader is tested in `wire/tests/master_link.rs`.
 
 use crate::scenario::*;
 use wire::*;

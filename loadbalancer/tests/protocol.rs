@@ -1,14 +1,15 @@
 //! Assignments, inventories, retracts, kills and losses between a load balancer and its workers.
 //!
-//! `sim/tests` shows the scenarios of the protocol with real workers and masters. The tests here are about single
-//! decisions.
+//! `sim/tests` runs whole scenarios with the real cores of workers and masters. The tests here check individual
+//! decisions of the load balancer.
 
 use crate::scenario::*;
 use wire::event::LogEvent;
 use wire::job::JobSpec;
 use wire::*;
 
-/// A primary and two workers. The first has room for `credit` chunks, the second reports room with its next heartbeat.
+/// A primary and two workers. The first worker has room for `credit` chunks. The second has no room until its next
+/// heartbeat.
 fn two_workers(credit: u32) -> (Scenario, Worker, Worker) {
     let mut scenario = a_load_balancer();
     let (mut one, mut two) = (Worker::number(1), Worker::number(2));
@@ -103,12 +104,12 @@ fn the_chunks_of_a_stopped_worker_are_lost_at_once_and_it_gets_no_others() {
 }
 
 #[test]
-fn a_worker_that_was_stopped_and_started_again_has_not_crashed() {
+fn a_clean_restart_of_a_worker_is_not_reported_as_a_crash() {
     let (mut scenario, mut one, _) = two_workers(2);
     scenario.submit(j(1), 2);
     scenario.accept(&mut one, 1, 0, j(1), r(0, 2));
     scenario.sent();
-    // The new boot's message arrives before the old boot's last one.
+    // The inventory of the restarted process overtakes the final inventory of the stopped one.
     let new = Inventory { boot: BootNonce(2), epoch: scenario.epoch, ..Inventory::DEFAULT };
     scenario.receives(one.peer, &new.frame(w(1), &[]));
     let stopped = Inventory { boot: BootNonce(1), flags: INVENTORY_STOPPED, ..Inventory::DEFAULT };
@@ -215,7 +216,7 @@ fn during_the_grace_period_a_silent_worker_blocks_old_jobs_but_not_new_ones() {
     scenario.pass(ms(200), &[&one]);
     let sent = scenario.sent();
     let [Output::QueryStatus { request }] = sent[..] else { panic!("{sent:?}") };
-    // The view of the log has to reach the leader's index first.
+    // Nothing is assigned until the load balancer has read the log up to the leader's index.
     scenario.answers_watches = false;
     scenario.end(j(1), r(0, 1), ChunkState::Finished);
     let answer = Answer { request, index: scenario.index(), ..Answer::DEFAULT };
@@ -256,7 +257,7 @@ fn a_snapshot_in_our_epoch_unblocks_only_workers_that_registered_since_the_last_
     // Worker 2 may hold chunks from an earlier epoch.
     scenario.pass(ms(2_000), &[&one]);
     assert!(!scenario.sent().iter().any(|sent| matches!(sent, Output::Assign { .. })));
-    // Worker 3 is silent too, but registered too late to hold any.
+    // Worker 3 is silent too, but it registered too late to hold such chunks.
     two.epoch = 1;
     scenario.receives(two.peer, &two.inventory(&[running(j(1), r(0, 1), 1)]));
     assert_eq!(scenario.sent(), [assign_with_body(w(1), 1, j(1), r(1, 1), 1)]);
@@ -290,7 +291,7 @@ fn canceled_chunks_are_killed_until_the_worker_confirms_it() {
 }
 
 #[test]
-fn a_kill_beyond_the_limit_follows_after_an_inventory() {
+fn a_kill_beyond_the_limit_is_sent_after_the_next_inventory() {
     /// As in `core/worker_view.rs`.
     const KILLS_MAX: u32 = 4096;
     let chunk_count = 2 * KILLS_MAX + 1;

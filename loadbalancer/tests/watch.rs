@@ -1,4 +1,4 @@
-//! The watch of the masters' log: answers, gaps and snapshots.
+//! Watching the masters' log: answers, gaps and snapshots.
 
 use crate::scenario::*;
 use wire::event::{JobOwner, LogEvent};

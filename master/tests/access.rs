@@ -1,4 +1,4 @@
-//! Access control: each request as the owner, another account and an operator, and with an invitation or a revoked key.
+//! Access control: what owners, other accounts and operators may do, and what an invitation or a revoked key allows.
 
 use crate::support::frames::*;
 use crate::support::*;
@@ -24,7 +24,7 @@ fn name(text: &str) -> u64 {
 
 fn change(change: u8, key: ClientKey, account: &str) -> Vec<u8> {
     let account = if account.is_empty() { 0 } else { name(account) };
-    // Each new key belongs to a client of its own.
+    // Each new key gets its own client id.
     let subject = NodeId([key.0[0]; 16]);
     ChangeAccess { request: 1, change, public_key: key, account, seconds: 60, subject, ..ChangeAccess::DEFAULT }
         .frame(CLIENT, b"")
@@ -54,7 +54,7 @@ fn query(subject: Subject, uuid: [u8; 16], flags: u32, text: &str) -> Vec<u8> {
     Query { request: 1, subject: subject as u16, uuid, flags, ..Query::DEFAULT }.frame(CLIENT, text.as_bytes())
 }
 
-/// Number of records in the answer, or the error.
+/// Sends a query with this key. Returns the number of records in the answer, or the error.
 fn asks(master: &mut MasterUnderTest, key: ClientKey, question: Vec<u8>) -> Result<u32, String> {
     let role = Some(Role::Client);
     let event = master::core::Event::Received { from: CLIENT_PEER, role, key, frame: &question };
@@ -90,7 +90,7 @@ fn an_invitation_admits_one_key_until_it_expires() {
 }
 
 #[test]
-fn the_job_of_another_account_does_not_exist() {
+fn the_job_of_another_account_appears_not_to_exist() {
     let mut master = ann_and_bob();
     let unknown = format!("1: error unknown_job #2: no job {J1}");
     let requests = [
@@ -146,7 +146,7 @@ fn job_lists_show_own_jobs_and_hide_the_commands_of_others() {
         assert_eq!(sent[0].1.windows(6).any(|bytes| bytes == b"secret"), is_shown);
     }
     let dispatch = Watch { request: 2, subject: WatchSubject::Dispatch as u16, ..Watch::DEFAULT }.frame(CLIENT, b"");
-    assert!(master.receives_from(ANN, dispatch)[0].contains("unknown watch subject"), "it contains all jobs");
+    assert!(master.receives_from(ANN, dispatch)[0].contains("unknown watch subject"), "this watch would show all jobs");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn only_operators_change_nodes_accounts_and_payers() {
     for spec in outside {
         assert!(master.receives_from(BOB, submit(2, J2, &spec))[0].contains("account bob may not use --"));
     }
-    // Otherwise the node could do nothing but accept this invitation.
+    // A key that is in use cannot become an invitation, or its node would lose all other rights.
     let key_of_node = master.core.state().nodes[&W1].public_key;
     for request in [change(ACCESS_INVITE, key_of_node, "bob"), change(ACCESS_INVITE, OPERATOR, "bob")] {
         assert!(master.receives_from(BOB, request)[0].contains("key"));
@@ -190,12 +190,12 @@ fn a_revoked_key_has_no_rights_and_a_removed_account_no_jobs() {
     assert!(asks(&mut master, BOB, query(Subject::Jobs, [0; 16], QUERY_ALL_USERS, "")).is_err());
     let unknown = ClientKey([77; 32]);
     assert!(master.receives_from(unknown, submit(2, J2, &a_spec(1)))[0].contains("was revoked"));
-    assert!(master.admitted.contains(&BOB), "masters answer what is wrong");
+    assert!(master.admitted.contains(&BOB), "a revoked key can still connect and get an error");
     master.receives_from(OPERATOR, change(ACCESS_REMOVE, OPERATOR, "ann"));
     assert_eq!(master.core.state().jobs[&J1].ended_state(0), Some(ChunkState::Canceled));
     let again = master.receives_from(OPERATOR, change(ACCESS_INVITE, INVITATION, "ann"));
     assert!(again[0].contains("choose another name"), "{again:?}");
-    assert_eq!(master.crash_and_restart().admitted.len(), 3, "both keys, to answer them, and the invitation of bob");
+    assert_eq!(master.crash_and_restart().admitted.len(), 3, "both withdrawn keys and bob's invitation");
 }
 
 /// A request for an account's access token that expires after a minute.
@@ -241,7 +241,7 @@ fn an_access_token_expires_even_if_the_log_is_idle() {
     assert_eq!(asks(&mut master, token, list()), Ok(1));
     let index = master.core.state().index;
     master.wait(Duration::from_secs(61));
-    assert_eq!(master.core.state().index, index, "the log has no newer time");
+    assert_eq!(master.core.state().index, index, "no new entry has advanced the log's time");
     assert!(asks(&mut master, token, list()).is_err());
 }
 
@@ -342,7 +342,7 @@ fn the_results_of_a_job_belong_to_its_owner() {
 }
 
 #[test]
-fn a_worker_reports_only_chunks_that_it_got() {
+fn a_worker_may_report_only_chunks_assigned_to_it() {
     let mut master = ann_and_bob();
     let seal = |worker, first, count| {
         let range = ChunkRange::new(first, count);

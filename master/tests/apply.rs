@@ -1,4 +1,4 @@
-//! How requests in the log change jobs, and that each chunk ends once in any order of requests.
+//! How logged requests change jobs. Whatever the order of requests, each chunk ends only once.
 
 use crate::support::MASTER;
 use crate::support::frames::*;
@@ -18,12 +18,12 @@ use wire::{
 pub struct Replica {
     pub state: State,
     pub outcomes: Vec<RequestOutcome>,
-    /// As text, for comparison.
+    /// The events as text, for comparison.
     pub events: Vec<String>,
 }
 
 impl Replica {
-    /// Applies an entry with these requests. Its stamp is its index in milliseconds.
+    /// Applies an entry with these requests. Entry n has the timestamp n milliseconds.
     pub fn apply(&mut self, requests: &[Vec<u8>]) -> &mut Self {
         let index = self.state.index + 1;
         let entry = log::encode_entry(WallTime(index * 1_000), requests.iter().map(|frame| &frame[..]));
@@ -307,7 +307,7 @@ fn a_cancel_records_where_its_chunks_ran() {
         let run = replica.job().canceled.of(chunk)?;
         Some((run.worker, run.started_at.0, run.canceled_at.0))
     };
-    // 2 had finished, 4 was lost before, and 9 and 18 are outside of the canceled range.
+    // Chunk 2 had finished, the attempt of chunk 4 was already lost, and 9 and 18 are outside the canceled range.
     let answers: Vec<_> = (0..20).filter_map(|chunk| ran(&replica, chunk).map(|ran| (chunk, ran))).collect();
     assert_eq!(answers, [(1, (W1, 700, 3_000)), (3, (W1, 700, 3_000)), (6, (W2, 0, 3_000))]);
     assert_eq!(replica.job().started_at.0, 700);
@@ -368,7 +368,7 @@ fn chunks_are_released_when_their_dependencies_have_finished() {
     assert_eq!(replica.one(submit(1, J3, &a_follower(2, &[(DependencyKind::Ok, J2)]))).1, ["accepted 3"]);
     let (_, events) = replica.one(succeeded(W1, J1, &[a_run(0, &[a_result(), a_result()])]).frame());
     assert_eq!(events, ["finished 0+2", "released 0+2"]);
-    // A failure aborts the chunk that follows it, and this aborts the job that needs all chunks.
+    // A failed chunk aborts the chunk of J2 that depends on it. This later aborts J3, which needs all chunks of J2.
     let (_, events) = replica.one(failed(W1, J1, 1, &[a_run(2, &[exit(1)])]).frame());
     assert_eq!(events[..4], ["freed w11 ≤1 2+1", "failed 2+1", "job failed at 6000", "aborted 2+1"]);
     assert_eq!(replica.state.jobs[&J2].unmet, 1);

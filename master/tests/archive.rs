@@ -258,7 +258,7 @@ fn a_failed_upload_is_repeated_and_delays_no_results() {
         let (ticket, _) = master.segments.pop_front().expect("the upload is repeated");
         master.step(Event::SegmentNotStored { ticket });
         a_tick(&mut master);
-        assert!(master.segments.is_empty(), "there is a delay");
+        assert!(master.segments.is_empty(), "the retry is delayed");
     }
     assert_eq!(ends(&mut master, J1, 2, 4, 4), ["3: confirmed 2"]);
     master.wait(LONG);
@@ -302,7 +302,7 @@ fn memory_reports(master: &mut MasterUnderTest) -> Vec<bool> {
 
 #[test]
 fn results_wait_while_the_memory_for_records_is_full() {
-    // A job needs 64 bytes per run, and some bytes per result.
+    // Records take 64 bytes for each run of consecutive results, plus a few bytes per result.
     let mut master = a_master_with_little_room(4, 170);
     for (request, job) in [(1, J1), (2, J2)] {
         master.receives(CLIENT_PEER, submit(request, job, &a_spec(3)));
@@ -386,7 +386,7 @@ fn chunks_that_end_during_an_upload_are_archived_next() {
     let varied: Vec<_> = (0..12).map(|n| wire::result::ChunkResult { cpu_us: n, ..a_result() }).collect();
     master.receives(W1_PEER, succeeded(W1, J1, &[a_run(1, &varied)]).number(1).frame());
     a_tick(&mut master);
-    assert_eq!(master.segments.len(), 1, "for want of room: {}", master.core.state().record_bytes);
+    assert_eq!(master.segments.len(), 1, "memory is short: {}", master.core.state().record_bytes);
     assert_eq!(ends(&mut master, J1, 2, 0, 1), ["3: confirmed 2"]);
     assert_eq!(ends(&mut master, J1, 3, 13, 3), ["3: confirmed 3"]);
     for _ in 0..3 {
@@ -397,7 +397,7 @@ fn chunks_that_end_during_an_upload_are_archived_next() {
     assert_eq!(master.core.state().record_bytes, 0);
 }
 
-/// The records in the answer, and the key of the next page.
+/// Sends a query. Returns the records in the answer, and the key of the next page.
 fn ask<T>(
     master: &mut MasterUnderTest,
     subject: Subject,

@@ -40,7 +40,7 @@ fn made(byte: u8) -> ChunkResult {
     ChunkResult { bundle: Some(bundle), ..a_result() }
 }
 
-/// The worker reports outputs of its copy, one for each chunk from `first` on.
+/// Reports the outputs of a worker's copy, one for each chunk from `first` on.
 fn reports(replica: &mut Replica, worker: usize, copies: &[JobId], first: u32, outputs: &[u8]) -> Vec<String> {
     let results: Vec<ChunkResult> = outputs.iter().map(|byte| made(*byte)).collect();
     let mut batch = succeeded(WORKERS[worker], copies[worker], &[a_run(first, &results)]);
@@ -55,7 +55,7 @@ fn copies_run_on_workers_of_different_owners_instead_of_the_job() {
     let (replica, copies) = three_copies(2);
     let held = "held, priority 0, cap 0, begin 0";
     let free = "priority 0, cap 0, begin 0";
-    // Programs see the number of the job in all copies.
+    // All copies have the number of the original job, because programs can read it.
     let expected =
         ["accepted 1", "accepted 1", "on w11", free, "accepted 1", "on w12", free, "accepted 1", "on w13", free];
     assert_eq!(replica.events, [&expected[..], &[held]].concat());
@@ -116,7 +116,7 @@ fn a_chunk_without_a_majority_fails() {
 }
 
 #[test]
-fn failures_and_lost_workers_are_outputs_too() {
+fn failures_and_lost_workers_count_towards_the_majority() {
     let (mut replica, copies) = three_copies(2);
     let fails = |worker: usize| failed(WORKERS[worker], copies[worker], 1, &[a_run(0, &[exit(4)])]).frame();
     replica.apply(&[fails(0), fails(1)]);
@@ -161,7 +161,8 @@ fn a_new_worker_helps_with_one_of_the_copies() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// In any order, each chunk ends once, with the majority's output. `Replica` checks the state after each entry.
+    /// Whatever the order of reports, each chunk ends once, with the majority's output. `Replica` checks the state
+    /// after each entry.
     #[test]
     fn every_chunk_gets_the_output_of_the_majority(
         steps in prop::collection::vec((0..3usize, 0..4u32, 0..3u8), 1..40),

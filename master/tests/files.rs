@@ -55,7 +55,7 @@ impl Log {
         self.apply(submit_with(1, job, &spec, inputs))
     }
 
-    /// Advances the time, and expires files but not jobs.
+    /// Advances the time and expires unused files. Jobs do not expire.
     fn passes(&mut self, seconds: u64) -> RequestOutcome {
         self.seconds += seconds;
         let files_before = WallTime((self.seconds - IDLE) * SECOND);
@@ -95,7 +95,11 @@ fn an_unused_file_is_deleted_with_its_last_copy() {
     let mut log = Log::new();
     let file = log.put(b"a");
     assert_eq!(log.passes(IDLE - 1), changed(0));
-    assert_eq!(log.drop(STORAGE, 0, &[file]), RequestOutcome::NeededFile { file }, "the file is not condemned");
+    assert_eq!(
+        log.drop(STORAGE, 0, &[file]),
+        RequestOutcome::NeededFile { file },
+        "the file is not marked for deletion"
+    );
     assert_eq!(log.passes(1), changed(1));
     assert!(!log.is_known(file) && log.state.files.by_number.len() == 1);
     assert_eq!(log.submit(J1, &[file]), RequestOutcome::UnknownFile { file }, "the file is being deleted");
@@ -192,7 +196,7 @@ fn a_file_can_be_deleted_unless_it_is_referenced() {
 }
 
 #[test]
-fn uploading_a_condemned_file_restores_it() {
+fn uploading_a_file_marked_for_deletion_restores_it() {
     let mut log = Log::new();
     let file = log.put(b"a");
     log.pin(file, 0, PIN_DELETE);

@@ -42,7 +42,7 @@ fn the_jobs_of_a_graph_get_the_numbers_after_its_own() {
     assert_eq!(applied.outcomes, [accepted(2, 2)]);
     assert!(matches!(applied.events[..], [LogEvent::GraphAccepted { number: 2, .. }]), "{:?}", applied.events);
     assert_eq!((state.jobs[&first].number, state.jobs[&last].number), (3, 4));
-    // A repetition has another request number.
+    // A repeated submit is recognized even though its request number differs.
     assert_eq!(apply(&mut state, &submit_graph(9, GRAPH, b"g", &jobs)), (accepted(2, 2), 0));
     let other = apply(&mut state, &submit_graph(9, GRAPH, b"h", &jobs)).0;
     assert!(matches!(other, RequestOutcome::ExistsDifferent { .. }), "{other:?}");
@@ -112,12 +112,12 @@ fn chunks_that_run_out_of_memory_are_retried_with_more() {
     apply(&mut state, &submit(1, J1, &JobSpec { memory: asked, retries: 9, ..a_spec(4) }));
     let oom = wire::result::ChunkResult { cause: wire::Cause::Oom, exit_code: None, signal: Some(9), ..a_result() };
     let given = |state: &State| state.jobs[&J1].control.memory;
-    // Several chunks at the same attempt double it once.
+    // The memory is doubled only once if several chunks fail on the same attempt.
     for chunk in 0..2 {
         apply(&mut state, &failed(W1, J1, 1, &[a_run(chunk, &[oom])]).frame());
         assert_eq!(given(&state), asked * 2);
     }
-    // No worker has four times as much.
+    // A second doubling would exceed the largest worker, so the job gets all memory of that worker.
     apply(&mut state, &failed(W1, J1, 2, &[a_run(0, &[oom])]).frame());
     assert_eq!(given(&state), memory);
     apply(&mut state, &failed(W1, J1, 1, &[a_run(3, &[exit(1)])]).frame());

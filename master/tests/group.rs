@@ -21,7 +21,7 @@ fn three_masters_elect_one_and_agree() {
 }
 
 #[test]
-fn a_leader_alone_acknowledges_nothing() {
+fn a_leader_without_followers_acknowledges_nothing() {
     let mut group = Group::new(3);
     group.run(SECONDS);
     let leader = group.leader();
@@ -75,7 +75,7 @@ fn a_replaced_leader_answers_no_queries() {
     group.run(SECONDS);
     let old = group.leader();
     group.cut.insert(old);
-    // The others elect a new leader within a second, which the old one does not know yet.
+    // The others will elect a new leader within a second, and the old leader cannot detect this.
     group.ask(old, &query(1, wire::Subject::Jobs).frame(CLIENT, b""));
     group.ask(old, &cancel(2, J1, 0, u32::MAX));
     group.run(Duration::from_millis(50));
@@ -100,7 +100,7 @@ fn a_replaced_leader_answers_no_watches_from_later_indexes() {
     group.run(SECONDS);
     let old = group.leader();
     group.cut.insert(old);
-    // The watcher has read more from the new leader.
+    // The watcher has already read a later index from the new leader.
     let ahead = group.core(old).state().index + 1;
     group.ask(old, &watch(1, ahead, None, 0));
     group.ask(old, &watch(2, ahead, None, wire::WATCH_FRESH));

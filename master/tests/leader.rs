@@ -1,4 +1,4 @@
-//! Which requests the leader accepts, which it answers without an entry, and which workers it considers alive.
+//! Which requests the leader accepts, which it answers without a log entry, and which workers it considers alive.
 
 use crate::support::frames::*;
 use crate::support::*;
@@ -267,7 +267,8 @@ fn a_cancel_is_logged_with_the_running_chunks() {
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(9)));
     master.receives(CLIENT_PEER, submit(2, J2, &a_spec(9)));
     let second = Duration::from_secs(1);
-    // The first report about chunk 2 counts. The start of chunk 3 is unknown, because it runs elsewhere.
+    // The start time of chunk 2 comes from the first heartbeat. That of chunk 3 is unknown: the heartbeats contain only
+    // one age.
     for age in [second, 3 * second] {
         master.receives(W1_PEER, heartbeat_running(W1, boot(1), &[an_item(J1, 2, 2, 1)], &[age]));
     }

@@ -1,4 +1,4 @@
-//! The ledger: blocks, commands, archived shards, and that each command takes effect once.
+//! The ledger on the masters: blocks, commands and archived shards. Each command takes effect only once.
 
 use ledger::journal::{Record, Replay};
 use ledger::mailbox::Draft;
@@ -20,7 +20,7 @@ use crate::support::*;
 
 const OPERATOR: [u8; 32] = [9; 32];
 const STORAGE_PEER: PeerId = PeerId(9);
-/// The shard of the operator's work with these times.
+/// The operator's job rows with the times in `TIMES` all fall into this shard.
 const SHARD: u16 = 1;
 const TIMES: [u64; 4] = [2, 786, 1282, 1401];
 /// Longer than the delay after which a shard with too many rows is archived.
@@ -320,7 +320,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
         let control = master.core.state().jobs[&job].dispatch_control();
         if control.is_held { None } else { Some(control.running_max) }
     };
-    // A microsecond costs a unit for the worker and its dispatcher together, and the fund has 50,000.
+    // The worker and the dispatcher together earn one unit per microsecond, and the fund holds 50,000 units.
     master.receives(CLIENT_PEER, submit(7, J1, &paid(4, 10)));
     master.receives(CLIENT_PEER, submit(8, J2, &paid(8, 10)));
     assert_eq!((running_max(&master, J1), running_max(&master, J2)), (Some(0), Some(1)), "the first job has no limit");
@@ -363,7 +363,7 @@ fn a_job_that_may_run_keeps_its_share_of_the_fund() {
     assert_eq!(covered(&master), [0, 5], "a held job needs nothing");
     let release = wire::ChangeJob { request: 9, job_uuid: J1, change: wire::JOB_RELEASE, ..wire::ChangeJob::DEFAULT };
     master.receives(CLIENT_PEER, release.frame(CLIENT, b""));
-    assert_eq!(covered(&master), [0, 5], "chunks of the other one may run");
+    assert_eq!(covered(&master), [0, 5], "chunks of J2 may already be running");
     master.receives(CLIENT_PEER, cancel(10, J2, 0, 6));
     assert_eq!(covered(&master), [3, 2]);
 }
@@ -372,7 +372,7 @@ fn work(time: u64) -> serde_json::Value {
     json!({"researcher":"operator","worker":"operator","time":time})
 }
 
-/// A master with storage and a limit of two rows per shard. One shard has three. The next nonce is 9.
+/// A master with a storage node and a limit of two rows per shard. One shard has three rows. The next nonce is 9.
 fn a_master_with_a_long_shard() -> MasterUnderTest {
     let mut master = with_money(a_master().limits(|limits| limits.shard_rows_max = 2));
     master.registers(STORAGE_PEER, &a_node(STORAGE, Role::Storage, 1));
@@ -386,7 +386,7 @@ fn ledger_of(master: &MasterUnderTest) -> &Ledger {
     master.core.state().ledger.as_ref().expect("the ledger exists")
 }
 
-/// Confirms that the oldest item is stored. Returns the file and its bytes.
+/// Completes the oldest pending upload. Returns the file and its bytes.
 fn stores(master: &mut MasterUnderTest) -> (wire::record::StoredFile, Vec<u8>) {
     let (ticket, bytes) = master.segments.pop_front().expect("a pending upload");
     let file = a_file(&bytes);
@@ -509,7 +509,7 @@ fn the_uptime_of_market_workers_comes_from_their_heartbeats() {
         ledger_of(&master).uptime(name("operator")).expect("it is registered")
     };
     assert_eq!(work(200, true), 1000);
-    // The last report counts for a minute.
+    // The worker counts as up for a minute after its last heartbeat.
     let uptime = work(200, false);
     assert!((500..700).contains(&uptime), "{uptime}");
 }
@@ -575,7 +575,7 @@ fn an_oversized_answer_is_reported_to_the_client_as_an_error() {
     let mut master = a_master_with_money();
     asks(&mut master, 3, Kind::StartPackage, &json!({ "name": "workloadmanager" }));
     let node = offer_node(&mut master);
-    // Nodes get all fields that the customer left out.
+    // The answer fills in defaults for all omitted fields, which makes it much larger than the request.
     let volume = json!({ "workload_id": 1, "node_id": node, "farmer_tid": 1, "size": 1, "stats_aggregator": vec![json!({}); 80_000] });
     let order = json!({
         "volumes": [volume],
@@ -589,7 +589,7 @@ fn an_oversized_answer_is_reported_to_the_client_as_an_error() {
     assert!(replies[0].contains("too_large"), "{}", replies[0].chars().take(300).collect::<String>());
 }
 
-/// The operator offers W1 for reservations. Returns its name there.
+/// Offers W1 for reservations, as the operator. Returns its node id in the ledger.
 fn offer_node(master: &mut MasterUnderTest) -> String {
     let node = NodeRecord { cpus_milli: 4_000, memory: 1 << 30, ..a_node(W1, Role::Worker, 1) };
     master.registers(W1_PEER, &node);
@@ -656,7 +656,7 @@ fn a_reserved_container_is_a_job_of_its_node_until_the_reservation_ends() {
             results.iter().map(state).collect::<Vec<_>>(),
         )
     };
-    assert_eq!(shown(&master), ("DEPLOY".into(), vec!["1-2 OK".into()]), "the volume waits for its container");
+    assert_eq!(shown(&master), ("DEPLOY".into(), vec!["1-2 OK".into()]), "only the volume has a result");
 
     let runs = |items: &[ChunkItem]| heartbeat_running(W1, boot(1), items, &vec![Duration::ZERO; items.len()]);
     master.receives(W1_PEER, runs(&[an_item(job, 0, 1, 1)]));

@@ -21,7 +21,7 @@ fn change(request: u64, n: usize, change: u8) -> Vec<u8> {
     ChangeMaster { request, subject, change, ..ChangeMaster::DEFAULT }.frame(CLIENT, &body.bytes)
 }
 
-/// A group of `founders` masters, and as many others as `waiting` that wait to join it.
+/// A group of `founders` masters, plus `waiting` masters that have not joined it yet.
 fn a_group(founders: usize, waiting: usize) -> Group {
     let mut group = Group::new(founders);
     group.wait_outside(waiting);
@@ -126,7 +126,7 @@ fn a_removed_master_stops_and_cannot_be_added_again() {
 
     let refused = asks(&mut group, &change(3, gone, ADD));
     assert!(refused.contains("was removed at entry") && refused.contains("cannot be added again"), "{refused}");
-    // A restarted master is told by the others that it was removed.
+    // If the removed master restarts, it stops again.
     group.members[gone].halted = None;
     group.start(gone);
     group.run(SECONDS);
@@ -135,7 +135,7 @@ fn a_removed_master_stops_and_cannot_be_added_again() {
 }
 
 #[test]
-fn a_master_removed_while_disconnected_is_told_by_the_others() {
+fn a_master_removed_while_disconnected_stops_when_it_reconnects() {
     let mut group = a_group(3, 0);
     let gone = group.follower();
     group.cut.insert(gone);
@@ -156,8 +156,8 @@ fn a_removed_master_runs_until_its_removal_is_durable() {
     group.ask(leader, &change(1, gone, REMOVE));
     group.run(Duration::from_millis(1));
     assert_eq!(group.answers(), [(leader, "1: committed #1 changed 1".into())]);
-    assert_eq!(group.core(gone).state().members.len(), 1, "the removed master knows");
-    // The leader's disk has the entry, but not that it was committed.
+    assert_eq!(group.core(gone).state().members.len(), 1, "the removed master has applied its removal");
+    // The leader's disk has the entry, but no record that it was committed.
     group.crash(leader);
     group.members[leader].disk.snapshot = None;
     group.start(leader);

@@ -6,7 +6,7 @@ use wire::{Duration, FixedPart, JobId, OutputRead, PeerId, ReadOutput, Role};
 
 fn read(request: u64, job: JobId, chunk: u32, offset: u64) -> Vec<u8> {
     let (request, chunk, offset) = (request, chunk, offset);
-    // The leader replaces the attempt.
+    // Any attempt will do: the leader replaces it with the current one.
     let attempt = 9;
     ReadOutput { request, job_uuid: job, chunk, attempt, stream: 1, offset, ..ReadOutput::DEFAULT }.frame(CLIENT, b"")
 }
@@ -51,7 +51,7 @@ fn a_requeue_is_forwarded_only_for_the_attempt_that_it_names() {
 }
 
 #[test]
-fn the_leader_answers_for_chunks_that_do_not_run() {
+fn the_leader_answers_reads_that_it_cannot_forward() {
     let mut master = a_busy_master();
     let nothing = ["1: output #7 attempt 0 ''"];
     assert_eq!(master.receives(CLIENT_PEER, read(7, J1, 2, 0)), nothing, "its worker is not connected");

@@ -11,7 +11,7 @@ use wire::{
     Query, Reader, Role, Subject,
 };
 
-/// The records in the answer, and the key of the next page.
+/// Sends a query. Returns the records in the answer, and the key of the next page.
 fn ask<T>(
     master: &mut MasterUnderTest,
     query: Query,
@@ -158,7 +158,7 @@ fn running_chunks_of_a_worker_are_listed() {
     }
     let items = [an_item(J1, 1, 3, 1), an_item(J2, 4, 1, 1)];
     master.receives(W1_PEER, heartbeat_running(W1, boot(1), &items, &[Duration::from_millis(300); 4]));
-    // Until the primary has reported for the first time, the leader does not know what runs.
+    // The leader cannot list running chunks until the primary has sent its first report.
     let early = Query { uuid: W1.0, ..query(1, Subject::Running) };
     assert_eq!(ask(&mut master, early, "", |_| Ok(())).unwrap_err().0, ErrorCode::NotReady);
     master.receives(BALANCER_PEER, balancer_heartbeat(boot(1), epoch, &[]));
@@ -206,7 +206,7 @@ fn inputs_are_listed_after_the_job_has_ended() {
     assert_eq!(answers(&mut master, 50, 100), (expected[50..].to_vec(), 0));
     master.receives(CLIENT_PEER, cancel(201, J1, 0, 1));
     assert_eq!(answers(&mut master, 0, 1000), (expected.clone(), 0));
-    // Without the definition, only the first ones stay in memory.
+    // Once the job's definition has moved to a file, only the first 100 inputs stay in memory.
     master.wait(Duration::from_secs(1));
     let (ticket, bytes) = master.segments.pop_front().expect("the definition moves to a file");
     master.step(master::core::Event::SegmentStored { ticket, file: &a_file(&bytes) });

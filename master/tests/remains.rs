@@ -1,4 +1,5 @@
-//! Remains: outputs that are not a chunk's result are kept, and never change its state.
+//! Remains are outputs of a chunk other than its accepted result, such as those of a canceled run. They are kept, but
+//! never change the chunk's state.
 
 use crate::support::frames::*;
 use master::core::entry::{ArchivedSegment, EpochGrant, Expiry};
@@ -32,7 +33,7 @@ impl Log {
         }
     }
 
-    /// A run of chunk 0 ends on this worker and leaves a file with this content.
+    /// Reports that a run of chunk 0 has ended on this worker and left a file with this content.
     fn ends(&mut self, worker: NodeId, attempt: u32, cause: Cause, content: &[u8]) -> u64 {
         self.writes(worker, attempt, cause, content, 1_000)
     }
@@ -61,7 +62,7 @@ impl Log {
         self.0.jobs[&J1].ended_state(0)
     }
 
-    /// Attempt and worker of each of the remains.
+    /// Lists the remains by attempt and worker.
     fn remains(&self) -> Vec<(u32, NodeId)> {
         let all = self.0.jobs[&J1].remains.read(ChunkRange::new(0, 9));
         all.iter().map(|remains| (remains.attempt, remains.worker)).collect()
@@ -76,7 +77,7 @@ impl Log {
 fn remains_never_change_a_state() {
     let mut log = Log::new(a_spec(2));
     log.ends(W1, 1, Cause::Canceled, b"too early");
-    assert_eq!((log.state(), log.remains()), (None, vec![(1, W1)]), "even if the log does not know the cancel");
+    assert_eq!((log.state(), log.remains()), (None, vec![(1, W1)]), "kept even before the cancel is logged");
     log.cancel();
     assert_eq!(log.ends(W2, 2, Cause::Canceled, b"a"), 1);
     assert_eq!(log.ends(W2, 2, Cause::Canceled, b"a"), 0, "sent again");
@@ -85,7 +86,7 @@ fn remains_never_change_a_state() {
 }
 
 #[test]
-fn canceled_before_the_worker_answers() {
+fn a_result_that_arrives_after_a_cancel_is_kept_as_remains() {
     for cause in [Cause::None, Cause::Exit] {
         let mut log = Log::new(a_spec(2));
         log.cancel();
@@ -95,14 +96,14 @@ fn canceled_before_the_worker_answers() {
 }
 
 #[test]
-fn result_and_remains_of_two_attempts() {
+fn a_retried_chunk_keeps_the_failed_attempt_as_remains() {
     let mut log = Log::new(JobSpec { retries: 1, ..a_spec(1) });
     log.ends(W1, 1, Cause::Exit, b"first");
     log.ends(W2, 2, Cause::None, b"second");
     assert_eq!((log.state(), log.remains()), (Some(ChunkState::Finished), vec![(1, W1)]));
     let result = log.0.jobs[&J1].results.read(ChunkRange::one(0))[0];
     assert_eq!((result.worker, result.attempt), (W2, 2));
-    // The same program on a worker that was thought lost.
+    // A worker that was considered lost reports the same output as the result, so nothing is added.
     assert_eq!(log.ends(W1, 3, Cause::None, b"second"), 0);
     assert_eq!(log.remains(), [(1, W1)]);
 }
@@ -117,7 +118,7 @@ fn a_final_failure_is_the_result_and_has_no_remains() {
 }
 
 #[test]
-fn remains_after_sealing() {
+fn remains_are_kept_for_an_archived_chunk() {
     let mut log = Log::new(a_spec(1));
     log.cancel();
     let range = ChunkRange::one(0);
@@ -154,12 +155,12 @@ fn a_later_save_replaces_an_earlier_one_and_frees_its_file() {
     assert_eq!(log.writes(W1, 1, SO_FAR, b"a", 30), 1);
     assert_eq!(log.writes(W1, 1, SO_FAR, b"ab", 60), 1);
     assert_eq!((log.needed_by(b"a"), log.needed_by(b"ab")), (0, 1));
-    assert_eq!(log.writes(W1, 1, SO_FAR, b"a", 30), 0, "it was delayed");
+    assert_eq!(log.writes(W1, 1, SO_FAR, b"a", 30), 0, "a delayed older save is ignored");
     assert_eq!((log.state(), log.remains()), (None, vec![(1, W1)]));
     // The program fails and runs again.
     log.writes(W1, 1, Cause::Exit, b"abc", 90);
     assert_eq!((log.needed_by(b"ab"), log.needed_by(b"abc"), log.remains()), (0, 1, vec![(1, W1)]));
-    assert_eq!(log.writes(W1, 1, SO_FAR, b"ab", 99), 0, "the end of a run is its last record");
+    assert_eq!(log.writes(W1, 1, SO_FAR, b"ab", 99), 0, "a save after the end of its run is ignored");
 }
 
 #[test]

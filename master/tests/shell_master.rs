@@ -142,7 +142,7 @@ fn acknowledged_jobs_survive_kill_9() {
     let mut master = site.start();
     master.send(submit(1, job(1), &a_spec(1_000_000)));
     assert_eq!(master.next_text(), "0: job_accepted #1 number 1");
-    // More requests than it can answer before it is killed.
+    // Send more requests than the master can answer before it is killed.
     for n in 2..=400 {
         master.send(submit(n.into(), job(n), &a_spec(3)));
     }

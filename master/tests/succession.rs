@@ -20,8 +20,8 @@ fn a_master_with_two() -> MasterUnderTest {
     master
 }
 
-/// Sends heartbeats of both load balancers, with their numbers of workers. `None` means that one is silent. Returns
-/// the changes of the primary and when they occurred.
+/// Sends heartbeats from both load balancers for `duration`. `primary` and `auxiliary` are the numbers of workers that
+/// they report; `None` sends no heartbeats. Returns each new primary and when it took over.
 fn speak(
     master: &mut MasterUnderTest,
     primary: Option<u32>,

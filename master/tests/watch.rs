@@ -145,8 +145,8 @@ fn a_snapshot_larger_than_a_frame_is_sent_in_parts() {
 #[test]
 fn a_large_job_is_sent_as_several_events() {
     let mut master = a_master().build();
-    // The message is near its size limit, and every second chunk ends, so that the sets of chunks do not fit beside
-    // it.
+    // The submit message is near the size limit, and every other chunk ends, so the job and its sets of chunks do not
+    // fit into one frame.
     let program = vec![b'#'; 1_040_000];
     let lines = JobSpec { environment: vec![(b"E".to_vec(), vec![b'x'; 980_000])], ..a_spec(600_000) };
     let body = wire::job::JobBody::encode(&program, &[], &lines);
@@ -183,7 +183,7 @@ fn watches_of_closed_connections_are_removed() {
 }
 
 #[test]
-fn watchers_are_told_of_new_workers() {
+fn watchers_are_notified_of_new_workers() {
     let mut master = a_master().build();
     master.receives(BALANCER_PEER, watch(1, 2, None, 0));
     let replies = master.receives(W1_PEER, hello(1, &a_node(W1, Role::Worker, 1)));

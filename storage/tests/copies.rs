@@ -9,7 +9,7 @@ use wire::{BootNonce, ClientKey, CopyFiles, Duration, FileId, FixedPart, NodeId,
 
 use crate::scenario::*;
 
-/// A registered node that knows these storage nodes, given as id and boot.
+/// A registered node that has received a list of these other storage nodes, each given as id and boot.
 fn with_others(others: &[(u8, u64)]) -> Scenario {
     let mut node = a_storage_node(limits(), &[M1]);
     node.pass(Duration::ZERO);
@@ -22,7 +22,7 @@ fn list_others(node: &mut Scenario, others: &[(u8, u64)]) -> Vec<String> {
     list_nodes(node, COPIES_DEFAULT, listed)
 }
 
-/// The master sends a list of storage nodes and the number of copies.
+/// Delivers the master's list of storage nodes and the required number of copies.
 fn list_nodes(node: &mut Scenario, copies: u32, others: impl IntoIterator<Item = (u8, u64, Placement)>) -> Vec<String> {
     let mut body = Writer::new();
     for (id, boot, placement) in others {
@@ -45,17 +45,17 @@ fn placed(id: u8, weight: u32, domain: &str) -> (u8, u64, Placement) {
     (id, 1, Placement { weight, failure_domain: domain.into() })
 }
 
-/// The disk has committed the file.
+/// Reports that the disk has committed the file.
 fn committed(node: &mut Scenario, ticket: u64) -> Vec<String> {
     node.performed(ticket, DiskOutput::Committed(sealed(7)))
 }
 
-/// The other node has stored `files`.
+/// Reports that the other node has stored `files`.
 fn copied(node: &mut Scenario, ticket: u64, files: Vec<Sealed>) -> Vec<String> {
     node.performed(ticket, DiskOutput::Copied { files, is_unavailable: false })
 }
 
-/// The other node has not accepted the copy.
+/// Reports that the copy failed because the other node is unavailable.
 fn not_copied(node: &mut Scenario, ticket: u64) -> Vec<String> {
     node.performed(ticket, DiskOutput::Copied { files: vec![], is_unavailable: true })
 }
@@ -125,7 +125,7 @@ fn files_that_the_leader_lists_are_copied_and_reported() {
     assert_eq!(copy_files(&mut node, M1, &files), ["#4 copy 2 to s3"]);
 }
 
-/// The number of copies for each of the other nodes, of 200 files.
+/// Requests copies of 200 files, and returns how many go to each of the other nodes.
 fn shares(node: &mut Scenario) -> BTreeMap<String, u32> {
     let files: Vec<FileId> = (1..=200).map(|n| FileId([n; 16])).collect();
     let orders = copy_files(node, M1, &files);

@@ -19,7 +19,7 @@ fn read() -> Vec<u8> {
     FileRequest { file_uuid: file(), request: 5, ..FileRequest::DEFAULT }.frame(CLIENT, &[])
 }
 
-/// The masters answer the n-th query.
+/// Delivers the masters' answer to the query with this request number.
 fn answer(node: &mut Scenario, request: u64, bits: &[u8]) -> Vec<String> {
     let fixed = Answer { request, subject: Subject::Readable as u16, num_records: 1, ..Answer::DEFAULT };
     node.receives(M1, &fixed.frame(MASTER, bits))
@@ -54,7 +54,7 @@ fn a_file_is_read_after_the_masters_have_agreed() {
 }
 
 #[test]
-fn a_file_that_may_not_be_read_is_unknown_and_has_to_be_sent_in_full() {
+fn a_file_that_may_not_be_read_appears_unknown_and_must_be_uploaded_in_full() {
     let mut node = a_node_that_knows_ann();
     let mut is_refused = |message: &[u8]| {
         node.receives_from(ANN, message);
@@ -78,7 +78,7 @@ fn a_file_that_may_not_be_read_is_unknown_and_has_to_be_sent_in_full() {
 }
 
 #[test]
-fn without_masters_accounts_are_told_to_try_again() {
+fn without_masters_requests_of_accounts_are_refused_as_busy() {
     let mut node = a_node_that_knows_ann();
     node.pass(Duration::from_secs(30));
     let refused = node.receives_from(ANN, &read());

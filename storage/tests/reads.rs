@@ -1,4 +1,4 @@
-//! Requests for files, ranges and outlines, and for which files are stored.
+//! Requests for whole files, ranges and outlines, and `have` requests, which ask which files are stored.
 
 use content::hash_bytes;
 use storage::{DiskError, DiskOutput};
@@ -23,7 +23,7 @@ fn bare() -> Vec<u8> {
 }
 
 #[test]
-fn a_request_of_the_seed_gets_the_short_response_and_the_whole_file() {
+fn a_request_in_the_original_format_gets_the_short_response_and_the_whole_file() {
     let limits = storage::StorageLimits { read_bytes_max: WHOLE_FILE_SIZE_MAX, ..limits() };
     let mut node = a_storage_node(limits, &[]);
     assert_eq!(node.receives(C, &bare()), ["#1 read Whole"]);
@@ -110,7 +110,7 @@ fn a_modified_file_is_checked_once_before_it_is_served() {
     let refused = node.finished(1, unchecked(file()));
     assert_eq!(refused, ["#3 check", "to 1: error not_ready request 1 regarding 3"]);
     assert_eq!(node.finished(2, unchecked(file())), ["to 1: error not_ready request 2 regarding 3"]);
-    // The limit is one check. Further clients have to repeat their requests.
+    // Only one check runs at a time, so none starts for the other file until its request is repeated.
     node.receives(C, &ranged(3, 0, 10));
     let other = FileId::of(hash_bytes(b"another"));
     assert_eq!(node.finished(4, unchecked(other)), ["to 1: error not_ready request 3 regarding 3"]);

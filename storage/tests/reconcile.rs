@@ -1,4 +1,5 @@
-//! Comparison with the masters' list of files: deletions, leases, and reports of missing and damaged files.
+//! Comparison with the masters' list of files: deletions, reports of missing and damaged files, and leases, which
+//! protect a file from deletion for a while.
 
 use storage::DiskOutput;
 use wire::{
@@ -61,8 +62,8 @@ fn ticket(action: &str) -> u64 {
     action[1..action.find(' ').expect("an order")].parse().expect("a ticket")
 }
 
-/// The leader sends a page of its list, and the disk compares it with these results. Each file is listed with whether
-/// it is unreferenced. Returns the actions after the comparison.
+/// Delivers a page of the leader's list, in which `true` marks a file as unreferenced. The disk then reports the
+/// `missing` and `unlisted` files. Returns the resulting actions.
 fn page(node: &mut Scenario, files: &[(FileId, bool)], missing: &[FileId], unlisted: &[FileId]) -> Vec<String> {
     let orders = page_from(node, M1, files);
     assert!(orders[0].contains("compare"), "{orders:?}");
@@ -138,7 +139,7 @@ fn a_file_that_is_being_deleted_does_not_count_as_stored() {
 }
 
 #[test]
-fn a_file_is_not_deleted_soon_after_a_peer_was_told_that_it_is_stored() {
+fn a_file_is_not_deleted_soon_after_it_was_reported_as_stored() {
     let file = sealed(7).file;
     for asked in [have(3, 1, &[file]), begin(5, 7)] {
         let mut node = a_node_without_leases();
@@ -221,6 +222,6 @@ fn a_file_that_a_user_deletes_has_a_short_lease() {
     };
     assert_eq!(page(&mut node, wire::RECONCILE_REMOVED), [""; 0], "a peer may be about to record it");
     run(&mut node, Duration::from_secs(21));
-    assert_eq!(page(&mut node, 0), [""; 0], "other files are kept for an hour");
+    assert_eq!(page(&mut node, 0), [""; 0], "without the flag, the full lease applies");
     assert_eq!(page(&mut node, wire::RECONCILE_REMOVED), ["to 101: drop 1 request 1"]);
 }

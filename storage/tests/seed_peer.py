@@ -1,4 +1,4 @@
-"""Fetches a file from a storage node with only the structs of the seed.
+"""Fetches a file from a storage node using only the original protocol (message kinds 1 to 4).
 
     seed_peer.py make DIR NAME                  creates DIR/NAME.key and DIR/NAME.key_secret (ZeroMQ certificate files)
     seed_peer.py fetch ENDPOINT SERVER.key MY.key_secret FILE_UUID OUTPUT [req]

@@ -1,4 +1,4 @@
-//! A client that implements only the seed's structs, in Python, fetches files from a storage node.
+//! A Python client that implements only the original protocol (message kinds 1 to 4) fetches files from a storage node.
 
 mod process;
 
@@ -44,7 +44,7 @@ fn fetch(site: &Site, running: &Running, file: FileId, more: &[&str]) -> (Option
 }
 
 #[test]
-fn a_client_with_only_the_seeds_structs_can_fetch_files() {
+fn a_client_of_the_original_protocol_can_fetch_files() {
     let site = Site::new();
     admit(&site, "seed");
     let running = site.start("tcp://127.0.0.1:*");
@@ -63,7 +63,7 @@ fn a_client_with_only_the_seeds_structs_can_fetch_files() {
 }
 
 #[test]
-fn a_client_with_only_the_seeds_structs_gets_readable_errors() {
+fn a_client_of_the_original_protocol_gets_readable_errors() {
     let site = Site::new();
     admit(&site, "seed");
     let running = site.start("tcp://127.0.0.1:*");

@@ -62,7 +62,7 @@ fn a_block_that_takes_four_seconds_is_sent_only_once() {
     let stored = site.connect(&running).put(&mut Source::of_bytes(there.clone()), 0, TIMEOUT).expect("stored");
     let link = slow_link::to(&running.control, MIB / 4);
     let through_link = || site.connect_to(&link.address);
-    // Without progress, the upload would fail after 3 s.
+    // The timeout is shorter than one block takes, so a partly sent block must count as progress.
     let timeout = Duration::from_secs(3);
     std::thread::scope(|scope| {
         let upload = scope.spawn(|| through_link().put(&mut Source::of_bytes(new.clone()), 0, timeout));

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// Bytes forwarded at a time, and kept in buffers.
+/// Size in bytes of each forwarded piece, and of the receive buffer.
 const PIECE: usize = 8 << 10;
 
 pub struct SlowLink {
@@ -55,7 +55,8 @@ fn forward(mut from: TcpStream, mut to: TcpStream, bytes_per_second: usize, carr
     }
 }
 
-/// Otherwise the kernel would accept megabytes at once, for connections that the socket accepts too.
+/// Shrinks the socket's receive buffer, so that the kernel does not take megabytes at once. Accepted connections
+/// inherit the setting.
 fn limit_buffer(socket: RawFd) {
     let size = PIECE as libc::c_int;
     // SAFETY: the option takes an int, which the kernel copies.

@@ -207,7 +207,7 @@ fn a_restarted_sender_can_reuse_an_upload_number() {
 }
 
 #[test]
-fn a_modified_copy_is_checked_before_it_replaces_an_upload() {
+fn a_modified_copy_is_checked_before_an_upload_is_skipped() {
     let mut node = a_storage_node(limits(), &[]);
     node.receives(C, &begin(5, 7));
     let unchecked = || Err(DiskError::Unchecked(sealed(7).file));

@@ -75,18 +75,19 @@ pub const R3: &str = "d396af15cfb80c37d660b442b714428d956988b93d921028428e61dd34
 pub const R4: &str = "3a5c83500b837af3e84e7a8ac2af3c4f697b2dadca4715b35dcec6fdb83095870596ccfb734786a836b369a3ebbbc6515f201ae4f8de0d8651a0179dbf2a7307";
 pub const R5: &str = "38c1eec5755079611c88d1c78b271d14a45f3a8c9c762bf400df41aa18356eff7ba1f8f3667e783f7b86553f25ef1f15efd40dc4b12ec1266274d50ca2f7fa09";
 
-/// The account with this tid in a world made by `World::with_tids_to_44`.
+/// The name of the account with this tid (account number) in a world made by `World::with_tids_to_44`.
 pub fn account_of(tid: u8) -> String {
     let letter = |digit: u8| char::from(b'a' + digit);
     format!("t{}{}", letter(tid / 10), letter(tid % 10))
 }
 
-/// Registers node 44 of farm 1 at this price for a CPU: 8 CPUs, 16 GiB of memory, disks of 1,000 and 200 GiB.
+/// Arguments that register node 44 in farm 1 at this price per CPU. The node has 8 CPUs, 16 GiB of memory, and disks of
+/// 1,000 and 200 GiB.
 pub fn node_44(price: &str) -> Body {
     farm_node(1, &account_of(44), [1; 16], price)
 }
 
-/// The same for another node.
+/// Like `node_44`, for any farm and node.
 pub fn farm_node(farm: u32, account: &str, uuid: [u8; 16], price: &str) -> Body {
     let price = price.parse::<ledger::Rate>().expect("a rate").hourly();
     let body = Body::default().name(account).u32(farm).raw(&uuid);
@@ -128,7 +129,7 @@ impl Body {
         self.u32(text.len() as u32).raw(text.as_bytes())
     }
 
-    /// Units of ZIG.
+    /// Appends an amount of ZIG, given in units of 0.0001 ZIG.
     pub fn pay(self, amount: i64) -> Self {
         self.raw(&Asset { amount, ..asset("0.0000 ZIG") }.encode())
     }
@@ -153,7 +154,7 @@ pub struct World {
 }
 
 impl World {
-    /// With alice as the fifth account.
+    /// Creates a world with the four genesis accounts and alice.
     pub fn new() -> Self {
         Self::of(&genesis())
     }
@@ -167,7 +168,7 @@ impl World {
         world
     }
 
-    /// With bob, a token of which alice has 1000.0000 ZIG and a connected registry.
+    /// Like `new`, but adds bob, issues 1000.0000 ZIG to alice, and connects the registry.
     pub fn with_money() -> Self {
         Self::with_money_of(&genesis())
     }
@@ -184,7 +185,7 @@ impl World {
         world
     }
 
-    /// With a protocol of alice, for which bob is registered as a worker.
+    /// Like `with_money`, but adds a protocol owned by alice and registers bob as a worker for it.
     pub fn with_protocol(fund: &str, dispatcher_pay: i64, pay: i64) -> Self {
         let mut world = Self::with_money();
         world.accept("alice", Kind::AddProtocol, protocol("Pi ⅔", fund, dispatcher_pay, pay));
@@ -192,8 +193,8 @@ impl World {
         world
     }
 
-    /// With accounts up to tid 44. From tid 10 on, each has the key of its number, as in the vectors. Account 43 owns farm 1,
-    /// with node 44.
+    /// Creates a world with accounts up to tid 44. From tid 10 on, account n has the key K(n), as in the
+    /// specification's test vectors. Account 43 owns farm 1, which contains node 44.
     pub fn with_tids_to_44(genesis: &Genesis) -> Self {
         let mut world = Self::of(genesis);
         for tid in 6..=44 {
@@ -226,7 +227,7 @@ impl World {
         u32::from_le_bytes(*returned.first_chunk().expect("the id comes first"))
     }
 
-    /// Adds blocks in which the nodes of these workers are up.
+    /// Adds blocks up to `height`, during which the nodes of these workers are up.
     pub fn tick_with(&mut self, workers: &[&str], height: u64) {
         let workers: Vec<Name> = workers.iter().map(|worker| name(worker)).collect();
         while self.ledger.height() < height {
@@ -236,7 +237,7 @@ impl World {
         self.ledger.check_invariants();
     }
 
-    /// Gives an account money of alice, in units.
+    /// Transfers `units` from alice to an account.
     pub fn give(&mut self, account: &str, units: u64) {
         let body = Body::default().name("zgtoken").name("alice").name(account).pay(units as i64).text("");
         self.accept("alice", Kind::Transfer, body);
@@ -249,7 +250,7 @@ impl World {
         self.ledger.check_invariants();
     }
 
-    /// Amount of the first token that an account has.
+    /// An account's balance of its first token, in units.
     pub fn units(&self, account: &str) -> i64 {
         self.ledger.balances(name(account)).next().map_or(0, |(_, asset)| asset.amount)
     }

@@ -400,7 +400,7 @@ impl Scenario {
             if next == end {
                 return;
             }
-            // A timer that was set to now is due at once. Without a step forward, the loop would not end.
+            // A timer set to the current time is due at once, so advance the clock or the loop would never end.
             if self.core.next_deadline().is_some_and(|deadline| deadline <= self.now) {
                 self.now = self.now + Duration::from_micros(1);
             }
@@ -458,13 +458,13 @@ impl Scenario {
         self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body.bytes));
     }
 
-    /// Makes the load balancer primary.
-    /// The masters answer the first hello.
+    /// Answers the most recent hello, as the leader would.
     fn welcome(&mut self) {
         let welcome = NodeWelcome { request: self.hello_request, ..NodeWelcome::DEFAULT };
         self.receives(MASTER, &welcome.frame(NODE_OF_MASTER, &[]));
     }
 
+    /// Makes the load balancer primary.
     pub fn grant(&mut self, epoch: u64) {
         self.epoch = epoch;
         self.log(&[LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch }]);
@@ -490,7 +490,7 @@ impl Scenario {
         }]);
     }
 
-    /// The log records the end of these chunks.
+    /// Logs the end of these chunks.
     pub fn end(&mut self, job: JobId, range: ChunkRange, state: ChunkState) {
         self.log(&[LogEvent::ChunksEnded { job, state, ranges: vec![range] }]);
     }
@@ -506,18 +506,19 @@ impl Scenario {
     /// Registers and connects the worker.
     pub fn register(&mut self, worker: &mut Worker) {
         self.log(&[worker.registered()]);
-        // A worker starts with the index of its welcome.
+        // A worker's confirmed index starts at the log index in its `node_welcome`.
         worker.confirmed_index = self.index();
         self.receives(worker.peer, &worker.heartbeat());
     }
 
-    /// The worker has processed the commands up to `sequence`, and has room for `credit` more chunks.
+    /// Reports that the worker has accepted `range`, has processed the commands up to `sequence`, and has room for
+    /// `credit` more chunks.
     pub fn accept(&mut self, worker: &mut Worker, sequence: u64, credit: u32, job: JobId, range: ChunkRange) {
         (worker.seen, worker.credit) = (sequence, credit);
         self.receives(worker.peer, &worker.accepted(job, range, 1));
     }
 
-    /// Ranges that the worker counts as holding.
+    /// Ranges of the job that the load balancer has on record as held by the worker.
     pub fn held(&self, worker: &Worker, job: JobId) -> Vec<ChunkRange> {
         self.core.held_by(worker.node, job).ranges().collect()
     }

@@ -9,7 +9,7 @@ use wire::{BootNonce, ClientKey, Duration, Instant, JobId, Message, NodeId, Peer
 use super::frames::*;
 use super::{CLIENT_PEER, WALL, describe};
 
-/// Numbers of connections between masters start here.
+/// The first peer id used for connections between masters.
 const MASTER_PEERS: u64 = 1_000;
 
 pub fn peer_of(n: usize) -> PeerId {
@@ -54,16 +54,16 @@ pub struct PeerMessage {
 pub struct Group {
     pub members: Vec<Member>,
     pub now: Instant,
-    /// By how many microseconds the clock of each master is ahead.
+    /// How far each master's clock is ahead, in microseconds.
     pub clocks_ahead: BTreeMap<usize, i64>,
     pub messages: VecDeque<PeerMessage>,
     /// Masters without a connection to the others.
     pub cut: BTreeSet<usize>,
-    /// Processes with a copied identity, and the number of the original.
+    /// Maps each process with a copied identity to the number of the original master.
     pub copies: BTreeMap<usize, usize>,
     /// Messages to clients, and the master that sent them.
     pub replies: Vec<(usize, String)>,
-    /// Term and index in acknowledgements.
+    /// The term and log index of each acknowledgement sent.
     pub positions: Vec<(u64, u64)>,
 }
 

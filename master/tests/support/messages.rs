@@ -164,7 +164,7 @@ pub fn an_item(job: JobId, first: u32, count: u32, attempt: u32) -> ChunkItem {
     ChunkItem::new(job, ChunkRange::new(first, count), attempt, holding::RUNNING)
 }
 
-/// The report of the load balancer, with its boot and epoch, that a boot of a worker is lost.
+/// A load balancer's report that a worker process is lost.
 pub fn lost(
     request: u64,
     (lb_boot, epoch): (BootNonce, u64),

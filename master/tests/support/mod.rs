@@ -29,7 +29,7 @@ pub const W2_PEER: PeerId = PeerId(4);
 pub fn a_master() -> Builder {
     let mut config = CoreConfig::new(MASTER, boot(1), RECEIPT_KEY);
     config.name = "m1".into();
-    // Do not collect results, unless a test sets an interval.
+    // Log results at once instead of batching them, unless a test sets an interval.
     config.timings.results_interval_ms = Duration::ZERO;
     Builder { config, disk: Recovered::default(), waits_for_disk: false }
 }
@@ -98,7 +98,7 @@ pub struct MasterUnderTest {
     pub now: Instant,
     waits_for_disk: bool,
     unwritten: VecDeque<Action>,
-    /// Lines of the log.
+    /// Diagnostic lines that the master has logged.
     pub log: Vec<String>,
     /// Segments that the master wants to store, oldest first.
     pub segments: VecDeque<(Ticket, Vec<u8>)>,

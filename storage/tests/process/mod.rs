@@ -83,7 +83,7 @@ impl Site {
         self.connect_to(&running.control)
     }
 
-    /// The same at another address that leads there.
+    /// Like `connect`, but through another address, such as that of a proxy.
     pub fn connect_to(&self, control: &str) -> Holder {
         let address = HolderAddress {
             endpoint: control.to_owned(),

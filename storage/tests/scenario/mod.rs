@@ -104,12 +104,12 @@ impl Scenario {
                 self.hello_request = hello.request;
             }
         }
-        // All other tests have no keys.
+        // Hide `Remember` actions without keys, which no test checks.
         actions.retain(|action| !matches!(action, Action::Remember { contacts } if contacts.keys.is_empty()));
         actions.into_iter().map(text).collect()
     }
 
-    /// The leader welcomes the node with a new list of nodes.
+    /// Delivers a `node_welcome` with a new list of nodes.
     pub fn is_welcomed(&mut self, copies: u32, nodes: &[u8]) -> Vec<String> {
         self.nodes_version += 1;
         let nodes_version = self.nodes_version;
@@ -131,7 +131,7 @@ impl Scenario {
         self.step(Event::Received { from: C, key, frame, payload: 0 })
     }
 
-    /// The leader welcomes the node with the keys of accounts.
+    /// Delivers a `node_welcome` with these account keys.
     pub fn learns_keys(&mut self, keys: &[ClientKey]) -> Vec<String> {
         self.is_welcomed(1, &[]);
         self.nodes_version += 1;
@@ -151,7 +151,7 @@ impl Scenario {
         self.step(Event::Received { from, key: ClientKey::default(), frame, payload: length })
     }
 
-    /// The disk has performed an order.
+    /// Reports that the disk has performed an order.
     pub fn performed(&mut self, ticket: u64, output: DiskOutput) -> Vec<String> {
         self.finished(ticket, Ok(output))
     }
