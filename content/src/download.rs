@@ -154,7 +154,13 @@ impl Download {
     /// Handles one message with all its frames.
     pub fn receive(&mut self, from: PeerId, mut frames: Vec<Frame>, now: Instant) {
         let payload = take_payload(&mut frames);
-        let Ok(mut message) = ToClient::decode(&frames[0]) else { return };
+        if let Ok(message) = ToClient::decode(&frames[0]) {
+            self.on_message(from, message, payload, now);
+        }
+    }
+
+    /// Handles a decoded message and the content that followed it.
+    pub fn on_message(&mut self, from: PeerId, mut message: ToClient<'_>, payload: Frame, now: Instant) {
         if let (ToClient::FileResponse(response, _), Some((offset, length))) = (&mut message, self.address.piece) {
             let (file, file_length) = (response.file_uuid, response.file_length);
             let is_within = offset.checked_add(length).is_some_and(|end| end <= file_length);

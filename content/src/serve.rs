@@ -13,7 +13,7 @@ use node::{Frame, Frames};
 use wire::limit::{BLOCK_SIZE, WHOLE_FILE_SIZE_MAX};
 use wire::{ErrorCode, FileId, FileRequest, FileResponse, FixedPart, JobId, Kind, NodeId};
 
-use crate::{Store, StoreError, outline_size};
+use crate::{Outline, Store, StoreError, outline_size};
 
 /// Headers of at least this size have both offset and length. A shorter one is the bare form.
 const RANGED_HEADER_SIZE_MIN: u64 = 57;
@@ -145,6 +145,22 @@ impl Ask {
             }
         };
         Ok(Served { file_length, frames: frames(store.map(self.file)?, range.start, range.end - range.start) })
+    }
+
+    /// Reads the requested range of a file that is held in memory. The bare form is refused.
+    pub fn read_memory(&self, bytes: &[u8], outline: &Outline) -> Result<Vec<u8>, ServeRefusal> {
+        let cut = |bytes: &[u8], offset, length, of| {
+            let range = self.range(offset, length, bytes.len() as u64, of)?;
+            Ok(bytes[range.start as usize..range.end as usize].to_vec())
+        };
+        match self.range {
+            AskRange::Part { offset, length } => cut(bytes, offset, length, "file"),
+            AskRange::Outline { offset, length } => cut(&outline.encode(), offset, length, "the outline of file"),
+            AskRange::Whole | AskRange::Unknown { .. } => {
+                let detail = format!("request a range of file {} or of its outline", self.file);
+                Err(ServeRefusal { code: ErrorCode::InvalidRequest, detail })
+            }
+        }
     }
 
     /// Reads a part of a damaged copy, which is not mapped, because its pages may be unreadable.

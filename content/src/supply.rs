@@ -1,5 +1,5 @@
 //! Fetches files block by block from several holders, as a state machine without I/O. All downloads use it: workers
-//! fetch into a cache on disk, clients into memory (`Download`).
+//! fetch into a cache on disk, clients and masters into memory (`Download`).
 //!
 //! A *holder* is a node that stores files. The *driver* is the code that runs the state machine and performs its I/O.
 //! The driver requests data with a *ticket*, which is later answered or failed.

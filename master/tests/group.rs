@@ -4,6 +4,8 @@ use crate::support::WALL;
 use crate::support::frames::*;
 use crate::support::group::{Group, SECONDS, job, master};
 use master::core::{Event, Recovered};
+use wire::job::JobSpec;
+use wire::limit::BLOCK_SIZE;
 use wire::{Duration, FixedPart, LoadBalancerHeartbeat, NodeId, Role};
 
 #[test]
@@ -166,6 +168,43 @@ fn a_follower_that_lags_far_behind_gets_a_snapshot() {
     group.run(SECONDS);
     assert_eq!(group.answers(), [(leader, "1: job_accepted #101 number 101".into())]);
     group.check_equal();
+}
+
+#[test]
+fn a_large_snapshot_arrives_although_parts_are_lost_or_damaged() {
+    let mut group = Group::with(3, |config| {
+        config.timings.snapshot_entries = 8;
+        config.limits.log_entries_kept = 0;
+    });
+    group.run(SECONDS);
+    let (leader, late) = (group.leader(), group.follower());
+    group.crash(late);
+    // The leader keeps its log for a follower until it notices that the follower is down.
+    group.run(SECONDS);
+    for n in 1..=8 {
+        // Incompressible arguments.
+        let noise = (0..15_000u64).flat_map(|part| content::hash_bytes(&(n << 32 | part).to_le_bytes()).0);
+        let arguments = vec![b"true".to_vec(), noise.map(|byte| byte.max(1)).collect()];
+        group.ask(leader, &submit(n, job(n), &JobSpec { arguments, ..a_spec(1) }));
+        group.run(Duration::from_millis(30));
+    }
+    let snapshot = group.members[leader].disk.snapshot.as_ref().expect("a snapshot");
+    assert!(snapshot.len() > 2 * BLOCK_SIZE, "{} bytes", snapshot.len());
+
+    // The first response is the outline. Of the blocks, the first is lost and the third is damaged.
+    let mut responses = 0;
+    group.start(late);
+    group.run_with(SECONDS * 4, |message| {
+        if message.payload.is_empty() {
+            return true;
+        }
+        responses += 1;
+        message.payload[0] ^= u8::from(responses == 4);
+        responses != 2
+    });
+    assert!(responses > 4, "{responses} responses");
+    group.check_equal();
+    assert_eq!(group.core(late).state().jobs.len(), 8);
 }
 
 #[test]

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use content::{Ask, Download, Outline, ServeRefusal};
 use raft::eraftpb::{ConfState, Message};
-use wire::limit::BLOCK_SIZE;
-use wire::{Duration, ErrorCode, FileId, FileRequest, FileResponse, FixedPart, Instant, JobId, Kind, NodeId};
+use wire::{Duration, ErrorCode, FileId, FileRequest, FileResponse, Hash, Instant, NodeId, PeerId, ToClient};
 
 use super::event::{Action, LogLevel, Ticket, Turn};
 use super::raft::frame::SnapshotFile;
@@ -16,8 +16,10 @@ use super::recovery::{decode_snapshot, encode_snapshot};
 use super::state::State;
 use crate::config::{CoreConfig, Limits};
 
-/// Ticks after which a part of a snapshot is requested again.
-const REQUEST_TICKS: u32 = 20;
+/// Identifies the leader in a download, where it is the only holder.
+const LEADER: PeerId = PeerId(0);
+/// Offers of larger snapshots are invalid: no master could hold them in memory. In bytes.
+const LENGTH_MAX: u64 = 1 << 38;
 /// Ticks without a request after which the leader assumes that a follower has stopped fetching the snapshot.
 const OFFER_TICKS: u32 = 100;
 
@@ -36,7 +38,7 @@ pub(super) struct Snapshots {
     saving: Option<SavingSnapshot>,
     fetch: Option<SnapshotFetch>,
     /// The newest durable snapshot, for followers. Not kept in a group of one.
-    offered: Option<(SnapshotFile, Vec<u8>)>,
+    offered: Option<OfferedSnapshot>,
     /// Time at which each member was offered the snapshot or last requested a part of it, by raft id.
     pub requested_at: BTreeMap<u64, Instant>,
 }
@@ -52,6 +54,24 @@ struct SavingSnapshot {
     bytes: Option<Vec<u8>>,
 }
 
+/// A durable snapshot that other masters can fetch.
+#[derive(Debug)]
+struct OfferedSnapshot {
+    index: u64,
+    bytes: Vec<u8>,
+    outline: Outline,
+}
+
+impl OfferedSnapshot {
+    fn new(index: u64, bytes: Vec<u8>) -> Self {
+        Self { index, outline: content::outline_file(&bytes[..]).expect("reading a slice cannot fail"), bytes }
+    }
+
+    fn hash(&self) -> Hash {
+        self.outline.root().expect("a computed outline has the hash")
+    }
+}
+
 /// A snapshot that is being fetched from the leader.
 #[derive(Debug)]
 struct SnapshotFetch {
@@ -59,8 +79,9 @@ struct SnapshotFetch {
     offer: Message,
     file: SnapshotFile,
     from: NodeId,
+    download: Download,
+    /// The verified blocks so far.
     bytes: Vec<u8>,
-    requested_at: Instant,
     /// Set when all bytes have arrived and are being written.
     saving: Option<Ticket>,
 }
@@ -114,25 +135,25 @@ impl Snapshots {
     fn on_fetched(&mut self, fetch: SnapshotFetch, raft: &mut Raft) {
         let members = fetch.offer.get_snapshot().get_metadata().get_conf_state().clone();
         self.durable_index = fetch.file.index;
-        self.offered = Some((fetch.file, fetch.bytes));
+        self.offered = Some(OfferedSnapshot::new(fetch.file.index, fetch.bytes));
         raft.offer_snapshot(fetch.file, members);
         let _ = raft.step(fetch.offer);
     }
 
     /// The state in the fetched snapshot, which raft-rs has accepted.
     pub(super) fn restore(&mut self, index: u64) -> State {
-        let (file, bytes) = self.offered.as_ref().expect("raft-rs accepts fetched snapshots only");
-        assert_eq!(file.index, index, "raft-rs accepts the last fetched snapshot");
+        let offered = self.offered.as_ref().expect("raft-rs accepts fetched snapshots only");
+        assert_eq!(offered.index, index, "raft-rs accepts the last fetched snapshot");
         (self.index, self.log_bytes) = (index, 0);
-        decode_snapshot(bytes).expect("the snapshot was decoded when it arrived").0
+        decode_snapshot(&offered.bytes).expect("the snapshot was decoded when it arrived").0
     }
 
     /// Offers a durable snapshot to followers that need deleted entries.
     pub(super) fn offer(&mut self, index: u64, term: u64, members: ConfState, bytes: Vec<u8>, raft: &mut Raft) {
-        if self.offered.as_ref().is_none_or(|(file, _)| file.index < index) {
-            let file = SnapshotFile { index, term, length: bytes.len() as u64, hash: content::hash_bytes(&bytes) };
+        if self.offered.as_ref().is_none_or(|offered| offered.index < index) {
+            let offered = self.offered.insert(OfferedSnapshot::new(index, bytes));
+            let file = SnapshotFile { index, term, length: offered.outline.length(), hash: offered.hash() };
             raft.offer_snapshot(file, members);
-            self.offered = Some((file, bytes));
         }
     }
 
@@ -150,71 +171,65 @@ impl Snapshots {
         applied: u64,
         turn: &mut Turn<'_>,
     ) {
-        let Some(file) = SnapshotFile::of_step(&offer) else { return };
+        let Some(file) = SnapshotFile::of_step(&offer).filter(|file| file.length <= LENGTH_MAX) else { return };
         if offer.term < raft.term() || file.index <= applied {
             // raft-rs replies that this master has these entries.
             return drop(raft.step(offer));
         }
         if self.fetch.as_ref().is_none_or(|fetch| fetch.saving.is_none() && fetch.file != file) {
-            let bytes = Vec::new();
-            self.fetch = Some(SnapshotFetch { offer, file, from, bytes, requested_at: turn.now, saving: None });
-            self.request_part(turn);
+            let mut download = Download::of_file(turn.node, 1, file.hash, file.length);
+            download.set_holders(&[(LEADER, format!("master {from}"))], turn.now);
+            self.fetch = Some(SnapshotFetch { offer, file, from, download, bytes: Vec::new(), saving: None });
+            self.advance_fetch(turn);
         }
-    }
-
-    fn request_part(&mut self, turn: &mut Turn<'_>) {
-        let Some(fetch) = &mut self.fetch else { return };
-        fetch.requested_at = turn.now;
-        let (file_uuid, offset) = (FileId::of(fetch.file.hash), fetch.bytes.len() as u64);
-        let frame = FileRequest { file_uuid, offset, ..FileRequest::DEFAULT }.frame(turn.node, b"");
-        turn.send_to_master(fetch.from, frame);
     }
 
     /// Answers the request of another master for a part of the offered snapshot.
     pub(super) fn on_request(&mut self, from: NodeId, fixed: &FileRequest, turn: &mut Turn<'_>) {
-        let offered = self.offered.as_ref().filter(|(file, _)| FileId::of(file.hash) == fixed.file_uuid);
-        let Some((file, bytes)) = offered else {
-            let (code, kind) = (ErrorCode::FileUnknown, Some(Kind::FileRequest));
-            let frame =
-                wire::error_frame(turn.node, code, kind, 0, JobId::NIL, "a newer snapshot has replaced this one");
-            return turn.send_to_master(from, frame);
-        };
-        let start = usize::try_from(fixed.offset).unwrap_or(usize::MAX).min(bytes.len());
-        let length = usize::try_from(fixed.length).unwrap_or(usize::MAX).min(BLOCK_SIZE).min(bytes.len() - start);
-        let answer = FileResponse {
-            file_uuid: fixed.file_uuid,
-            file_length: file.length,
-            offset: start as u64,
-            request: fixed.request,
-            ..FileResponse::DEFAULT
+        let ask = Ask::of(fixed);
+        let Some(offered) = self.offered.as_ref().filter(|offered| FileId::of(offered.hash()) == ask.file) else {
+            let detail = "a newer snapshot has replaced this one".into();
+            let refusal = ServeRefusal { code: ErrorCode::FileUnknown, detail };
+            return turn.send_to_master(from, ask.refusal(turn.node, &refusal));
         };
         self.requested_at.insert(raft_id(from), turn.now);
-        let payload = bytes[start..start + length].to_vec();
-        turn.actions.push(Action::ToMaster { to: from, frame: answer.frame(turn.node, b""), payload });
+        let (frame, payload) = match ask.read_memory(&offered.bytes, &offered.outline) {
+            Ok(payload) => (ask.response(turn.node, offered.outline.length()), payload),
+            Err(refusal) => (ask.refusal(turn.node, &refusal), Vec::new()),
+        };
+        turn.actions.push(Action::ToMaster { to: from, frame, payload });
     }
 
-    /// Handles a part of the snapshot that this master fetches. When it is complete, it is checked and saved.
+    /// Handles a part of the snapshot that this master fetches.
     pub(super) fn on_part(&mut self, from: NodeId, fixed: &FileResponse, payload: &[u8], turn: &mut Turn<'_>) {
-        let fetch = self.fetch.as_mut();
-        let Some(fetch) = fetch.filter(|fetch| fetch.saving.is_none() && fetch.from == from) else { return };
-        let is_next = fixed.file_uuid == FileId::of(fetch.file.hash)
-            && fixed.offset == fetch.bytes.len() as u64
-            && !payload.is_empty()
-            && payload.len() as u64 <= fetch.file.length - fetch.bytes.len() as u64;
-        if !is_next {
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.saving.is_none() && fetch.from == from) else {
+            return;
+        };
+        fetch.download.on_message(LEADER, ToClient::FileResponse(*fixed, &[]), payload.to_vec().into(), turn.now);
+        self.advance_fetch(turn);
+    }
+
+    /// Collects the blocks that have arrived and requests more. A complete snapshot is checked and saved.
+    fn advance_fetch(&mut self, turn: &mut Turn<'_>) {
+        let Some(fetch) = &mut self.fetch else { return };
+        while let Some(block) = fetch.download.next_block(turn.now) {
+            fetch.bytes.extend_from_slice(&block);
+        }
+        for (_, frame) in fetch.download.take_requests() {
+            turn.send_to_master(fetch.from, frame);
+        }
+        let has_failed = fetch.download.check().is_err();
+        if !has_failed && !fetch.download.is_complete() {
             return;
         }
-        fetch.bytes.extend_from_slice(payload);
-        if (fetch.bytes.len() as u64) < fetch.file.length {
-            return self.request_part(turn);
-        }
-        let SnapshotFile { index, term, hash, .. } = fetch.file;
-        let is_valid = content::hash_bytes(&fetch.bytes) == hash
-            && decode_snapshot(&fetch.bytes).is_ok_and(|(state, of)| (state.index, of) == (index, term));
-        if !is_valid {
+        let SnapshotFile { index, term, .. } = fetch.file;
+        if has_failed || !decode_snapshot(&fetch.bytes).is_ok_and(|(state, of)| (state.index, of) == (index, term)) {
+            turn.log(
+                LogLevel::Warn,
+                format!("rejected a damaged snapshot at index {index} from master {}", fetch.from),
+            );
             self.fetch = None;
-            let line = format!("rejected a damaged snapshot at index {index} from master {from}");
-            return turn.log(LogLevel::Warn, line);
+            return;
         }
         let ticket = turn.next_ticket();
         fetch.saving = Some(ticket);
@@ -230,12 +245,13 @@ impl Snapshots {
                 raft.on_snapshot_failed(member);
             }
         }
-        let Some(fetch) = self.fetch.as_ref().filter(|fetch| fetch.saving.is_none()) else { return };
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.saving.is_none()) else { return };
         if raft.term() > fetch.offer.term {
             // Another leader was elected. It offers its own snapshot.
             self.fetch = None;
-        } else if turn.now.since(fetch.requested_at) >= tick * REQUEST_TICKS {
-            self.request_part(turn);
+        } else {
+            fetch.download.tick(turn.now);
+            self.advance_fetch(turn);
         }
     }
 }

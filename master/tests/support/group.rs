@@ -215,10 +215,17 @@ impl Group {
 
     /// Delivers all messages, finishes all writes, and advances the time.
     pub fn run(&mut self, duration: Duration) {
+        self.run_with(duration, |_| true);
+    }
+
+    /// Like `run`. `network` may change each message, and drops it by returning false.
+    pub fn run_with(&mut self, duration: Duration, mut network: impl FnMut(&mut PeerMessage) -> bool) {
         let end = self.now + duration;
         loop {
-            while let Some(message) = self.messages.pop_front() {
-                self.deliver(&message);
+            while let Some(mut message) = self.messages.pop_front() {
+                if network(&mut message) {
+                    self.deliver(&message);
+                }
             }
             (0..self.members.len()).for_each(|n| self.write_one(n));
             let is_busy = !self.messages.is_empty() || self.members.iter().any(|member| !member.unwritten.is_empty());
