@@ -84,7 +84,9 @@ impl Core {
                     }
                     // `None` is a peer on a local socket, which has no key and is trusted.
                     Some(Role::Worker) | None => self.check_results(results),
-                    Some(_) => refuse(ErrorCode::NotAllowed, "only workers may send results"),
+                    Some(Role::Master | Role::LoadBalancer | Role::Storage | Role::Gateway | Role::Client) => {
+                        refuse(ErrorCode::NotAllowed, "only workers may send results")
+                    }
                 }
             }
             LogRequest::Register(record) => {
@@ -105,7 +107,10 @@ impl Core {
                 let is_own = change.node == message.header().sender();
                 match role {
                     Some(Role::Master) if !is_own => refuse(ErrorCode::NotAllowed, "a master may only add itself"),
-                    _ => self.check_master_change(change),
+                    Some(Role::Master | Role::Gateway | Role::Client) | None => self.check_master_change(change),
+                    Some(Role::LoadBalancer | Role::Worker | Role::Storage) => {
+                        refuse(ErrorCode::NotAllowed, "this role may not change the masters")
+                    }
                 }
             }
             // The sender is the storage node itself: admission has checked its certificate.
@@ -128,7 +133,10 @@ impl Core {
                 match role {
                     Some(Role::Worker) if is_leaving => PROPOSE,
                     Some(Role::Worker) => refuse(ErrorCode::NotAllowed, "a worker may only end its own registration"),
-                    _ => self.check_node_change(*change, turn.now),
+                    Some(Role::Gateway | Role::Client) | None => self.check_node_change(*change, turn.now),
+                    Some(Role::Master | Role::LoadBalancer | Role::Storage) => {
+                        refuse(ErrorCode::NotAllowed, "this role may not change nodes")
+                    }
                 }
             }
             LogRequest::Share(share) => match self.state.jobs.contains_key(&share.job) {
@@ -164,10 +172,12 @@ impl Core {
                 if let LogRequest::ChangeMaster(change) = parsed {
                     return self.backlog.push_change(reply, change, frame.to_vec());
                 }
-                let extended = match (&parsed, &self.state.ledger) {
-                    (LogRequest::Cancel(cancel), _) => self.stamp_cancel(cancel, frame),
-                    (LogRequest::Command(command), Some(ledger)) => task::with_job(ledger, command, turn.node),
-                    _ => None,
+                let extended = if let LogRequest::Cancel(cancel) = &parsed {
+                    self.stamp_cancel(cancel, frame)
+                } else if let LogRequest::Command(command) = &parsed {
+                    self.state.ledger.as_ref().and_then(|ledger| task::with_job(ledger, command, turn.node))
+                } else {
+                    None
                 };
                 let mut frame = extended.unwrap_or_else(|| frame.to_vec());
                 if sender != ClientKey::default() {
