@@ -7,7 +7,7 @@ use master::core::state::{RequestOutcome, State};
 use wire::job::JobSpec;
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{Cause, ChunkRange, ChunkState, FixedPart, ForgetJob, NodeId, StatusState, WallTime, log};
+use wire::{Cause, ChunkRange, ChunkState, FixedPart, ForgetJob, NodeId, ShareJob, StatusState, WallTime, log};
 
 struct Log(State);
 
@@ -144,6 +144,20 @@ fn remains_are_deleted_before_their_job_or_with_it() {
     log.ends(W1, 1, Cause::Canceled, b"b");
     log.apply(ForgetJob { job_uuid: J1, ..ForgetJob::DEFAULT }.frame(CLIENT, b""));
     assert_eq!(log.needed_by(b"b"), 0);
+}
+
+#[test]
+fn deleted_remains_are_no_longer_shared() {
+    let mut log = Log::new(a_spec(1));
+    log.cancel();
+    log.ends(W1, 1, Cause::Canceled, b"a");
+    log.apply(ShareJob { job_uuid: J1, is_shared: 1, ..ShareJob::DEFAULT }.frame(CLIENT, b""));
+    let (file, stranger) = (a_file(b"a").file, 7);
+    assert!(log.0.may_read(file, stranger));
+    let none = WallTime(0);
+    log.apply(Expiry { jobs_before: none, remains_before: WallTime(1_000_000), files_before: none }.frame());
+    log.apply(forget(1, J1));
+    assert!(!log.0.may_read(file, stranger));
 }
 
 /// Marks the partial output of a running program.

@@ -345,7 +345,8 @@ impl State {
             return Err(RequestOutcome::refused(format!("no account {}: see zg user list", Name(account))));
         }
         let job = self.jobs.get_mut(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
-        if is_shared && job.shared_with.len() >= SHARES_MAX {
+        let is_another = is_shared && account != 0 && !job.shared_with.contains(&account);
+        if is_another && job.shared_with.len() >= SHARES_MAX {
             return Err(RequestOutcome::refused(format!(
                 "a job can be shared with {SHARES_MAX} accounts, or with all"
             )));

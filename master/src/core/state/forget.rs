@@ -153,8 +153,9 @@ impl State {
         let jobs: Vec<JobId> = self.jobs_with_remains(before).take(EXPIRED_AT_ONCE_MAX).collect();
         for job in &jobs {
             let remains = std::mem::take(&mut self.jobs.get_mut(job).expect("found above").remains);
-            remains.files.iter().for_each(|file| self.files.release(*file, self.stamp));
-            self.delete_unused(remains.files);
+            let files: Vec<FileId> = remains.files.into_iter().collect();
+            self.release_files(*job, &files);
+            self.delete_unused(files);
         }
         jobs.len() as u64
     }
