@@ -15,6 +15,7 @@ import signal
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 from selenium.common.exceptions import StaleElementReferenceException
 from selenium.webdriver import Chrome, ChromeOptions
@@ -264,6 +265,21 @@ def cancels_a_job(person):
     person.sees("40 canceled")
 
 
+def opens_every_view(person):
+    for name in ["Jobs", "Files", "Tasks", "Ledger"]:
+        person.press("link", name)
+        person.until(f"view {name}", lambda: person.browser.title == f"{name} · Ziggurat")
+    assert any("operator" in row for row in person.rows("Accounts"))
+    for name in ["Protocols", "Workers for sale", "Agreements", "Reservations"]:
+        person.press("link", name)
+        person.sees(f"No {name.lower()} yet")
+    # The other views are not in the menu. Their modules must at least load.
+    names = [path.name for path in (Path(__file__).parents[3] / "gateway/src/page").glob("*.js")]
+    assert "nodes.js" in names
+    load = "return Promise.all(arguments[0].map((name) => import(new URL(name, document.querySelector('script[src]').src))))"
+    person.browser.execute_script(f"{load}.then(() => null)", names)
+
+
 def sees_that_the_gateway_is_down_and_later_the_result(person, gateway):
     person.press("link", "Run")
     person.fill(Command="sleep 3", Array="1-2")
@@ -288,6 +304,7 @@ def main(url, token, image, folder, gateway):
         looks_at_a_graph(person)
         sees_a_job_end_while_a_response_is_under_way(person)
         sees_the_last_minutes_after_a_reload(person)
+        opens_every_view(person)
         cancels_a_job(person)
         assert not (complaints := person.complaints()), complaints
         sees_that_the_gateway_is_down_and_later_the_result(person, gateway)
