@@ -56,6 +56,7 @@ pub struct Pool {
     pub masters: SharedConnections,
     /// For short queries that also read from storage.
     pub storage: SharedConnections,
+    limits: &'static TokenLimits,
     transfers: Arc<Semaphore>,
     event_streams: Arc<Semaphore>,
     pub feed: Feed,
@@ -67,11 +68,12 @@ impl Pool {
         Self::with_limits(cluster, &OPERATORS)
     }
 
-    fn with_limits(cluster: Cluster, limits: &TokenLimits) -> Self {
+    fn with_limits(cluster: Cluster, limits: &'static TokenLimits) -> Self {
         let cluster = Arc::new(cluster);
         Self {
             masters: SharedConnections::start(&cluster, limits.connections, CHANGE_TIMEOUT),
             storage: SharedConnections::start(&cluster, limits.connections, STORAGE_TIMEOUT),
+            limits,
             transfers: Arc::new(Semaphore::new(limits.transfers)),
             event_streams: Arc::new(Semaphore::new(limits.event_streams)),
             feed: Feed::new(cluster.clone()),
@@ -125,8 +127,8 @@ impl Pool {
 
     /// True while a transfer or an event stream is open.
     fn is_busy(&self) -> bool {
-        self.transfers.available_permits() < OTHERS.transfers
-            || self.event_streams.available_permits() < OTHERS.event_streams
+        self.transfers.available_permits() < self.limits.transfers
+            || self.event_streams.available_permits() < self.limits.event_streams
     }
 
     fn permit(&self) -> Result<OwnedSemaphorePermit, Problem> {
