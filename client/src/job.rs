@@ -87,31 +87,17 @@ impl JobDraft {
 
     /// Checks the draft as far as that is possible without the cluster.
     pub fn check(&self) -> Result<(), ClientError> {
-        let size = self.size();
         // `spec.check` runs first: if a single part is too large, its error names that part.
         let body = JobBody { program: &self.program, inputs: &self.inputs, spec: &[] };
         self.spec.check(&body, self.chunk_count()?)?;
+        let size =
+            size_of::<wire::layout::SubmitJob>() + JobBody::encode(&self.program, &self.inputs, &self.spec).len();
         if size > limit::SUBMIT_SIZE_MAX {
             let max = limit::SUBMIT_SIZE_MAX;
             let what = "program, arguments, environment, lines and inputs";
             return Err(ClientError::Request(format!("{what} take {size} bytes in total, the limit is {max}")));
         }
         Ok(())
-    }
-
-    /// An upper estimate of the size of the request in bytes.
-    fn size(&self) -> usize {
-        const LENGTH_SIZE_MAX: usize = 5;
-        const FIXED_SIZE_MAX: usize = 1024;
-        let spec = &self.spec;
-        let lists = [&spec.arguments, &spec.entries, &spec.outputs];
-        let lists = lists.into_iter().flatten().map(|item| item.len() + LENGTH_SIZE_MAX);
-        let pairs = spec.environment.iter().map(|(key, value)| key.len() + value.len() + 2 * LENGTH_SIZE_MAX);
-        let inputs = spec.inputs.iter().map(|input| input.path.len() + 96);
-        let array = spec.array.parts.len() * 30;
-        let texts = [&spec.name, &spec.cwd, &spec.submit_dir, &spec.replace, &spec.stdout, &spec.stderr];
-        let texts = texts.iter().map(|text| text.len());
-        FIXED_SIZE_MAX + self.program.len() + array + lists.chain(pairs).chain(inputs).chain(texts).sum::<usize>()
     }
 }
 
@@ -278,16 +264,5 @@ mod tests {
         draft.spec.entries.clear();
         draft.retain(&[2, 3, 4, 9]);
         assert_eq!((draft.spec.array.parts, draft.spec.array.running_max), (vec![(2, 4, 1), (9, 9, 1)], 2));
-    }
-
-    #[test]
-    fn the_estimated_size_is_never_too_low() {
-        let mut draft = a_draft();
-        draft.spec.entries = vec![b"line".to_vec(); 500];
-        draft.spec.environment = vec![(b"K".to_vec(), vec![b'v'; 300])];
-        draft.program = vec![0; 999];
-        draft.spec.stdout = vec![b'/'; 5000];
-        let built = JobBody::encode(&draft.program, &draft.inputs, &draft.spec).len();
-        assert!(draft.size() >= built && draft.size() < built + 8192, "{} {built}", draft.size());
     }
 }

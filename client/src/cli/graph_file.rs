@@ -20,6 +20,9 @@ use super::flags::JobFlags;
 use super::output::Output;
 use super::{flag_value, script};
 
+/// The keys of a job that are not options of `zg submit`.
+const CONTENT_KEYS: [&str; 4] = ["command", "program", "program_file", "entries"];
+
 /// A job of the file.
 struct FileJob {
     /// The job's location in the file, for error messages.
@@ -62,9 +65,15 @@ pub fn prepare(
     let mut jobs = Vec::with_capacity(tables.len());
     let mut names: BTreeMap<String, usize> = BTreeMap::new();
     for (position, table) in tables.iter_mut().enumerate() {
-        let Value::Object(values) = table.take() else {
+        let Value::Object(mut values) = table.take() else {
             return Err(wrong(format!("job {} is not a table", position + 1)));
         };
+        // A job with its own command or program inherits neither.
+        let has_program = ["command", "program", "program_file"].iter().any(|key| values.contains_key(*key));
+        let inherited = if has_program { &["entries"][..] } else { &CONTENT_KEYS };
+        for (key, value) in shared.iter().filter(|(key, _)| inherited.contains(&key.as_str())) {
+            values.entry(key).or_insert_with(|| value.clone());
+        }
         let mut place = format!("{}: job {}", path.display(), position + 1);
         if let Some(Value::String(name)) = values.get("name") {
             place = format!("{}: job '{name}'", path.display());
@@ -182,7 +191,7 @@ fn source(place: &str, values: &Map<String, Value>) -> Result<JobSource, Failure
     for (key, value) in values {
         let flag = format!("--{}", key.replace('_', "-"));
         let items = match value {
-            _ if matches!(key.as_str(), "command" | "program" | "program_file" | "entries") => continue,
+            _ if CONTENT_KEYS.contains(&key.as_str()) => continue,
             Value::Bool(false) | Value::Null => continue,
             Value::Bool(true) => {
                 flags.push(flag.into());

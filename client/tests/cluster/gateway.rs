@@ -523,7 +523,10 @@ fn the_owner_of_a_task_refreshes_and_removes_it_and_others_see_its_runs(dev: &De
     assert_eq!(output(), b"second\n");
     dev.wait_until("only the new image is referenced", || needed_by(&first) == 0 && needed_by(&second) == 1);
 
-    dev.zg(&["--cluster", "bob", "task", "run", &id.to_string(), "--times", "2"]).expect_success();
+    dev.zg(&["--cluster", "bob", "task", "run", &id.to_string(), "--times", "2", "--", "echo", "none"])
+        .expect_success();
+    let runs = bob.get(&format!("/result/?task_id={id}")).json();
+    assert_eq!(runs[2]["command"], json!(["echo", "none"]), "{runs}");
     let long = start(json!({ "command": ["sleep", "60"] }));
     bob.wait(&long, |result| result["status"] == "RUNNING");
     assert_eq!(bob.get(&format!("/result/?task_id={id}")).json().as_array().map(Vec::len), Some(4));

@@ -14,6 +14,7 @@ pub fn jobs_of_a_graph_run_in_dependency_order_and_pass_on_results(dev: &Dev) {
 name = "count"
 env = { LANG = "C" }
 input = ["words"]
+command = ["sh", "-c", "echo $ZG_CHUNK: $(cat length)"]
 
 [[job]]
 name = "sum"
@@ -30,7 +31,6 @@ command = ["sh", "-c", "sed -n ${ZG_CHUNK}p list | tr -d '\n' | wc -c > $ZG_OUTP
 name = "next"
 array = "1-3"
 input = ["job:part.%{CHUNK}/length"]
-command = ["sh", "-c", "echo $ZG_CHUNK: $(cat length)"]
 
 [[job]]
 name = "split"

@@ -63,6 +63,7 @@ fn a_script_runs_where_it_was_submitted(dev: &Dev) {
     let said = slurm(dev, &format!("sacct -n -P -o JobID,State -j {number}"));
     assert_eq!(said.text(), format!("{number}|FAILED\n{number}.batch|FAILED\n"));
     assert_eq!(slurm(dev, "srun -n 2 echo hi").text(), "hi\nhi\n", "outside a job, srun submits one");
+    assert_eq!(slurm(dev, "srun --ntasks-per-node 2 echo hi").text(), "hi\nhi\n");
 }
 
 fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {

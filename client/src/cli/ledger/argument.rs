@@ -116,7 +116,8 @@ impl CommandSpec {
             Type::Flag => matches.get_flag(&id(name)).then_some(Value::Bool(true)),
             Type::List(_) | Type::Roles => {
                 let words = matches.get_many::<String>(&id(name));
-                words.map(|words| words.map(String::as_str).filter(|word| *word != NO_ROLE).collect())
+                let is_value = |word: &&str| !matches!(of, Type::Roles) || *word != NO_ROLE;
+                words.map(|words| words.map(String::as_str).filter(is_value).collect())
             }
             Type::Pairs => matches.get_many::<String>(&id(name)).map(|pairs| {
                 let pair = |pair: &String| {

@@ -45,7 +45,7 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Resu
         // This distinguishes an array of one element from a job without an array.
         array.running_max = 1;
     }
-    let (cpus_per_task, tasks) = (count(matches, "cpus-per-task")?, tasks(matches)?);
+    let (cpus_per_task, tasks) = (count(matches, "cpus-per-task")?, tasks(matches)?.unwrap_or(1));
     let cpus = cpus_per_task.unwrap_or(1).saturating_mul(tasks);
     let per_cpu = memory(matches, "mem-per-cpu")?.map(|memory| memory.saturating_mul(cpus.into()));
     let mem = memory(matches, "mem")?.or(per_cpu).filter(|memory| *memory > 0);
@@ -136,9 +136,9 @@ fn current_directory() -> Result<PathBuf, Failure> {
     Ok(shown.filter(|shown| id(shown).is_some() && id(shown) == id(&here)).unwrap_or(here))
 }
 
-/// The number of processes that `srun` starts inside the job.
-fn tasks(matches: &ArgMatches) -> Result<u32, Failure> {
-    Ok(count(matches, "ntasks")?.or(count(matches, "ntasks-per-node")?).unwrap_or(1))
+/// The number of processes that `srun` starts, if the options give one.
+pub fn tasks(matches: &ArgMatches) -> Result<Option<u32>, Failure> {
+    Ok(count(matches, "ntasks")?.or(count(matches, "ntasks-per-node")?))
 }
 
 /// Parses a memory option, and returns bytes. A number without a unit is in MiB.

@@ -12,8 +12,8 @@ use super::super::context::{CommandResult, Context};
 use super::super::failure::Failure;
 use super::super::output::print;
 use super::super::submit;
-use super::options::{check_nodes, count, parse, text};
-use super::request::{DefaultStreams, flags, inherited};
+use super::options::{check_nodes, parse, text};
+use super::request::{DefaultStreams, flags, inherited, tasks};
 use super::user_name;
 
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
@@ -26,7 +26,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         return run_step(&matches, &command);
     }
     let flags = flags(&matches, &program.to_string_lossy(), &DefaultStreams::Kept)?;
-    let tasks = count(&matches, "ntasks")?.unwrap_or(1);
+    let tasks = tasks(&matches)?.unwrap_or(1);
     let command = match tasks {
         1 => command,
         _ => ["sh", "-c", TASKS, "srun", &tasks.to_string()].into_iter().map(OsString::from).chain(command).collect(),
@@ -47,7 +47,7 @@ exit $code"#;
 fn run_step(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
     check_nodes(matches)?;
     let given = std::env::var("SLURM_NTASKS").ok().and_then(|tasks| tasks.parse().ok());
-    let tasks = count(matches, "ntasks")?.or(given).unwrap_or(1);
+    let tasks = tasks(matches)?.or(given).unwrap_or(1);
     let step = |task: u32| -> Result<Command, Failure> {
         let mut step = Command::new(&command[0]);
         if let Some(export) = text(matches, "export").filter(|export| *export != "ALL") {
