@@ -109,14 +109,20 @@ impl Stager {
 
     /// Returns an input with all results of an array. They are listed only when a program accesses them.
     fn array_results(&self, masters: &MasterQueries, job: &JobRecord, to: &[u8]) -> Result<InputFile, String> {
-        loop {
-            let (id, array) = (job.job, job.array.clone());
-            let bytes = ArrayResults { job: id, array, segments: masters.segments(id, 0)? }.encode();
+        let (mut known, mut waited) = (0, StdDuration::ZERO);
+        while waited < self.context.timeout {
+            let segments = masters.segments(job.job, 0)?;
+            if segments.len() > known {
+                (known, waited) = (segments.len(), StdDuration::ZERO);
+            }
+            let bytes = ArrayResults { job: job.job, array: job.array.clone(), segments }.encode();
             if matches!(ArrayResults::decode(&bytes), Some(Ok(_))) {
                 return Ok(InputFile::of_tree(bytes, place_of(to)));
             }
             thread::sleep(SEAL_PAUSE);
+            waited += SEAL_PAUSE;
         }
+        Err(format!("the masters have not stored the records of job {} for {} s", job.number, waited.as_secs()))
     }
 
     fn reader(&self) -> StoredReader<'_> {

@@ -28,8 +28,8 @@ const TRY_PAUSE: Duration = Duration::from_millis(100);
 const ENGINE_TRIES_MAX: u32 = 25;
 /// Number of retries while the mount is missing. They span 30 s; the mount normally returns within a second.
 const MOUNT_TRIES_MAX: u32 = 300;
-/// How long a run waits for its files.
-const FILES_WAIT: Duration = Duration::from_secs(3_600);
+/// How long a run waits for the files of earlier attempts.
+const PREVIOUS_WAIT: Duration = Duration::from_secs(3_600);
 /// Pause before a slot is prepared or cleaned again: disk space must be freed first.
 const READY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -57,14 +57,15 @@ impl Shell {
         let directory = working_directory(&run, &zg, image.as_deref()).unwrap_or_else(|_| zg.join("work"));
         let foreign_directory = (directory != zg.join("work")).then_some(directory);
         let cpus = self.slots.cpus.take(run.job.spec.cpus_milli);
-        let needs_files =
-            run.attempt > 1 && self.has_masters || run.job.has_inputs_for_each() || run.job.spec.service.is_some();
-        let order = needs_files.then(|| StageOrder::Run(run.clone()));
+        let needs_files = run.job.has_inputs_for_each() || run.job.spec.service.is_some();
+        let may_have_previous = run.attempt > 1 && self.has_masters;
+        let order = (needs_files || may_have_previous).then(|| StageOrder::Run(run.clone()));
         let current = CurrentRun { image, foreign_directory, cpus, ..CurrentRun::new(run, level) };
         self.slots.at(index).current = Some(current);
         let Some(order) = order else { return self.try_start(index) };
-        // If the files do not arrive in time, the program starts without them.
-        self.retries.insert(index, (self.now + FILES_WAIT, Retry::Start));
+        // A program can start without the files of earlier attempts, but not without its inputs or volumes.
+        let wait = if needs_files { Duration::MAX } else { PREVIOUS_WAIT };
+        self.retries.insert(index, (self.now + wait, Retry::Start));
         self.run_stager.push(order);
     }
 
