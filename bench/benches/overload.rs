@@ -49,7 +49,7 @@ fn submit(cluster: &Cluster, clients: usize) -> Measured {
             scope.spawn(move || {
                 let mut connection = connect(cluster);
                 connection.on_waiting = Some(Box::new(move |why| {
-                    busy.fetch_add(u64::from(why.contains("under way")), Ordering::Relaxed);
+                    busy.fetch_add(u64::from(why.contains("in progress")), Ordering::Relaxed);
                 }));
                 connection.status().expect("a master answers");
                 all_connected.wait();

@@ -2,8 +2,8 @@
 //!
 //! The checkers have access to the logs on the masters' disks, all messages and all programs. They keep their own copy
 //! of the replicated state (`history`), and check the acknowledgements to clients (`acknowledgements`), that nothing is
-//! acknowledged before it is durable (`durable`), that each epoch has one primary (`epochs`), and that no chunk runs
-//! again unnecessarily (`rerun`).
+//! acknowledged before it is durable (`durable`), that each epoch has one primary (`epochs`), that no chunk runs
+//! again unnecessarily (`rerun`), that work is paid for exactly (`metering`), and the records of chunks (`records`).
 
 mod acknowledgements;
 mod durable;

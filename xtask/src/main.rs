@@ -25,7 +25,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
               --seed N        seed for the choice of faults [default: random]
               --out DIR       where to write the report
               --programs DIR  use the binaries in DIR instead of building them
-  setup       install what the tests need: Debian packages, schemathesis, cargo-nextest
+  setup       install what the tests need: Debian packages, schemathesis, cargo-nextest, clippy, rustfmt
   screenshot  update doc/web-page.png
   wire-doc    update doc/wire.md";
 

@@ -154,11 +154,11 @@ impl LoadBalancer {
     /// Retracts unstarted chunks of held jobs, and chunks that a reserved worker should not start.
     fn retract_held(&mut self) {
         let is_reserved = |worker: &WorkerView| worker.is_reserved || !worker.services.is_empty();
-        if !self.log.jobs.values().any(JobView::is_held) && !self.workers.values().any(is_reserved) {
+        if !self.log.jobs.values().any(JobView::is_on_hold) && !self.workers.values().any(is_reserved) {
             return;
         }
         let is_unwanted = |worker: &WorkerView, job: &JobId| {
-            self.log.jobs.get(job).is_some_and(|view| view.is_held() || !worker.has_size(view))
+            self.log.jobs.get(job).is_some_and(|view| view.is_on_hold() || !worker.has_size(view))
         };
         let workers = self.workers.iter().filter(|(_, it)| may_retract(it, self.now) && self.is_responsive(it));
         let unwanted =

@@ -124,7 +124,7 @@ impl JobView {
     }
 
     /// True if the job is on hold or has not reached its start time. Unrelated to chunks that workers hold.
-    pub fn is_held(&self) -> bool {
+    pub fn is_on_hold(&self) -> bool {
         self.control.is_held || self.control.begin_at != WallTime(0)
     }
 
@@ -159,7 +159,7 @@ impl JobView {
     /// Number of chunks that may be assigned now.
     pub fn allowance(&self) -> u64 {
         let unheld = self.unheld.len();
-        if self.is_held() {
+        if self.is_on_hold() {
             return 0;
         }
         match self.control.running_max {

@@ -141,7 +141,7 @@ impl<'a> History<'a> {
                 self.faults.push(Injection { fault, targets, begun: number(at)?, ended: u64::MAX });
             }
             ["put", _begun, _ended, file] => _ = self.files.insert(file),
-            ["get", _begun, _ended, file, what, ..] => self.reads.push((file, what)),
+            ["get", _begun, _ended, file, _, ..] => self.reads.push((file, line.splitn(5, ' ').nth(4)?)),
             ["guest", ..] => self.guests.push(line.splitn(4, ' ').nth(3)?),
             ["failed", _begun, _ended, verb, job, code, ..] => self.failures.push(Failure { verb, job, code }),
             [verb @ ("count" | "pay"), begun, ended, amount, outcome] => {
