@@ -12,7 +12,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bench::{Cluster, Pair};
+use bench::{BenchCluster, Pair};
 use serde_json::{Value, json};
 
 const SLOTS: usize = 2;
@@ -46,7 +46,7 @@ fn make_image(folder: &Path) -> PathBuf {
     folder.join("image.tar")
 }
 
-fn run(cluster: &Cluster, image: &Path, chunks: usize) {
+fn run(cluster: &BenchCluster, image: &Path, chunks: usize) {
     let mut zg = cluster.zg();
     zg.args(["submit", "--array", &format!("1-{chunks}"), "--wait", "--image"]).arg(image).args(["--", "/bin/true"]);
     let status = zg.status().expect("zg submit starts");
@@ -54,7 +54,7 @@ fn run(cluster: &Cluster, image: &Path, chunks: usize) {
 }
 
 /// Copies the settings and files of a running container of the worker.
-fn copy_bundle(cluster: &Cluster, image: &Path, to: &Path) {
+fn copy_bundle(cluster: &BenchCluster, image: &Path, to: &Path) {
     let mut zg = cluster.zg();
     let status = zg.arg("submit").arg("--image").arg(image).args(["--", "/bin/sleep", "2"]).status();
     assert!(status.expect("zg submit starts").success());
@@ -96,7 +96,7 @@ fn run_by_hand(bundles: &Path, chunks: usize) {
 fn main() {
     let folder = tempfile::tempdir().expect("a folder");
     let image = make_image(folder.path());
-    let cluster = Cluster::start(&["--phase", "1", "--workers", "1"]);
+    let cluster = BenchCluster::start(&["--phase", "1", "--workers", "1"]);
     copy_bundle(&cluster, &image, folder.path());
     let pair = Pair::measure(|| run_by_hand(folder.path(), CHUNKS), || run(&cluster, &image, CHUNKS));
     let per_second = |total: Duration| CHUNKS as f64 / total.as_secs_f64();

@@ -6,7 +6,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use bench::{Cluster, Rounds, wait_for};
+use bench::{BenchCluster, Rounds, wait_for};
 
 const PROGRAMS: u32 = 4_000;
 const ROUNDS: usize = 7;
@@ -56,7 +56,7 @@ fn run(mut command: Command, arguments: &[&str]) {
 }
 
 fn main() {
-    let (hq, cluster) = (HyperQueue::start(), Cluster::start(&["--masters", "3", "--workers", "1"]));
+    let (hq, cluster) = (HyperQueue::start(), BenchCluster::start(&["--masters", "3", "--workers", "1"]));
     let sides: [(&dyn Fn() -> Command, &[&str]); 2] =
         [(&|| hq.command(), &["--stdout", "none", "--stderr", "none"]), (&|| cluster.zg(), &[])];
     let many = format!("1-{PROGRAMS}");

@@ -12,7 +12,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use bench::{Cluster, Rounds};
+use bench::{BenchCluster, Rounds};
 use client::{Connection, JobDraft};
 use master::core::state::State;
 use wire::job::JobBody;
@@ -169,7 +169,7 @@ fn memory() {
     println!();
 }
 
-fn connect(cluster: &Cluster) -> Connection {
+fn connect(cluster: &BenchCluster) -> Connection {
     Connection::open(client::Cluster::load(cluster.dir()).expect("a cluster")).expect("a connection")
 }
 
@@ -208,7 +208,7 @@ fn read_all(connection: &mut Connection, job: JobId) -> Duration {
 }
 
 fn cluster() {
-    let cluster = Cluster::start(&["--masters", "3", "--workers", "1"]);
+    let cluster = BenchCluster::start(&["--masters", "3", "--workers", "1"]);
     let mut connection = connect(&cluster);
     let wait = |connection: &mut Connection, job: JobId| connection.wait_job(job, None, |_| {}).expect("it ends");
 
@@ -260,8 +260,10 @@ fn cluster() {
 }
 
 fn masters() {
-    let clusters =
-        [Cluster::start(&["--phase", "1", "--workers", "1"]), Cluster::start(&["--masters", "3", "--workers", "1"])];
+    let clusters = [
+        BenchCluster::start(&["--phase", "1", "--workers", "1"]),
+        BenchCluster::start(&["--masters", "3", "--workers", "1"]),
+    ];
     let array = format!("1-{PROCESSES}");
     let mut rounds = [Vec::new(), Vec::new()];
     for turn in 0..=TURNS {

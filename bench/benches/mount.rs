@@ -24,7 +24,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use bench::{Cluster, Rounds, in_turns, time, wait_for};
+use bench::{BenchCluster, Rounds, in_turns, time, wait_for};
 use content::Store;
 use memmap2::Mmap;
 use wire::FileId;
@@ -138,7 +138,7 @@ struct Site {
     mounts: bool,
     /// Files are read directly from the storage node's directory. Otherwise they are fetched as from another machine.
     in_place: bool,
-    running: Option<Cluster>,
+    running: Option<BenchCluster>,
 }
 
 impl Site {
@@ -157,14 +157,14 @@ impl Site {
         if !self.in_place {
             options.push("--no-borrow");
         }
-        self.running = Some(Cluster::start(&options));
+        self.running = Some(BenchCluster::start(&options));
     }
 
     fn stop(&mut self) {
         self.running = None;
     }
 
-    fn cluster(&self) -> &Cluster {
+    fn cluster(&self) -> &BenchCluster {
         self.running.as_ref().expect("it runs")
     }
 
@@ -209,7 +209,7 @@ const HOLD: &str = "echo \"$ZG_INPUT_DIR\" > $1/new; mv $1/new $1/said; while [ 
 
 impl Holding {
     /// Submits the job and waits until its program runs. Each input has the form `SOURCE:NAME`.
-    fn start(cluster: &Cluster, inputs: &[String]) -> Self {
+    fn start(cluster: &BenchCluster, inputs: &[String]) -> Self {
         let talk = tempfile::tempdir().expect("a directory");
         fs::write(talk.path().join("held"), "").expect("written");
         let mut zg = cluster.zg();

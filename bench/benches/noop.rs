@@ -8,12 +8,12 @@
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use bench::{Cluster, Pair};
+use bench::{BenchCluster, Pair};
 
 const SLOTS: usize = 2;
 const CHUNKS: usize = 4_000;
 
-fn run(cluster: &Cluster, chunks: usize) {
+fn run(cluster: &BenchCluster, chunks: usize) {
     let array = format!("1-{chunks}");
     let mut zg = cluster.zg();
     zg.args(["submit", "--array", &array, "--wait", "--", "/bin/true"]);
@@ -37,7 +37,7 @@ fn spawn_loop(chunks: usize) {
 
 fn main() {
     // Two workers would compete with each other. A machine has one worker with several slots.
-    let cluster = Cluster::start(&["--phase", "1", "--workers", "1"]);
+    let cluster = BenchCluster::start(&["--phase", "1", "--workers", "1"]);
     let pair = Pair::measure(|| spawn_loop(CHUNKS), || run(&cluster, CHUNKS));
     let per_second = |total: std::time::Duration| CHUNKS as f64 / total.as_secs_f64();
     println!("| | chunks/s | ratio |\n|---|---|---|");

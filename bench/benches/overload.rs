@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use bench::Cluster;
+use bench::BenchCluster;
 use client::{Connection, JobDraft};
 use wire::Role;
 use wire::record::NodeRecord;
@@ -31,16 +31,16 @@ struct Measured {
     memory: f64,
 }
 
-fn connect(cluster: &Cluster) -> Connection {
+fn connect(cluster: &BenchCluster) -> Connection {
     Connection::open(client::Cluster::load(cluster.dir()).expect("it runs")).expect("an endpoint")
 }
 
-fn nodes(cluster: &Cluster) -> Vec<NodeRecord> {
+fn nodes(cluster: &BenchCluster) -> Vec<NodeRecord> {
     connect(cluster).nodes().expect("a master answers")
 }
 
 /// Runs this many clients. Each submits its next job as soon as the previous one has ended.
-fn submit(cluster: &Cluster, clients: usize) -> Measured {
+fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
     let (done, busy, is_over) = (AtomicU64::new(0), Arc::new(AtomicU64::new(0)), AtomicBool::new(false));
     let all_connected = Barrier::new(clients + 1);
     std::thread::scope(|scope| {
@@ -107,7 +107,7 @@ fn slowed<T>(pids: &[u32], work: impl FnOnce() -> T) -> T {
 }
 
 fn main() {
-    let cluster = Cluster::start(&["--phase", "3", "--workers", "1"]);
+    let cluster = BenchCluster::start(&["--phase", "3", "--workers", "1"]);
     submit(&cluster, CLIENTS);
     let peak = submit(&cluster, CLIENTS);
     let listed = nodes(&cluster);

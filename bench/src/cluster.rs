@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 /// Stops the cluster when dropped.
-pub struct Cluster {
+pub struct BenchCluster {
     dev: Child,
     dir: PathBuf,
     zg: PathBuf,
 }
 
-impl Cluster {
+impl BenchCluster {
     /// Starts `zg dev` with these options, and returns when the cluster is ready.
     pub fn start(options: &[&str]) -> Self {
         let zg = binaries().join("zg");
@@ -35,7 +35,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for BenchCluster {
     fn drop(&mut self) {
         let _ = Command::new("kill").args(["-INT", &self.dev.id().to_string()]).status();
         let _ = self.dev.wait();

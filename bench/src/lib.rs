@@ -9,7 +9,7 @@ mod cluster;
 
 use std::time::{Duration, Instant};
 
-pub use cluster::{Cluster, binaries};
+pub use cluster::{BenchCluster, binaries};
 
 /// Number of rounds of each side. Odd, so that the median is one of them.
 const ROUNDS: usize = 7;

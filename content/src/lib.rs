@@ -27,7 +27,7 @@ pub use receipt::{
     verify_bulk_token, verify_receipt,
 };
 pub use serve::{Ask, AskRange, ServeRefusal, Served};
-pub use store::{BlockState, Cached, Commit, Committed, Observation, SEALED_AT, Stat, Store, StoreError};
+pub use store::{BlockState, Cached, Commit, CommittedFile, Observation, SEALED_AT, Stat, Store, StoreError};
 pub use supply::{
     FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, SupplyTask,
     SupplyTaskId, SupplyTicket, Wanted,

@@ -7,11 +7,13 @@
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
 use wire::{
-    Duration, ErrorCode, FileId, FixedPart, Hash, Instant, Kind, NodeId, PutBegin, PutBlock, PutCommit, Reader,
-    ToClient,
+    Duration, ErrorCode, FixedPart, Hash, Instant, Kind, NodeId, PutBegin, PutBlock, PutCommit, Reader, ToClient,
 };
 
+mod error;
 mod source;
+
+pub use error::PutError;
 pub use source::{Source, SourcePart, temporary_file};
 
 /// Maximum blocks in flight, whatever credit the receiver grants: each one takes memory here.
@@ -21,19 +23,6 @@ const CREDIT_MAX: u32 = 64;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a busy receiver is asked again.
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
-
-/// Why an upload failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum PutError {
-    #[error("refused: {code}: {detail}")]
-    Refused { code: ErrorCode, detail: String },
-    #[error("invalid response: {what}")]
-    Protocol { what: &'static str },
-    #[error("timed out storing {file}: {held} of {length} bytes transferred")]
-    Deadline { file: FileId, held: u64, length: u64 },
-    #[error("{what}: {why}")]
-    Local { what: String, why: String },
-}
 
 /// The file to upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -26,7 +26,7 @@ use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use memmap2::Mmap;
@@ -46,6 +46,7 @@ mod disk;
 mod error;
 mod fingerprint;
 mod layout;
+mod lock;
 #[cfg(test)]
 mod tests;
 mod upload;
@@ -59,18 +60,14 @@ pub use error::StoreError;
 use fingerprint::Fingerprint;
 pub use fingerprint::Observation;
 use layout::StoreLayout;
+use lock::lock;
 use upload::StoreUpload;
-pub use upload::{Commit, Committed};
+pub use upload::{Commit, CommittedFile};
 
 /// How long a damaged copy is kept, because it may hold the last copy of some results.
 const DAMAGED_AGE_MAX: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum files that stay mapped, so that requests for ranges of a file share a mapping.
 const MAPS_MAX: usize = 32;
-
-/// Locks `mutex`, even if a thread panicked while it held the lock.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Length and hash of a stored file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -367,11 +364,11 @@ impl Store {
     }
 
     /// The stored file with this hash, if it is unmodified. Fails if other content has the same id.
-    fn find(&self, hash: Hash) -> Result<Option<Committed>, StoreError> {
+    fn find(&self, hash: Hash) -> Result<Option<CommittedFile>, StoreError> {
         let file = FileId::of(hash);
         match self.sealed(file) {
             Ok(stat) if stat.hash == hash => {
-                Ok(Some(Committed { file, hash, length: stat.length, already_there: true }))
+                Ok(Some(CommittedFile { file, hash, length: stat.length, already_there: true }))
             }
             Ok(stat) => {
                 tracing::error!(%file, here = %stat.hash, asked = %hash, "two files with the same id: possibly an attack");

@@ -34,19 +34,9 @@ pub use event::{
     Fetching, NeededData, Outcome, SupplyAction, SupplyEvent, SupplySettings, SupplyTask, SupplyTaskId, SupplyTicket,
     Wanted,
 };
-use exclusion::{Exclusions, Reason};
+use exclusion::{Exclusions, Part, Reason};
 use holders::HolderViews;
 use incoming::{BLOCK, BlockProgress, FileStage, IncomingFile, Priority};
-
-/// A part of a file: the unit of requests and exclusions.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Part {
-    /// The file as a whole. In an exclusion it covers the outline and all blocks; a request for it fetches only the
-    /// length.
-    File,
-    Outline,
-    Block(u64),
-}
 
 /// A request to a holder that has not been answered.
 #[derive(Clone, Copy, Debug)]

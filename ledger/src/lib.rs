@@ -65,6 +65,7 @@ pub use mailbox::Mailbox;
 pub use name::Name;
 pub use rate::Rate;
 pub use record::WorkloadId;
+use reply::Result;
 pub use reply::{Rejection, Reply};
 pub use table::accounts::{Account, OPERATOR};
 pub use table::agreement::{Address, Agreement, AgreementState, AgreementWorker, ComparedChunks, Tester, majority};
@@ -84,6 +85,3 @@ pub use view::View;
 pub const GATEWAY_ACCOUNT: &str = "gateway";
 /// The account of the operators.
 pub const OPERATOR_ACCOUNT: &str = "operator";
-
-/// A result whose error type defaults to `Rejection`.
-type Result<T, E = Rejection> = std::result::Result<T, E>;

@@ -11,6 +11,9 @@ use crate::packed::pack;
 /// Maximum bytes of a message. Messages may quote the command, and are kept with the account's last replies.
 const MESSAGE_MAX: usize = 256;
 
+/// A result whose error type defaults to `Rejection`.
+pub(crate) type Result<T, E = Rejection> = std::result::Result<T, E>;
+
 /// Why a command was rejected. Only the code is a stable interface.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct Rejection {

@@ -46,7 +46,7 @@ impl Ledger {
     /// Reads a path of the ledger or of the mailbox.
     pub fn view_with(&self, mailbox: &Mailbox, path: &str) -> Result<View> {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        let query = Query::parse(query)?;
+        let query = ViewParameters::parse(query)?;
         let parts = path.split('/').map(decode).collect::<Result<Vec<String>, _>>()?;
         match parts.iter().map(String::as_str).collect::<Vec<&str>>()[..] {
             ["ledger"] => query.row(self.ledger_json()),
@@ -110,7 +110,7 @@ impl Ledger {
     }
 
     /// The last events. Older ones are not kept.
-    fn events_page(&self, query: Query) -> Result<View> {
+    fn events_page(&self, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(value::<u64>)?;
         let first = self.recent.partition_point(|event| Some(event.seq) <= after);
         Ok(page.fill(self.recent.range(first..).map(|event| (event.seq.to_string(), event_json(event)))))
@@ -133,9 +133,9 @@ fn event_json(event: &LedgerEvent) -> Value {
 }
 
 /// The parameters after the `?`. Any parameter left unread is an error.
-struct Query(Vec<(String, String)>);
+struct ViewParameters(Vec<(String, String)>);
 
-impl Query {
+impl ViewParameters {
     fn parse(text: &str) -> Result<Self> {
         let pair = |part: &str| {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));

@@ -38,7 +38,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     tracing::info!(node = %identity.node, boot = ?identity.boot, dir = %config.dir.display(), "load balancer is up");
     println!("ready: {control}");
 
-    let core_config = core::Config {
+    let core_config = core::CoreConfig {
         node: identity.node,
         boot: identity.boot,
         name: config.name.clone(),

@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 
 use wire::{Instant, Kind, Message, Role};
 
+use crate::machine::Machine;
 use crate::network::Host;
-use crate::process::Journal;
+use crate::process::RunJournal;
 use crate::role::Process;
-use crate::world::Machine;
 
 use acknowledgements::AcknowledgementChecker;
 use epochs::EpochChecker;
@@ -106,7 +106,7 @@ impl Checker {
         }
     }
 
-    pub fn after_turn(&mut self, machines: &[Machine], host: Host, journal: &Journal, now: Instant) {
+    pub fn after_turn(&mut self, machines: &[Machine], host: Host, journal: &RunJournal, now: Instant) {
         match machines[host.0].process.as_ref() {
             Some(Process::Master(shell)) => {
                 for effect in self.history.advance(host, shell, machines, journal, now) {
@@ -136,7 +136,7 @@ impl Checker {
     }
 
     /// Checks that the cluster has recovered from the faults: all jobs have ended and all state is consistent.
-    pub fn check_end(&mut self, machines: &[Machine], journal: &Journal) {
+    pub fn check_end(&mut self, machines: &[Machine], journal: &RunJournal) {
         for machine in machines {
             if let Some(Process::Master(shell)) = machine.process.as_ref() {
                 self.history.check_equal(shell, &machine.name);

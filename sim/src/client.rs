@@ -17,11 +17,11 @@ use wire::{
     Writer,
 };
 
+use crate::context::TurnContext;
 use crate::network::{self, Host};
 use crate::process::Behaviour;
 use crate::random::Random;
-use crate::shell::Context;
-use crate::transfer::Upload;
+use crate::transfer::SimUpload;
 
 use guests::Guests;
 use ledger_client::LedgerClient;
@@ -94,7 +94,7 @@ pub struct Acknowledgement {
 }
 
 #[derive(Debug)]
-struct PendingRequest {
+struct OpenRequest {
     request: ClientRequest,
     /// The message, and the key of its sender if that is not an operator.
     frames: Vec<Vec<u8>>,
@@ -120,7 +120,7 @@ pub struct SubmittedJob {
 
 /// The random requests of a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Workload {
+pub struct ClientLoad {
     /// Time between two requests.
     pub pause_min: Duration,
     pub pause_max: Duration,
@@ -138,11 +138,11 @@ pub struct Client {
     switched_at: Instant,
     storages: Vec<Host>,
     requests: u64,
-    open: BTreeMap<u64, PendingRequest>,
+    open: BTreeMap<u64, OpenRequest>,
     pub jobs: BTreeMap<JobId, SubmittedJob>,
     /// All answered requests, in the order in which the answers arrived.
     pub acknowledgements: Vec<Acknowledgement>,
-    uploads: Vec<Upload>,
+    uploads: Vec<SimUpload>,
     watchers: BTreeMap<JobId, Watcher>,
     pub ledger_client: LedgerClient,
     guests: Guests,
@@ -151,7 +151,7 @@ pub struct Client {
     /// Contents of all stored files, to store them again.
     contents: Vec<Vec<u8>>,
     /// `None` = no random requests.
-    workload: Option<Workload>,
+    workload: Option<ClientLoad>,
     next_request_at: Instant,
     /// Errors received that a valid request must not cause. The checker fails if there are any.
     pub unexpected_errors: Vec<String>,
@@ -165,7 +165,7 @@ impl Client {
         host: Host,
         masters: &[Host],
         storages: &[Host],
-        workload: Option<Workload>,
+        workload: Option<ClientLoad>,
     ) -> Self {
         Self {
             node,
@@ -199,7 +199,7 @@ impl Client {
         self.open.is_empty() && self.uploads.is_empty() && self.watchers.is_empty()
     }
 
-    pub fn submit(&mut self, plan: JobPlan, context: &mut Context<'_>) -> JobId {
+    pub fn submit(&mut self, plan: JobPlan, context: &mut TurnContext<'_>) -> JobId {
         let job = job_id(context);
         let frame = plan.frame(self.node, job, self.next_request());
         self.jobs.insert(
@@ -211,7 +211,7 @@ impl Client {
     }
 
     /// Submits a chain of jobs in one request. Each job depends on the previous one.
-    fn submit_graph(&mut self, plans: Vec<JobPlan>, context: &mut Context<'_>) {
+    fn submit_graph(&mut self, plans: Vec<JobPlan>, context: &mut TurnContext<'_>) {
         let (mut jobs, mut frames): (Vec<JobId>, Vec<Vec<u8>>) = (Vec::new(), Vec::new());
         for mut plan in plans {
             if let Some(previous) = jobs.last() {
@@ -231,33 +231,33 @@ impl Client {
     }
 
     /// A random dependency on a submitted job.
-    fn dependency(&self, job: JobId, plan: &JobPlan, context: &mut Context<'_>) -> Dependency {
+    fn dependency(&self, job: JobId, plan: &JobPlan, context: &mut TurnContext<'_>) -> Dependency {
         let is_alike = self.jobs[&job].plan.chunk_count == plan.chunk_count;
         let kinds = [DependencyKind::Ok, DependencyKind::Any, DependencyKind::Fail];
         let kind = if is_alike { DependencyKind::Each } else { *context.random.pick(&kinds) };
         Dependency { kind, job }
     }
 
-    pub fn cancel(&mut self, job: JobId, context: &mut Context<'_>) {
+    pub fn cancel(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         let fixed = CancelJob { request: self.next_request(), job_uuid: job, ..CancelJob::DEFAULT };
         self.send_request(ClientRequest::Cancel { job }, fixed.frame(self.node, &[]), context);
     }
 
-    fn query(&mut self, job: JobId, context: &mut Context<'_>) {
+    fn query(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         let request = self.next_request();
         let fixed = Query { request, subject: Subject::Job as u16, uuid: job.0, ..Query::DEFAULT };
         self.send_request(ClientRequest::Query { job }, fixed.frame(self.node, &[]), context);
     }
 
     /// Deletes the records of a job that has ended.
-    fn forget(&mut self, job: JobId, context: &mut Context<'_>) {
+    fn forget(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         self.jobs.get_mut(&job).expect("it was submitted here").is_forgotten = true;
         let fixed = ForgetJob { request: self.next_request(), job_uuid: job, ..ForgetJob::DEFAULT };
         self.send_request(ClientRequest::Forget { job }, fixed.frame(self.node, &[]), context);
     }
 
     /// Deletes a file that this client stored.
-    fn remove(&mut self, file: FileId, context: &mut Context<'_>) {
+    fn remove(&mut self, file: FileId, context: &mut TurnContext<'_>) {
         self.files.retain(|known| known.file != file);
         let (request, flags) = (self.next_request(), wire::PIN_DELETE);
         let fixed = PinFile { request, file_uuid: file, flags, ..PinFile::DEFAULT };
@@ -265,14 +265,14 @@ impl Client {
     }
 
     /// Drains or undrains a node. This replaces an earlier request for the same node.
-    pub fn drain(&mut self, node: NodeId, is_drained: bool, context: &mut Context<'_>) {
+    pub fn drain(&mut self, node: NodeId, is_drained: bool, context: &mut TurnContext<'_>) {
         self.open.retain(|_, pending| pending.request != ClientRequest::Drain { node });
         let change = if is_drained { wire::NODE_DRAIN } else { wire::NODE_UNDRAIN };
         let fixed = ChangeNode { request: self.next_request(), subject: node, change, ..ChangeNode::DEFAULT };
         self.send_request(ClientRequest::Drain { node }, fixed.frame(self.node, &[]), context);
     }
 
-    fn pin(&mut self, file: StoredFile, context: &mut Context<'_>) {
+    fn pin(&mut self, file: StoredFile, context: &mut TurnContext<'_>) {
         let (request, seconds) = (self.next_request(), u32::MAX.into());
         let fixed = PinFile { request, file_uuid: file.file, seconds, ..PinFile::DEFAULT };
         self.send_request(ClientRequest::Pin { file }, fixed.frame(self.node, &[]), context);
@@ -280,7 +280,7 @@ impl Client {
 
     /// Starts to upload a file. Once it is stored, the masters are asked to record it.
     fn upload(&mut self, bytes: Vec<u8>, now: Instant) {
-        let upload = Upload::new(self.node, self.next_request(), 0, bytes, &self.storages, now);
+        let upload = SimUpload::new(self.node, self.next_request(), 0, bytes, &self.storages, now);
         self.uploads.push(upload);
     }
 
@@ -290,11 +290,11 @@ impl Client {
     }
 
     /// Sends a request, and repeats it until it is answered. `frame` must carry the last number from `next_request`.
-    fn send_request(&mut self, request: ClientRequest, frame: Vec<u8>, context: &mut Context<'_>) {
+    fn send_request(&mut self, request: ClientRequest, frame: Vec<u8>, context: &mut TurnContext<'_>) {
         self.send_frames(request, vec![frame], context);
     }
 
-    fn send_frames(&mut self, request: ClientRequest, frames: Vec<Vec<u8>>, context: &mut Context<'_>) {
+    fn send_frames(&mut self, request: ClientRequest, frames: Vec<Vec<u8>>, context: &mut TurnContext<'_>) {
         // Sometimes behave like a new process that does not know the leader.
         if self.workload.is_some() && context.random.happens(FORGETS_LEADER_PER_MILLE) {
             let master = context.random.between(0, self.masters.len() as u64) as usize;
@@ -306,11 +306,11 @@ impl Client {
             ClientRequest::Cancel { job } | ClientRequest::Query { job } => self.jobs[&job].accepted.is_none(),
             _ => false,
         };
-        let pending = PendingRequest { request, frames, began_at, resend_at: began_at + wait, wait, is_early };
+        let pending = OpenRequest { request, frames, began_at, resend_at: began_at + wait, wait, is_early };
         self.open.insert(self.requests, pending);
     }
 
-    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut Context<'_>) {
+    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let Some(frame) = frames.first() else { return };
         let message = ToClient::decode(frame).expect("nodes send valid messages");
         let (host, _) = network::resolve(from);
@@ -334,7 +334,7 @@ impl Client {
         }
     }
 
-    fn on_accepted(&mut self, number: u64, job_number: u64, index: u64, context: &mut Context<'_>) {
+    fn on_accepted(&mut self, number: u64, job_number: u64, index: u64, context: &mut TurnContext<'_>) {
         let Some(pending) = self.open.remove(&number) else { return };
         if let ClientRequest::SubmitGraph { jobs } = &pending.request {
             for (number, job) in (job_number + 1..).zip(jobs) {
@@ -358,13 +358,13 @@ impl Client {
     }
 
     /// Requests the next events of a watched job.
-    fn watch(&mut self, job: JobId, context: &mut Context<'_>) {
+    fn watch(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         let request = self.next_request();
         let watcher = self.watchers.get_mut(&job).expect("the job is watched");
         context.send(self.masters[self.leader], watcher.request_frame(self.node, request, context.now));
     }
 
-    fn on_watch_batch(&mut self, batch: &WatchBatch, body: &[u8], context: &mut Context<'_>) {
+    fn on_watch_batch(&mut self, batch: &WatchBatch, body: &[u8], context: &mut TurnContext<'_>) {
         let is_it = |watcher: &Watcher| watcher.request == batch.request;
         let Some((&job, watcher)) = self.watchers.iter_mut().find(|(_, watcher)| is_it(watcher)) else { return };
         watcher.receive(batch, body);
@@ -376,7 +376,7 @@ impl Client {
         }
     }
 
-    fn on_committed(&mut self, number: u64, index: u64, context: &mut Context<'_>) {
+    fn on_committed(&mut self, number: u64, index: u64, context: &mut TurnContext<'_>) {
         let Some(pending) = self.open.remove(&number) else { return };
         match &pending.request {
             ClientRequest::Record { file } if file.hash == content::hash_bytes(PROGRAM) => {
@@ -428,8 +428,8 @@ impl Client {
         self.acknowledge(pending, index, now);
     }
 
-    fn acknowledge(&mut self, pending: PendingRequest, index: u64, at: Instant) {
-        let PendingRequest { request, began_at, .. } = pending;
+    fn acknowledge(&mut self, pending: OpenRequest, index: u64, at: Instant) {
+        let OpenRequest { request, began_at, .. } = pending;
         self.acknowledgements.push(Acknowledgement { request, index, began_at, at });
     }
 
@@ -496,7 +496,7 @@ impl Client {
         }
     }
 
-    pub fn tick(&mut self, context: &mut Context<'_>) {
+    pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         if let Some(workload) = self.workload
             && self.next_request_at <= context.now
         {
@@ -540,7 +540,7 @@ impl Client {
         (self.leader, self.switched_at) = (master % self.masters.len(), now);
     }
 
-    fn send_random_request(&mut self, workload: Workload, context: &mut Context<'_>) {
+    fn send_random_request(&mut self, workload: ClientLoad, context: &mut TurnContext<'_>) {
         let live: Vec<JobId> = self.jobs.iter().filter(|(_, job)| job.ended_at.is_none()).map(|(id, _)| *id).collect();
         let recent_job = |random: &mut Random| {
             // The latest jobs are most likely still live.
@@ -620,14 +620,14 @@ impl Client {
         }
     }
 
-    fn continue_transfers(&mut self, context: &mut Context<'_>) {
+    fn continue_transfers(&mut self, context: &mut TurnContext<'_>) {
         for upload in &mut self.uploads {
             self.requests += 1;
             upload.switch_node_if_stalled(self.node, self.requests, &self.storages, context.now);
             let storage = network::server(upload.to);
             context.sent.extend(upload.messages(context.now).into_iter().map(|frames| (storage, frames)));
         }
-        let stored: Vec<StoredFile> = self.uploads.iter().filter_map(Upload::stored).collect();
+        let stored: Vec<StoredFile> = self.uploads.iter().filter_map(SimUpload::stored).collect();
         self.uploads.retain(|upload| upload.stored().is_none());
         for file in stored {
             let mut body = Writer::new();
@@ -645,13 +645,13 @@ impl Client {
             .into_iter()
             .chain(open)
             .chain(watchers)
-            .chain(self.uploads.iter().filter_map(Upload::next_deadline))
+            .chain(self.uploads.iter().filter_map(SimUpload::next_deadline))
             .min()
     }
 }
 
 /// A uuid v7 with the current wall time.
-fn job_id(context: &mut Context<'_>) -> JobId {
+fn job_id(context: &mut TurnContext<'_>) -> JobId {
     let random = context.random.draw();
     let upper = ((context.wall.0 / 1_000) << 16) | (7 << 12) | (random >> 52);
     JobId::from_halves(upper, (1 << 63) | (context.random.draw() >> 2))

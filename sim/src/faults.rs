@@ -2,10 +2,11 @@
 
 use wire::{Duration, Instant};
 
+use crate::context::DiskPace;
 use crate::network::{Host, LinkQuality};
 use crate::random::Random;
-use crate::shell::DiskPace;
-use crate::world::{Change, World};
+use crate::schedule::FaultStep;
+use crate::world::World;
 
 /// Faults start at `FAULTS_FROM` or later, and all have ended at `FAULTS_UNTIL`.
 pub const FAULTS_FROM: Instant = Instant(2_000_000);
@@ -38,32 +39,32 @@ fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
             // Longer than the election timeout. On resuming, the process handles the messages that arrived meanwhile.
             let pause = Duration::from_millis(random.between(800, 4_000));
             let cut = pause + Duration::from_millis(random.between(100, 2_000));
-            world.plan(at, Change::Depose { pause, cut });
+            world.plan(at, FaultStep::Depose { pause, cut });
         }
-        5..7 => world.plan(at, Change::PowerCut),
+        5..7 => world.plan(at, FaultStep::PowerCut),
         7..38 => {
             let host = any_host(world, random);
             let crashes_on_write = world.masters().contains(&host) && random.happens(500);
             let is_stopped = world.workers().any(|worker| worker == host) && random.happens(300);
             let change = match (crashes_on_write, is_stopped) {
-                (true, _) => Change::CrashOnWrite { host },
-                (_, true) => Change::Stop { host },
-                (false, false) => Change::Crash { host },
+                (true, _) => FaultStep::CrashOnWrite { host },
+                (_, true) => FaultStep::Stop { host },
+                (false, false) => FaultStep::Crash { host },
             };
             world.plan(at, change);
-            world.plan(end, Change::Restart { host });
+            world.plan(end, FaultStep::Restart { host });
         }
         38..52 => {
             let host = any_host(world, random);
-            world.plan(at, Change::Pause { host });
-            world.plan(end, Change::Resume { host });
+            world.plan(at, FaultStep::Pause { host });
+            world.plan(end, FaultStep::Resume { host });
         }
         52..80 => plan_cut(world, at, end, random),
         80..84 => {
             let host = any_host(world, random);
             if !world.masters().contains(&host) {
-                world.plan(at, Change::Drain { host, is_drained: true });
-                world.plan(end, Change::Drain { host, is_drained: false });
+                world.plan(at, FaultStep::Drain { host, is_drained: true });
+                world.plan(end, FaultStep::Drain { host, is_drained: false });
             }
         }
         84..90 => {
@@ -73,28 +74,28 @@ fn plan_one(world: &mut World, at: Instant, random: &mut Random) {
             let keeps_order = random.happens(500);
             let quality =
                 LinkQuality { loss_per_mille, duplicate_per_mille, late_per_mille, keeps_order, ..LinkQuality::BAD };
-            world.plan(at, Change::LinkQuality(quality));
-            world.plan(end, Change::LinkQuality(LinkQuality::GOOD));
+            world.plan(at, FaultStep::LinkQuality(quality));
+            world.plan(end, FaultStep::LinkQuality(LinkQuality::GOOD));
         }
         90..92 => {
             let host = any_master(world, random);
-            world.plan(at, Change::DiskFull { host, is_full: true });
-            world.plan(end, Change::DiskFull { host, is_full: false });
+            world.plan(at, FaultStep::DiskFull { host, is_full: true });
+            world.plan(end, FaultStep::DiskFull { host, is_full: false });
         }
         92..96 => {
             let host = if random.between(0, 2) == 0 { any_master(world, random) } else { any_storage(world, random) };
-            world.plan(at, Change::DiskPace { host, pace: DiskPace::SLOW });
-            world.plan(end, Change::DiskPace { host, pace: DiskPace::FAST });
+            world.plan(at, FaultStep::DiskPace { host, pace: DiskPace::SLOW });
+            world.plan(end, FaultStep::DiskPace { host, pace: DiskPace::FAST });
         }
         96..98 => {
             let host = any_storage(world, random);
-            world.plan(at, Change::DamageFile { host });
+            world.plan(at, FaultStep::DamageFile { host });
         }
         _ => {
             let host = any_host(world, random);
             // Up to a day in either direction.
             let by_us = random.between(0, 2 * 86_400_000_000) as i64 - 86_400_000_000;
-            world.plan(at, Change::WallJump { host, by_us });
+            world.plan(at, FaultStep::WallJump { host, by_us });
         }
     }
 }
@@ -138,8 +139,8 @@ fn plan_cut(world: &mut World, at: Instant, end: Instant, random: &mut Random) {
         directions.extend(servers.flat_map(|server| both_ways(worker, server)));
     }
     for (from, to) in directions {
-        world.plan(at, Change::CutOneWay { from, to });
-        world.plan(end, Change::MendOneWay { from, to });
+        world.plan(at, FaultStep::CutOneWay { from, to });
+        world.plan(end, FaultStep::MendOneWay { from, to });
     }
 }
 

@@ -5,14 +5,17 @@
 
 pub mod checker;
 pub mod client;
+pub mod context;
 pub mod disk;
 pub mod faults;
+pub mod machine;
 pub mod many;
 pub mod network;
 pub mod process;
 pub mod random;
 pub mod role;
 pub mod scenario;
+pub mod schedule;
 pub mod seed;
 pub mod shell;
 pub mod trace;

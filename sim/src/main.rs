@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use sim::many;
-use sim::seed::{self, CheckLevel, Report};
+use sim::seed::{self, CheckLevel, SeedReport};
 
 const USAGE: &str = "usage: sim --seed N [--trace | --quick] | sim --seeds N [--first F]";
 
@@ -50,7 +50,7 @@ fn run_one(number: u64, level: CheckLevel) -> ExitCode {
 fn run_many(first: u64, count: u64) -> ExitCode {
     let began = Instant::now();
     let seeds: Vec<u64> = (first..first + count).collect();
-    let mut sum = Report { faults: 0, acknowledged: 0, runs: 0, steps: 0, excused: 0, trace_hash: 0 };
+    let mut sum = SeedReport { faults: 0, acknowledged: 0, runs: 0, steps: 0, excused: 0, trace_hash: 0 };
     let mut failures = 0;
     let results =
         many::on_all_cpus(&seeds, |number| seed::run_quickly(*number).inspect_err(|failure| println!("{failure}")));

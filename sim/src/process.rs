@@ -109,12 +109,12 @@ pub struct RunNumber(pub usize);
 
 /// A record of every program run in the simulation.
 #[derive(Debug, Default)]
-pub struct Journal {
+pub struct RunJournal {
     pub runs: Vec<RunEntry>,
     by_chunk: BTreeMap<(JobId, u32), Vec<RunNumber>>,
 }
 
-impl Journal {
+impl RunJournal {
     pub fn start(&mut self, run: RunEntry) -> RunNumber {
         let number = RunNumber(self.runs.len());
         for job in BTreeSet::from([run.job, run.shown_job]) {

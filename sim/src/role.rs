@@ -3,8 +3,9 @@
 use wire::{Instant, PeerId};
 
 use crate::client::Client;
+use crate::context::{MachineDisk, TurnContext};
 use crate::network::Host;
-use crate::shell::{Context, Disk, LoadBalancerShell, MasterShell, StorageShell, WorkerShell};
+use crate::shell::{LoadBalancerShell, MasterShell, StorageShell, WorkerShell};
 
 #[derive(Debug)]
 pub enum Process {
@@ -16,7 +17,7 @@ pub enum Process {
 }
 
 impl Process {
-    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut Context<'_>) {
+    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
         match self {
             Self::Master(shell) => shell.receive(from, frames, context),
             Self::LoadBalancer(shell) => shell.receive(from, frames, context),
@@ -27,7 +28,7 @@ impl Process {
     }
 
     /// Called when a timer that the shell has set expires.
-    pub fn due(&mut self, number: u64, context: &mut Context<'_>) {
+    pub fn due(&mut self, number: u64, context: &mut TurnContext<'_>) {
         match self {
             Self::Master(shell) => shell.due(number, context),
             Self::LoadBalancer(_) => unreachable!("a load balancer sets no timers"),
@@ -38,7 +39,7 @@ impl Process {
     }
 
     /// Called when the connection to a restarted server is restored.
-    pub fn reconnected(&mut self, server: Host, context: &mut Context<'_>) {
+    pub fn reconnected(&mut self, server: Host, context: &mut TurnContext<'_>) {
         match self {
             Self::Master(_) | Self::LoadBalancer(_) | Self::Storage(_) | Self::Client(_) => {}
             Self::Worker(shell) => shell.reconnected(server, context),
@@ -46,7 +47,7 @@ impl Process {
     }
 
     /// Called on a server when a caller's connection is closed.
-    pub fn peer_gone(&mut self, peer: PeerId, context: &mut Context<'_>) {
+    pub fn peer_gone(&mut self, peer: PeerId, context: &mut TurnContext<'_>) {
         match self {
             Self::Master(shell) => shell.peer_gone(peer, context),
             Self::LoadBalancer(shell) => shell.peer_gone(peer, context),
@@ -54,7 +55,7 @@ impl Process {
         }
     }
 
-    pub fn tick(&mut self, context: &mut Context<'_>) {
+    pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         match self {
             Self::Master(shell) => shell.tick(context),
             Self::LoadBalancer(shell) => shell.tick(context),
@@ -85,15 +86,15 @@ impl Process {
     }
 
     /// Kills the process, and returns the disk as a crash leaves it.
-    pub fn crash(self, context: &mut Context<'_>) -> Disk {
+    pub fn crash(self, context: &mut TurnContext<'_>) -> MachineDisk {
         match self {
-            Self::Master(shell) => Disk::Master(shell.crash(context)),
-            Self::Storage(shell) => Disk::Storage(shell.crash(context)),
+            Self::Master(shell) => MachineDisk::Master(shell.crash(context)),
+            Self::Storage(shell) => MachineDisk::Storage(shell.crash(context)),
             Self::Worker(shell) => {
                 shell.crash(context);
-                Disk::None
+                MachineDisk::None
             }
-            Self::LoadBalancer(_) | Self::Client(_) => Disk::None,
+            Self::LoadBalancer(_) | Self::Client(_) => MachineDisk::None,
         }
     }
 }

@@ -8,22 +8,24 @@ use wire::{
 };
 
 use crate::client::{Client, JobPlan};
+use crate::context::TurnContext;
 use crate::network::{Envelope, Host};
 use crate::process::RunEntry;
 use crate::role::Process;
+use crate::schedule::FaultStep;
 use crate::seed;
-use crate::shell::{Context, LoadBalancerShell, MasterShell, WorkerShell};
-use crate::world::{Change, FilterId, LOAD_BALANCER, MASTER, STORAGE, SentMessage, Settings, World};
+use crate::shell::{LoadBalancerShell, MasterShell, WorkerShell};
+use crate::world::{FilterId, LOAD_BALANCER, MASTER, STORAGE, SentMessage, Settings, World};
 
-/// The longest that `Cluster::until` waits.
+/// The longest that `Scenario::until` waits.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A cluster with one client.
-pub struct Cluster {
+pub struct Scenario {
     pub world: World,
 }
 
-impl Cluster {
+impl Scenario {
     /// One master, load balancer and storage node, and workers with two slots each.
     pub fn with_workers(workers: usize) -> Self {
         Self::new(Settings { workers, ..Settings::default() })
@@ -73,7 +75,7 @@ impl Cluster {
         self.until_ended(job);
     }
 
-    fn client<R>(&mut self, why: &'static str, action: impl FnOnce(&mut Client, &mut Context<'_>) -> R) -> R {
+    fn client<R>(&mut self, why: &'static str, action: impl FnOnce(&mut Client, &mut TurnContext<'_>) -> R) -> R {
         self.world.turn(self.world.client(1), why, |process, context| {
             let Process::Client(client) = process else { unreachable!("it is a client") };
             action(client, context)
@@ -82,8 +84,8 @@ impl Cluster {
 
     /// Cuts the connection between two machines.
     pub fn cut(&mut self, a: Host, b: Host) {
-        self.world.change(Change::CutOneWay { from: a, to: b });
-        self.world.change(Change::CutOneWay { from: b, to: a });
+        self.world.change(FaultStep::CutOneWay { from: a, to: b });
+        self.world.change(FaultStep::CutOneWay { from: b, to: a });
     }
 
     /// Cuts all connections of a machine.
@@ -98,11 +100,11 @@ impl Cluster {
     }
 
     pub fn crash(&mut self, host: Host) {
-        self.world.change(Change::Crash { host });
+        self.world.change(FaultStep::Crash { host });
     }
 
     pub fn restart(&mut self, host: Host) {
-        self.world.change(Change::Restart { host });
+        self.world.change(FaultStep::Restart { host });
     }
 
     /// Reconnects a worker to the load balancer, so that it sends an inventory.

@@ -5,11 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use wire::limit::COPIES_DEFAULT;
 use wire::{Duration, Instant, NodeId, NodeState};
 
-use crate::client::Workload;
+use crate::client::ClientLoad;
 use crate::faults;
 use crate::network::LinkQuality;
 use crate::role::Process;
-use crate::world::{Change, Settings, World};
+use crate::schedule::FaultStep;
+use crate::world::{Settings, World};
 
 /// Time limit for the recovery after the faults.
 pub const RECOVERY_MAX: Duration = Duration::from_secs(180);
@@ -24,7 +25,7 @@ const INVARIANTS_EVERY: u64 = 499;
 
 /// The result of a seed that passed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Report {
+pub struct SeedReport {
     pub faults: u64,
     /// Number of acknowledged requests, excluding queries.
     pub acknowledged: u64,
@@ -39,7 +40,7 @@ pub struct Report {
 /// The first violation in a seed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("seed {seed} failed at step {step}: {what}; replay: cargo run -p sim -- --seed {seed}")]
-pub struct Failure {
+pub struct SeedFailure {
     pub seed: u64,
     pub step: u64,
     pub what: String,
@@ -58,15 +59,15 @@ pub enum CheckLevel {
     Traced,
 }
 
-const WORKLOAD: Workload =
-    Workload { pause_min: Duration::from_millis(60), pause_max: Duration::from_millis(360), is_about_files: false };
+const WORKLOAD: ClientLoad =
+    ClientLoad { pause_min: Duration::from_millis(60), pause_max: Duration::from_millis(360), is_about_files: false };
 
-pub fn run(seed: u64, level: CheckLevel) -> Result<Report, Failure> {
+pub fn run(seed: u64, level: CheckLevel) -> Result<SeedReport, SeedFailure> {
     run_as(seed, level, WORKLOAD)
 }
 
 /// Runs one seed with another workload.
-pub fn run_as(seed: u64, level: CheckLevel, workload: Workload) -> Result<Report, Failure> {
+pub fn run_as(seed: u64, level: CheckLevel, workload: ClientLoad) -> Result<SeedReport, SeedFailure> {
     let invariants_every = if level == CheckLevel::Quick { INVARIANTS_EVERY } else { 1 };
     let is_traced = level == CheckLevel::Traced;
     let settings = Settings {
@@ -87,7 +88,7 @@ pub fn run_as(seed: u64, level: CheckLevel, workload: Workload) -> Result<Report
         let world = world.insert(World::new(settings));
         let faults = faults::plan(world);
         live(world);
-        Report {
+        SeedReport {
             faults,
             acknowledged: world.checker.acknowledgements.count,
             runs: world.journal.runs.len() as u64,
@@ -97,12 +98,12 @@ pub fn run_as(seed: u64, level: CheckLevel, workload: Workload) -> Result<Report
         }
     }));
     let (step, trace_hash) = world.map_or((0, 0), |world| (world.steps, world.trace.hash()));
-    result.map_err(|panic| Failure { seed, step, what: text_of(&*panic), trace_hash })
+    result.map_err(|panic| SeedFailure { seed, step, what: text_of(&*panic), trace_hash })
 }
 
 /// Runs one seed with few invariant checks. If it fails, it is run again with all of them, to report the event at
 /// which it went wrong.
-pub fn run_quickly(seed: u64) -> Result<Report, Failure> {
+pub fn run_quickly(seed: u64) -> Result<SeedReport, SeedFailure> {
     run(seed, CheckLevel::Quick).map_err(|late| run(seed, CheckLevel::Thorough).err().unwrap_or(late))
 }
 
@@ -124,7 +125,7 @@ fn undrain_all(world: &mut World) {
     let is_drained = |node: &NodeId| nodes.get(node).is_some_and(|record| record.state == NodeState::Draining);
     let drained = world.machines.iter().filter(|machine| is_drained(&machine.node)).map(|machine| machine.host);
     for host in drained.collect::<Vec<_>>() {
-        world.change(Change::Drain { host, is_drained: false });
+        world.change(FaultStep::Drain { host, is_drained: false });
     }
 }
 
@@ -134,10 +135,10 @@ pub fn end_faults(world: &mut World) {
     world.network.heal();
     world.link_quality = LinkQuality::GOOD;
     for host in world.machines.iter().map(|machine| machine.host).collect::<Vec<_>>() {
-        world.plan(now, Change::Resume { host });
-        world.plan(now, Change::Restart { host });
-        world.plan(now, Change::DiskFull { host, is_full: false });
-        world.plan(now, Change::DiskPace { host, pace: crate::shell::DiskPace::FAST });
+        world.plan(now, FaultStep::Resume { host });
+        world.plan(now, FaultStep::Restart { host });
+        world.plan(now, FaultStep::DiskFull { host, is_full: false });
+        world.plan(now, FaultStep::DiskPace { host, pace: crate::context::DiskPace::FAST });
     }
     // Run everything that is due now.
     world.run_until(Instant(now.0 + 1));

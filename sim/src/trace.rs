@@ -5,7 +5,7 @@ use wire::{Instant, Inventory, Lost, Message};
 
 use crate::network::Host;
 use crate::role::Process;
-use crate::world::Change;
+use crate::schedule::FaultStep;
 
 #[derive(Debug)]
 pub struct Trace {
@@ -49,7 +49,7 @@ impl Trace {
         }
     }
 
-    pub fn change(&mut self, now: Instant, change: &Change) {
+    pub fn change(&mut self, now: Instant, change: &FaultStep) {
         if self.is_printed {
             self.line(now, "fault", &format!("{change:?}"));
         }

@@ -11,7 +11,7 @@ use crate::network::{self, Host};
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
-pub struct Upload {
+pub struct SimUpload {
     /// The storage node.
     pub to: Host,
     put: Put,
@@ -20,7 +20,7 @@ pub struct Upload {
     bytes: Vec<u8>,
 }
 
-impl Upload {
+impl SimUpload {
     /// `class` is 0 for an input and 1 for a result. `number` must be unique for the sender.
     pub fn new(sender: NodeId, number: u64, class: u16, bytes: Vec<u8>, nodes: &[Host], now: Instant) -> Self {
         let content = PutContent {
@@ -87,12 +87,12 @@ impl Upload {
 
 /// The download of one file.
 #[derive(Debug)]
-pub struct Download {
+pub struct SimDownload {
     inner: content::Download,
     bytes: Vec<u8>,
 }
 
-impl Download {
+impl SimDownload {
     pub fn new(sender: NodeId, first_request: u64, hash: Hash, length: u64) -> Self {
         Self { inner: content::Download::of_file(sender, first_request, hash, length), bytes: Vec::new() }
     }

@@ -6,30 +6,26 @@
 
 mod change;
 mod filter;
-mod machine;
 
 use std::collections::BTreeMap;
 
 use wire::{Instant, NodeId, PeerId, Role};
 
 use crate::checker::Checker;
-use crate::client::Workload;
+use crate::client::ClientLoad;
+use crate::context::{MachineDisk, SimFrames, TurnContext};
 use crate::disk::{MasterDisk, StorageDisk};
+use crate::machine::Machine;
 use crate::network::{self, Envelope, Host, LinkQuality, Network};
-use crate::process::Journal;
+use crate::process::RunJournal;
 use crate::random::Random;
 use crate::role::Process;
-use crate::shell::{Context, Disk, Frames};
+use crate::schedule::{FaultStep, Scheduled};
 use crate::trace::Trace;
 
 use filter::Filter;
 
-pub use change::Change;
 pub use filter::FilterId;
-pub use machine::Machine;
-
-/// Wall time at the start.
-const EPOCH_WALL_US: u64 = 1_800_000_000_000_000;
 
 /// Maximum number of events at one instant. More mean that a core keeps returning a deadline in the past.
 const STEPS_AT_ONCE_MAX: u64 = 100_000;
@@ -50,7 +46,7 @@ pub struct Settings {
     /// Slots of each worker.
     pub slots: u32,
     /// The random requests of the clients.
-    pub workload: Option<Workload>,
+    pub workload: Option<ClientLoad>,
     /// Print every event.
     pub is_traced: bool,
     /// Cores check their invariants after one in this many events. These checks take longer than everything else.
@@ -82,17 +78,6 @@ impl Default for Settings {
     }
 }
 
-/// A future event. An event for a process is dropped if the process has crashed or restarted since.
-#[derive(Clone, Debug)]
-enum Scheduled {
-    Arrival(Box<Envelope>),
-    Timer { host: Host, boots: u32, number: u64 },
-    Reconnected { host: Host, boots: u32, server: Host },
-    PeerGone { host: Host, boots: u32, peer: PeerId },
-    Change(Change),
-    Mark,
-}
-
 #[derive(Debug)]
 pub struct World {
     pub now: Instant,
@@ -104,7 +89,7 @@ pub struct World {
     pub machines: Vec<Machine>,
     pub network: Network,
     pub link_quality: LinkQuality,
-    pub journal: Journal,
+    pub journal: RunJournal,
     pub checker: Checker,
     pub trace: Trace,
     schedule: BTreeMap<(Instant, u64), Scheduled>,
@@ -140,7 +125,7 @@ impl World {
             machines: Vec::new(),
             network: Network::default(),
             link_quality: LinkQuality::GOOD,
-            journal: Journal::default(),
+            journal: RunJournal::default(),
             checker: Checker::default(),
             trace: Trace::new(settings.is_traced),
             schedule: BTreeMap::new(),
@@ -151,24 +136,24 @@ impl World {
             draining: None,
         };
         world.checker.history.copies = settings.copies;
-        world.add(Role::Master, "m1".into(), Disk::Master(MasterDisk::default()));
-        world.add(Role::LoadBalancer, "lb1".into(), Disk::None);
-        world.add(Role::Storage, "s1".into(), Disk::Storage(StorageDisk::default()));
+        world.add(Role::Master, "m1".into(), MachineDisk::Master(MasterDisk::default()));
+        world.add(Role::LoadBalancer, "lb1".into(), MachineDisk::None);
+        world.add(Role::Storage, "s1".into(), MachineDisk::Storage(StorageDisk::default()));
         for worker in 1..=settings.workers {
-            world.add(Role::Worker, format!("w{worker}"), Disk::None);
+            world.add(Role::Worker, format!("w{worker}"), MachineDisk::None);
         }
         for client in 1..=settings.clients {
-            world.add(Role::Client, format!("c{client}"), Disk::None);
+            world.add(Role::Client, format!("c{client}"), MachineDisk::None);
         }
         // These are added last, so that the other machines keep their indices.
         for master in 2..=settings.masters {
-            world.add(Role::Master, format!("m{master}"), Disk::Master(MasterDisk::default()));
+            world.add(Role::Master, format!("m{master}"), MachineDisk::Master(MasterDisk::default()));
         }
         for storage in 2..=settings.storages {
-            world.add(Role::Storage, format!("s{storage}"), Disk::Storage(StorageDisk::default()));
+            world.add(Role::Storage, format!("s{storage}"), MachineDisk::Storage(StorageDisk::default()));
         }
         for load_balancer in 2..=settings.load_balancers {
-            world.add(Role::LoadBalancer, format!("lb{load_balancer}"), Disk::None);
+            world.add(Role::LoadBalancer, format!("lb{load_balancer}"), MachineDisk::None);
         }
         for host in 0..world.machines.len() {
             world.start(Host(host));
@@ -176,7 +161,7 @@ impl World {
         world
     }
 
-    fn add(&mut self, role: Role, name: String, disk: Disk) {
+    fn add(&mut self, role: Role, name: String, disk: MachineDisk) {
         let host = Host(self.machines.len());
         let (upper, lower) = (self.random.draw(), self.random.draw());
         let node = NodeId::from_halves(upper, lower);
@@ -234,7 +219,7 @@ impl World {
     }
 
     /// Schedules a change.
-    pub fn plan(&mut self, at: Instant, change: Change) {
+    pub fn plan(&mut self, at: Instant, change: FaultStep) {
         self.schedule(at, Scheduled::Change(change));
     }
 
@@ -333,7 +318,7 @@ impl World {
         &mut self,
         host: Host,
         why: &'static str,
-        what: impl FnOnce(&mut Process, &mut Context<'_>) -> R,
+        what: impl FnOnce(&mut Process, &mut TurnContext<'_>) -> R,
     ) -> R {
         let machine = &mut self.machines[host.0];
         self.trace.turn(self.now, host, why);
@@ -348,7 +333,7 @@ impl World {
             process.check_invariants();
         }
         self.trace.notes(self.now, &machine.name, process);
-        let Context { sent, due, crashes_machine, halted, .. } = context;
+        let TurnContext { sent, due, crashes_machine, halted, .. } = context;
         self.post(host, sent);
         let boots = self.machines[host.0].boots;
         for (at, number) in due {
@@ -360,13 +345,13 @@ impl World {
         }
         if let Some(why) = halted {
             assert!(self.machines[host.0].is_corrupted, "a master without corrupt data halted: {why}");
-            self.change(Change::Crash { host });
+            self.change(FaultStep::Crash { host });
         }
         self.crash_if_writing(host);
         result
     }
 
-    fn post(&mut self, from: Host, sent: Vec<(PeerId, Frames)>) {
+    fn post(&mut self, from: Host, sent: Vec<(PeerId, SimFrames)>) {
         for (peer, frames) in sent {
             let (to, to_boot) = network::resolve(peer);
             let boots = u64::from(self.machines[from.0].boots);

@@ -2,7 +2,7 @@
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
-use sim::scenario::{Cluster, range_of};
+use sim::scenario::{Scenario, range_of};
 use sim::world::{LOAD_BALANCER, MASTER};
 use wire::{ChunkState, Duration, Kind, Lost};
 
@@ -10,7 +10,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn chunks_of_an_old_boot_are_reassigned_at_once() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let job = cluster.submit(JobPlan::new(2, Behaviour::lasting(2 * SECOND)));
     cluster.until_started(job, 1, 1);
@@ -30,7 +30,7 @@ fn chunks_of_an_old_boot_are_reassigned_at_once() {
 
 #[test]
 fn late_inventory_of_an_old_boot_is_ignored() {
-    let mut cluster = Cluster::with_workers(2);
+    let mut cluster = Scenario::with_workers(2);
     let job = cluster.submit(JobPlan::new(1, Behaviour::lasting(4 * SECOND)));
     cluster.until_started(job, 0, 1);
     let first = cluster.runs(job, 0)[0].host;
@@ -61,7 +61,7 @@ fn late_inventory_of_an_old_boot_is_ignored() {
 
 #[test]
 fn empty_request_fills_a_gap_in_the_sequence() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     // The job is canceled after its first request was lost.
     let requests = cluster.lose(LOAD_BALANCER, w1, Kind::WorkerRequest);

@@ -1,7 +1,7 @@
 //! Files are stored, used, deleted and stored again while machines crash. No file is deleted while it is needed, and
 //! at the end the disks contain exactly the files in the log.
 
-use sim::client::Workload;
+use sim::client::ClientLoad;
 use sim::seed::{CheckLevel, run_as};
 use wire::Duration;
 
@@ -11,7 +11,7 @@ const REQUESTS: u64 = 10_000;
 #[test]
 fn only_unused_files_are_deleted() {
     let workload =
-        Workload { pause_min: Duration::from_millis(5), pause_max: Duration::from_millis(40), is_about_files: true };
+        ClientLoad { pause_min: Duration::from_millis(5), pause_max: Duration::from_millis(40), is_about_files: true };
     let (mut requests, mut seed) = (0, 0);
     while requests < REQUESTS {
         seed += 1;

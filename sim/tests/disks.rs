@@ -1,39 +1,40 @@
 //! Full disks and interrupted writes.
 
 use sim::client::JobPlan;
+use sim::context::DiskPace;
 use sim::disk::MasterDisk;
 use sim::process::Behaviour;
-use sim::scenario::Cluster;
-use sim::shell::DiskPace;
-use sim::world::{Change, MASTER};
+use sim::scenario::Scenario;
+use sim::schedule::FaultStep;
+use sim::world::MASTER;
 use wire::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn a_snapshot_that_does_not_fit_on_the_disk_blocks_no_requests() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     // A slow disk, so that the snapshot is still pending when the disk fills up.
-    cluster.world.change(Change::DiskPace { host: MASTER, pace: DiskPace::SLOW });
+    cluster.world.change(FaultStep::DiskPace { host: MASTER, pace: DiskPace::SLOW });
     while !cluster.master().disk.is_snapshot_next() {
         cluster.submit(JobPlan::new(1, Behaviour::lasting(600 * SECOND)));
     }
-    cluster.world.change(Change::DiskFull { host: MASTER, is_full: true });
+    cluster.world.change(FaultStep::DiskFull { host: MASTER, is_full: true });
     cluster.run(SECOND);
     assert!(cluster.master().disk.is_snapshot_next());
-    cluster.world.change(Change::DiskFull { host: MASTER, is_full: false });
+    cluster.world.change(FaultStep::DiskFull { host: MASTER, is_full: false });
     cluster.submit(JobPlan::new(1, Behaviour::default()));
 }
 
 #[test]
 fn a_write_interrupted_by_a_crash_is_dropped() {
-    let mut cluster = Cluster::with_three_masters(1);
+    let mut cluster = Scenario::with_three_masters(1);
     let follower = cluster.followers()[0];
-    let is_torn = |cluster: &Cluster| cluster.world.machine(follower).master_disk().is_some_and(MasterDisk::is_torn);
+    let is_torn = |cluster: &Scenario| cluster.world.machine(follower).master_disk().is_some_and(MasterDisk::is_torn);
     // A crash may leave no record of the write at all, so several may be needed.
     while !is_torn(&cluster) {
         cluster.restart(follower);
-        cluster.world.change(Change::CrashOnWrite { host: follower });
+        cluster.world.change(FaultStep::CrashOnWrite { host: follower });
         cluster.submit(JobPlan::new(1, Behaviour::default()));
         cluster.until("the master has crashed", |cluster| !cluster.world.machine(follower).is_up());
     }

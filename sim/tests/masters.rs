@@ -2,7 +2,7 @@
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
-use sim::scenario::Cluster;
+use sim::scenario::Scenario;
 use sim::world::{MASTER, STORAGE, Settings};
 use wire::{ChunkState, Duration, Kind};
 
@@ -10,7 +10,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn result_sent_to_two_leaders_counts_once() {
-    let mut cluster = Cluster::with_three_masters(1);
+    let mut cluster = Scenario::with_three_masters(1);
     let w1 = cluster.world.worker(1);
     let confirmed =
         cluster.world.lose(move |envelope| envelope.to == w1 && envelope.frames[0][0] == Kind::ResultConfirmed as u8);
@@ -31,7 +31,7 @@ fn result_sent_to_two_leaders_counts_once() {
 
 #[test]
 fn a_master_that_is_far_behind_fetches_a_snapshot_from_a_master() {
-    let mut cluster = Cluster::with_three_masters(1);
+    let mut cluster = Scenario::with_three_masters(1);
     cluster.crash(STORAGE);
     let late = cluster.followers()[0];
     cluster.crash(late);
@@ -52,7 +52,7 @@ fn a_master_that_is_far_behind_fetches_a_snapshot_from_a_master() {
 
 #[test]
 fn a_master_whose_state_differs_from_the_majority_halts() {
-    let mut cluster = Cluster::with_three_masters(1);
+    let mut cluster = Scenario::with_three_masters(1);
     let corrupt = cluster.followers()[0];
     cluster.submit(JobPlan::new(1, Behaviour::default()));
     cluster.until("all masters have applied the job", |cluster| cluster.applied(corrupt) == cluster.index());
@@ -74,7 +74,7 @@ fn a_master_whose_state_differs_from_the_majority_halts() {
 
 #[test]
 fn a_master_with_a_wiped_disk_cannot_vote() {
-    let mut cluster = Cluster::with_three_masters(1);
+    let mut cluster = Scenario::with_three_masters(1);
     let leader = cluster.leader().expect("a master leads");
     let [wiped, late] = cluster.followers()[..] else { panic!("there are two followers") };
     // The job is on two disks, one of which is then wiped.
@@ -101,14 +101,14 @@ fn a_master_with_a_wiped_disk_cannot_vote() {
 
 #[test]
 fn masters_missing_from_the_settings_are_discovered() {
-    let mut cluster = Cluster::new(Settings { masters: 3, masters_named: 1, workers: 1, ..Settings::default() });
+    let mut cluster = Scenario::new(Settings { masters: 3, masters_named: 1, workers: 1, ..Settings::default() });
     if cluster.leader() == Some(MASTER) {
         cluster.followers().into_iter().for_each(|other| cluster.cut(MASTER, other));
         cluster.until("another master leads", |cluster| cluster.leader().is_some_and(|leader| leader != MASTER));
         cluster.heal();
     }
     let leader = cluster.leader().expect("a master leads");
-    let run_job = |cluster: &mut Cluster| {
+    let run_job = |cluster: &mut Scenario| {
         let job = cluster.submit(JobPlan::new(2, Behaviour { output_per_mille: 1_000, ..Behaviour::default() }));
         cluster.until_ended(job);
         job

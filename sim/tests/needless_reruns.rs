@@ -3,7 +3,7 @@
 use sim::client::JobPlan;
 use sim::network::Host;
 use sim::process::Behaviour;
-use sim::scenario::Cluster;
+use sim::scenario::Scenario;
 use sim::world::{LOAD_BALANCER, MASTER};
 use wire::{ChunkState, Duration, ErrorCode, JobId, Kind, Lost, WorkerStatus};
 
@@ -29,11 +29,11 @@ fn inventory_ahead_of_the_load_balancers_log_waits() {
 
 #[test]
 fn a_chunk_is_not_reassigned_while_its_request_is_delayed() {
-    let mut cluster = Cluster::with_workers(2);
+    let mut cluster = Scenario::with_workers(2);
     let (w1, w2) = (cluster.world.worker(1), cluster.world.worker(2));
     let filters = [w1, w2].map(|worker| cluster.hold(LOAD_BALANCER, worker, Kind::WorkerRequest));
     let job = cluster.submit(JobPlan::new(1, Behaviour::default()));
-    let is_requested = |cluster: &Cluster| cluster.was_requested(w1, job, 0) || cluster.was_requested(w2, job, 0);
+    let is_requested = |cluster: &Scenario| cluster.was_requested(w1, job, 0) || cluster.was_requested(w2, job, 0);
     cluster.until("the chunk is requested", is_requested);
     let (holder, idle) = if cluster.was_requested(w1, job, 0) { (w1, w2) } else { (w2, w1) };
     // The worker sends inventories before it receives the request.
@@ -53,7 +53,7 @@ fn a_chunk_is_not_reassigned_while_its_request_is_delayed() {
 
 #[test]
 fn a_worker_that_still_reaches_the_leader_is_not_lost() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let job = cluster.submit(JobPlan::new(1, Behaviour::lasting(15 * SECOND)));
     cluster.until_started(job, 0, 1);
@@ -90,7 +90,7 @@ fn a_free_slot_does_not_mean_that_a_chunk_has_ended() {
 
 #[test]
 fn a_silent_worker_blocks_only_its_own_chunks() {
-    let mut cluster = Cluster::with_workers(2);
+    let mut cluster = Scenario::with_workers(2);
     let job = cluster.submit(JobPlan::new(60, Behaviour::lasting(SECOND / 4)));
     cluster.run(SECOND / 10);
     let w1 = cluster.world.worker(1);
@@ -98,7 +98,7 @@ fn a_silent_worker_blocks_only_its_own_chunks() {
     assert!(!held.is_empty() && held.len() < 30);
     cluster.isolate(w1);
     cluster.run(4 * SECOND);
-    let ran_elsewhere = |cluster: &Cluster, chunk| cluster.runs(job, chunk).iter().any(|run| run.host != w1);
+    let ran_elsewhere = |cluster: &Scenario, chunk| cluster.runs(job, chunk).iter().any(|run| run.host != w1);
     assert!(held.iter().all(|chunk| !ran_elsewhere(&cluster, *chunk)), "a chunk of the silent worker was reassigned");
     let open = (0..60).filter(|chunk| cluster.ended(job, *chunk).is_none()).count();
     assert!(open < 60 - 20, "chunks of the other worker did not run");
@@ -140,8 +140,8 @@ fn a_new_boot_sends_no_inventory_before_it_knows_the_leaders_index() {
 }
 
 /// Starts a job of one chunk that takes `duration`. Returns the cluster, the job, its worker, and an idle worker.
-fn running(duration: Duration) -> (Cluster, JobId, Host, Host) {
-    let mut cluster = Cluster::with_workers(2);
+fn running(duration: Duration) -> (Scenario, JobId, Host, Host) {
+    let mut cluster = Scenario::with_workers(2);
     let job = cluster.submit(JobPlan::new(1, Behaviour::lasting(duration)));
     cluster.until_started(job, 0, 1);
     let (w1, w2) = (cluster.world.worker(1), cluster.world.worker(2));

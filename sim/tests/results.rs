@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
-use sim::scenario::{Cluster, range_of};
+use sim::scenario::{Scenario, range_of};
 use sim::world::{LOAD_BALANCER, MASTER, STORAGE};
 use wire::{ChunkState, Duration, Killed, Kind, PutBlock, PutGrant, WallTime};
 
@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
 fn result_is_sent_again_until_it_is_confirmed() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let confirmations = cluster.lose(MASTER, w1, Kind::ResultConfirmed);
     let job = cluster.submit(JobPlan::new(1, Behaviour::default()));
@@ -30,7 +30,7 @@ fn result_is_sent_again_until_it_is_confirmed() {
 
 #[test]
 fn chunks_that_finish_during_a_cancel_are_canceled() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let job = cluster.submit(JobPlan::new(4, Behaviour::lasting(SECOND)));
     cluster.until("two chunks have finished", |cluster| (0..2).all(|chunk| cluster.ended(job, chunk).is_some()));
@@ -51,7 +51,7 @@ fn chunks_that_finish_during_a_cancel_are_canceled() {
 
 #[test]
 fn canceled_chunks_are_killed() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let job = cluster.submit(JobPlan::new(6, Behaviour::lasting(30 * SECOND)));
     cluster.until("two chunks run", |cluster| cluster.worker(w1).core.running_count() == 2);
@@ -74,7 +74,7 @@ fn canceled_chunks_are_killed() {
 
 #[test]
 fn kill_is_repeated_after_a_late_request() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let requests = cluster.hold(LOAD_BALANCER, w1, Kind::WorkerRequest);
     let job = cluster.submit(JobPlan::new(1, Behaviour::lasting(60 * SECOND)));
@@ -93,7 +93,7 @@ fn kill_is_repeated_after_a_late_request() {
 
 #[test]
 fn failure_of_an_old_attempt_is_confirmed_without_effect() {
-    let mut cluster = Cluster::with_workers(2);
+    let mut cluster = Scenario::with_workers(2);
     let behaviour = Behaviour { fail_attempt_max: 1, ..Behaviour::lasting(4 * SECOND) };
     let job = cluster.submit(JobPlan::new(1, behaviour));
     cluster.until_started(job, 0, 1);
@@ -112,7 +112,7 @@ fn failure_of_an_old_attempt_is_confirmed_without_effect() {
 
 #[test]
 fn request_for_a_higher_attempt_confirms_a_failure() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let confirmations = cluster.lose(MASTER, w1, Kind::ResultConfirmed);
     let job = cluster.submit(JobPlan::failing_once(SECOND / 4));
@@ -130,7 +130,7 @@ fn request_for_a_higher_attempt_confirms_a_failure() {
 
 #[test]
 fn an_upload_survives_a_restart_of_the_storage_node() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     // The first `put_begin` arrives only after the restart. The worker sends a second one meanwhile.
     let is_first = Cell::new(true);

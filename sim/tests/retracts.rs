@@ -3,7 +3,7 @@
 use sim::client::JobPlan;
 use sim::network::Host;
 use sim::process::Behaviour;
-use sim::scenario::Cluster;
+use sim::scenario::Scenario;
 use sim::world::{FilterId, LOAD_BALANCER, MASTER};
 use wire::{ChunkRange, Duration, JobId, Kind, Retract, RetractAnswer};
 
@@ -12,7 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A cluster in which worker `w1` has all six chunks of a job, two of them running. Then `w2` starts, so the load
 /// balancer retracts `range` from `w1`.
 struct Retracting {
-    cluster: Cluster,
+    cluster: Scenario,
     job: JobId,
     w1: Host,
     w2: Host,
@@ -22,8 +22,8 @@ struct Retracting {
 
 impl Retracting {
     /// `filter` is called before the job is submitted.
-    fn new(filter: impl FnOnce(&mut Cluster, Host) -> FilterId) -> Self {
-        let mut cluster = Cluster::with_workers(2);
+    fn new(filter: impl FnOnce(&mut Scenario, Host) -> FilterId) -> Self {
+        let mut cluster = Scenario::with_workers(2);
         let (w1, w2) = (cluster.world.worker(1), cluster.world.worker(2));
         cluster.crash(w2);
         // Wait until the load balancer stops using the crashed worker, so that all chunks go to the other one.
@@ -47,7 +47,7 @@ impl Retracting {
 
     fn until_answered(&mut self) {
         let w1 = self.w1;
-        let is_answered = |cluster: &Cluster| !cluster.sent::<RetractAnswer>(w1, LOAD_BALANCER).is_empty();
+        let is_answered = |cluster: &Scenario| !cluster.sent::<RetractAnswer>(w1, LOAD_BALANCER).is_empty();
         self.cluster.until("the retract is answered", is_answered);
     }
 
@@ -61,7 +61,7 @@ impl Retracting {
     }
 }
 
-fn retracts(cluster: &Cluster, worker: Host) -> Vec<Retract> {
+fn retracts(cluster: &Scenario, worker: Host) -> Vec<Retract> {
     cluster.sent(LOAD_BALANCER, worker)
 }
 
@@ -69,7 +69,7 @@ fn retracts(cluster: &Cluster, worker: Host) -> Vec<Retract> {
 fn running_chunks_are_not_given_back() {
     let mut test = Retracting::new(|cluster, w1| cluster.hold(LOAD_BALANCER, w1, Kind::Retract));
     let (job, w1, range) = (test.job, test.w1, test.range);
-    let has_started = |cluster: &Cluster| range.chunks().all(|chunk| cluster.runs(job, chunk).len() == 1);
+    let has_started = |cluster: &Scenario| range.chunks().all(|chunk| cluster.runs(job, chunk).len() == 1);
     test.cluster.until("all retracted chunks have started", has_started);
     test.cluster.release(test.filter);
     test.until_answered();
@@ -122,7 +122,7 @@ fn retract_is_repeated_until_it_is_answered() {
     assert!(range.chunks().all(is_given_back));
     assert!(test.is_held_by_w1() && !test.is_requested_from_w2());
     test.cluster.release(test.filter);
-    let is_reassigned = |cluster: &Cluster| range.chunks().all(|chunk| cluster.was_requested(w2, job, chunk));
+    let is_reassigned = |cluster: &Scenario| range.chunks().all(|chunk| cluster.was_requested(w2, job, chunk));
     test.cluster.until("the chunks are reassigned", is_reassigned);
     assert!(retracts(&test.cluster, w1).iter().filter(|retract| retract.sequence == first.sequence).count() > 1);
     test.settle();

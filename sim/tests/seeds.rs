@@ -6,7 +6,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use sim::many;
-use sim::seed::{self, CheckLevel, Report};
+use sim::seed::{self, CheckLevel, SeedReport};
 
 /// One seed per line, followed by a description of the bug.
 const ONCE_FAILED: &str = include_str!("../seeds.txt");
@@ -20,7 +20,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// Runs seeds, and panics if one fails.
-fn run(seeds: impl IntoIterator<Item = u64>) -> Vec<Report> {
+fn run(seeds: impl IntoIterator<Item = u64>) -> Vec<SeedReport> {
     let seeds: Vec<u64> = seeds.into_iter().collect();
     let results = many::on_all_cpus(&seeds, |number| seed::run_quickly(*number));
     let failures: Vec<String> = results.iter().filter_map(|result| Some(result.as_ref().err()?.to_string())).collect();
@@ -47,8 +47,8 @@ fn new_seeds_pass() {
 }
 
 /// Returns an error message if the seeds have, on average, too few faults or requests to find bugs.
-fn too_little(reports: &[Report]) -> Option<String> {
-    let average = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>() as f64 / reports.len() as f64;
+fn too_little(reports: &[SeedReport]) -> Option<String> {
+    let average = |of: fn(&SeedReport) -> u64| reports.iter().map(of).sum::<u64>() as f64 / reports.len() as f64;
     let (faults, acknowledged) = (average(|report| report.faults), average(|report| report.acknowledged));
     let is_too_little = faults < FAULTS_MIN || acknowledged < ACKNOWLEDGED_MIN;
     is_too_little.then(|| format!("a seed has {faults:.1} faults and {acknowledged:.1} acknowledgements on average"))
@@ -56,7 +56,8 @@ fn too_little(reports: &[Report]) -> Option<String> {
 
 #[test]
 fn seeds_with_few_faults_or_requests_are_reported() {
-    let report = |faults, acknowledged| Report { faults, acknowledged, runs: 0, steps: 0, excused: 0, trace_hash: 0 };
+    let report =
+        |faults, acknowledged| SeedReport { faults, acknowledged, runs: 0, steps: 0, excused: 0, trace_hash: 0 };
     assert_eq!(too_little(&[report(10, 600), report(30, 0)]), None);
     let few_faults = Some("a seed has 19.5 faults and 300.0 acknowledgements on average".to_owned());
     assert_eq!(too_little(&[report(10, 600), report(29, 0)]), few_faults);

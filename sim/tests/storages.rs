@@ -2,18 +2,18 @@
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
-use sim::scenario::Cluster;
+use sim::scenario::Scenario;
 use sim::world::{STORAGE, Settings};
 use wire::{Duration, FileId, NodeId, PutBegin};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn with_two_storages() -> Cluster {
-    Cluster::new(Settings { storages: 2, workers: 1, ..Settings::default() })
+fn with_two_storages() -> Scenario {
+    Scenario::new(Settings { storages: 2, workers: 1, ..Settings::default() })
 }
 
 /// The storage nodes of each file.
-fn copies(cluster: &Cluster) -> Vec<Vec<NodeId>> {
+fn copies(cluster: &Scenario) -> Vec<Vec<NodeId>> {
     let files = &cluster.world.checker.history.state.files;
     files.all_after(FileId::NIL).map(|(_, known)| known.copies.clone()).collect()
 }

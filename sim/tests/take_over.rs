@@ -2,14 +2,14 @@
 
 use sim::client::JobPlan;
 use sim::process::Behaviour;
-use sim::scenario::Cluster;
+use sim::scenario::Scenario;
 use sim::world::{LOAD_BALANCER, MASTER, Settings};
 use wire::{ChunkState, Duration, ErrorCode, FixedPart, InventoryRequest, Kind, StatusState, WorkerStatus};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Restarts the load balancer, which then becomes primary in a new epoch.
-fn take_over(cluster: &mut Cluster) {
+fn take_over(cluster: &mut Scenario) {
     cluster.crash(LOAD_BALANCER);
     cluster.run(SECOND / 2);
     cluster.restart(LOAD_BALANCER);
@@ -17,13 +17,13 @@ fn take_over(cluster: &mut Cluster) {
 }
 
 /// A cluster whose master keeps few past events, so that a load balancer that falls behind needs a snapshot.
-fn with_few_events(workers: usize) -> Cluster {
-    Cluster::new(Settings { workers, event_bytes_max: Some(150), ..Settings::default() })
+fn with_few_events(workers: usize) -> Scenario {
+    Scenario::new(Settings { workers, event_bytes_max: Some(150), ..Settings::default() })
 }
 
 #[test]
 fn result_of_an_old_epoch_counts() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let job = cluster.submit(JobPlan::new(1, Behaviour::lasting(3 * SECOND)));
     cluster.run(SECOND);
@@ -38,7 +38,7 @@ fn result_of_an_old_epoch_counts() {
 
 #[test]
 fn a_new_primary_continues_to_count_attempts() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let mut plan = JobPlan::new(1, Behaviour { fail_attempt_max: 9, ..Behaviour::lasting(SECOND) });
     plan.spec.retries = 2;
@@ -57,7 +57,7 @@ fn a_new_primary_continues_to_count_attempts() {
 
 #[test]
 fn a_new_primary_continues_to_count_crashes_of_workers() {
-    let mut cluster = Cluster::with_workers(2);
+    let mut cluster = Scenario::with_workers(2);
     let job = cluster.submit(JobPlan::new(1, Behaviour { is_poison: true, ..Behaviour::lasting(SECOND) }));
     cluster.until("the chunk has crashed a worker", |cluster| cluster.attempt(job, 0) == 2);
     take_over(&mut cluster);
@@ -70,7 +70,7 @@ fn a_new_primary_continues_to_count_crashes_of_workers() {
 
 #[test]
 fn a_restarted_load_balancer_needs_a_new_epoch() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     cluster.crash(LOAD_BALANCER);
     // The load balancer cannot register, but it receives the log, which names its earlier boot as primary.
@@ -89,7 +89,7 @@ fn a_restarted_load_balancer_needs_a_new_epoch() {
 
 #[test]
 fn late_status_of_an_old_epoch_is_ignored() {
-    let mut cluster = Cluster::with_workers(2);
+    let mut cluster = Scenario::with_workers(2);
     let statuses = cluster.world.hold(|envelope| {
         let frame = &envelope.frames[0];
         frame[0] == Kind::WorkerStatus as u8
@@ -104,7 +104,7 @@ fn late_status_of_an_old_epoch_is_ignored() {
     cluster.restart(LOAD_BALANCER);
     cluster.until_ready();
     cluster.until("the second attempt is requested", |cluster| cluster.holder_in(2, job).is_some());
-    let inventory_requests = |cluster: &Cluster| cluster.sent::<InventoryRequest>(LOAD_BALANCER, first).len();
+    let inventory_requests = |cluster: &Scenario| cluster.sent::<InventoryRequest>(LOAD_BALANCER, first).len();
     let before = inventory_requests(&cluster);
     cluster.release(statuses);
     cluster.run(3 * SECOND / 2);
@@ -118,7 +118,7 @@ fn late_status_of_an_old_epoch_is_ignored() {
 
 #[test]
 fn an_old_attempt_in_an_inventory_is_checked_again() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let job = cluster.submit(JobPlan::failing_once(SECOND));
     let results = cluster.hold_results(w1);
@@ -191,7 +191,7 @@ fn a_snapshot_does_not_end_the_grace_period() {
 
 #[test]
 fn request_of_an_old_epoch_is_refused() {
-    let mut cluster = Cluster::with_workers(1);
+    let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let old = cluster.hold(LOAD_BALANCER, w1, Kind::WorkerRequest);
     let job = cluster.submit(JobPlan::new(1, Behaviour::default()));

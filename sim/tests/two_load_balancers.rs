@@ -4,18 +4,19 @@
 use sim::client::JobPlan;
 use sim::network::Host;
 use sim::process::Behaviour;
-use sim::scenario::Cluster;
-use sim::world::{Change, MASTER, Settings};
+use sim::scenario::Scenario;
+use sim::schedule::FaultStep;
+use sim::world::{MASTER, Settings};
 use wire::{ChunkState, Duration, ErrorCode, JobId, Kind};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn with_two_load_balancers(workers: usize) -> Cluster {
-    Cluster::new(Settings { load_balancers: 2, workers, ..Settings::default() })
+fn with_two_load_balancers(workers: usize) -> Scenario {
+    Scenario::new(Settings { load_balancers: 2, workers, ..Settings::default() })
 }
 
 /// Starts four chunks that take `duration` on two workers. Returns the cluster, the job, and the primary.
-fn a_busy_cluster(duration: Duration) -> (Cluster, JobId, Host) {
+fn a_busy_cluster(duration: Duration) -> (Scenario, JobId, Host) {
     let mut cluster = with_two_load_balancers(2);
     let job = cluster.submit(JobPlan::new(4, Behaviour::lasting(duration)));
     until_all_run(&mut cluster, job);
@@ -23,16 +24,16 @@ fn a_busy_cluster(duration: Duration) -> (Cluster, JobId, Host) {
     (cluster, job, primary)
 }
 
-fn until_all_run(cluster: &mut Cluster, job: JobId) {
+fn until_all_run(cluster: &mut Scenario, job: JobId) {
     cluster.until("all chunks run", |cluster| (0..4).all(|chunk| cluster.runs(job, chunk).len() == 1));
 }
 
-fn until_replaced(cluster: &mut Cluster, primary: Host) {
+fn until_replaced(cluster: &mut Scenario, primary: Host) {
     cluster.until("the other is primary", |cluster| cluster.primary().is_some_and(|now| now != primary));
 }
 
 /// Checks that every chunk ran once and finished.
-fn assert_undisturbed(cluster: &Cluster, job: JobId, chunks: u32) {
+fn assert_undisturbed(cluster: &Scenario, job: JobId, chunks: u32) {
     for chunk in 0..chunks {
         assert_eq!((cluster.runs(job, chunk).len(), cluster.attempt(job, chunk)), (1, 1), "chunk {chunk}");
         assert_eq!(cluster.ended(job, chunk), Some(ChunkState::Finished));
@@ -74,10 +75,10 @@ fn a_stale_primary_does_no_harm() {
     let (mut cluster, job, primary) = a_busy_cluster(SECOND);
     // The primary receives no log events, so it does not detect that it was replaced.
     let log = cluster.hold(MASTER, primary, Kind::WatchBatch);
-    cluster.world.change(Change::Pause { host: primary });
+    cluster.world.change(FaultStep::Pause { host: primary });
     until_replaced(&mut cluster, primary);
     cluster.run(10 * SECOND);
-    cluster.world.change(Change::Resume { host: primary });
+    cluster.world.change(FaultStep::Resume { host: primary });
     let other = cluster.submit(JobPlan::new(50, Behaviour::default()));
     assert_eq!(cluster.epoch_of(primary), Some(1), "the old primary detected its replacement too early");
     cluster.run(SECOND);
@@ -95,7 +96,7 @@ fn late_request_of_a_replaced_primary_is_refused() {
     let requests = cluster.hold(primary, w1, Kind::WorkerRequest);
     let job = cluster.submit(JobPlan::new(4, Behaviour::lasting(SECOND)));
     cluster.until("the chunks are requested", |cluster| !cluster.world.held(requests).is_empty());
-    cluster.world.change(Change::Pause { host: primary });
+    cluster.world.change(FaultStep::Pause { host: primary });
     until_replaced(&mut cluster, primary);
     until_all_run(&mut cluster, job);
     cluster.release(requests);

@@ -11,14 +11,16 @@ use std::sync::{Arc, Mutex};
 use std::{io, thread};
 
 use content::{LocalIdentity, Store, SupplySettings};
-use node::channel::{self, Inbox, Orders};
+use node::channel::{self, Inbox};
 use node::metrics::{About, Exporter};
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
 use wire::record::InputCounts;
 use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel};
 
 use crate::config::Config;
-use crate::core::{Action, Event, JobDetails, LeftRun, RunEnd, ServerAddress, Settings, SlotIndex, Usage, Worker};
+use crate::core::{
+    Action, CoreConfig, Event, JobDetails, LeftRun, MasterAnswer, RunEnd, ServerAddress, SlotIndex, Usage, Worker,
+};
 use crate::mount::Mount;
 use crate::slot::Groups;
 use crate::supply::Supplier;
@@ -36,6 +38,7 @@ mod inputs;
 mod left;
 mod masters;
 mod metrics;
+mod order_queue;
 mod outbox;
 mod output_reader;
 mod outputs;
@@ -58,7 +61,8 @@ use directory::Directory;
 use disk::{DiskMonitor, mebibytes};
 use inputs::{Mounted, mount};
 use left::collect_left;
-use masters::{MasterQueries, OpenQuestions, QuestionInbox};
+use masters::{MasterQueries, MasterQuestion, OpenQuestions, QuestionInbox};
+use order_queue::OrderQueue;
 use outbox::RunOutputs;
 use output_reader::{OutputReader, ReadRequest};
 use program::{BaseEnvironment, ChunkRun};
@@ -132,7 +136,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     }
     let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
-    let settings = Settings { containers, masters, ..settings(config, &identity, &certificate, control.clone()) };
+    let settings = CoreConfig { containers, masters, ..settings(config, &identity, &certificate, control.clone()) };
     let storage = StorageList::of_settings(&config.storage);
     let ourselves = LocalIdentity { node: identity.node, boot: identity.boot, certificate };
     let supplier = Supplier::start(
@@ -199,7 +203,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     if let Err(error) = sweeper.discard(&directory.left()) {
         tracing::warn!(%error, "cannot delete the slots of the earlier process");
     }
-    let settings = Settings { sandbox: level, left, ..settings };
+    let settings = CoreConfig { sandbox: level, left, ..settings };
     let outbox: BTreeMap<u64, Arc<RunOutputs>> =
         outbox.into_iter().map(|outputs| (outputs.run.id, Arc::new(outputs))).collect();
     let mut uploader = OrderQueue::new(uploader);
@@ -274,7 +278,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     Ok(())
 }
 
-fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate, endpoint: String) -> Settings {
+fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate, endpoint: String) -> CoreConfig {
     let cpus = thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32);
     let servers = |servers: &[node::settings::Server]| {
         servers
@@ -282,7 +286,7 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
             .map(|server| ServerAddress { endpoint: server.endpoint.clone(), key: Some(server.key) })
             .collect()
     };
-    Settings {
+    CoreConfig {
         name: config.name.clone(),
         public_key: certificate.public,
         endpoint,
@@ -290,7 +294,7 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
         memory: config.memory.unwrap_or_else(memory),
         load_balancers: servers(&config.loadbalancers),
         kill_grace: config.kill_grace,
-        ..Settings::new(identity.node, identity.boot, config.slots.unwrap_or(cpus).max(1))
+        ..CoreConfig::new(identity.node, identity.boot, config.slots.unwrap_or(cpus).max(1))
     }
 }
 
@@ -304,32 +308,6 @@ fn hidden_paths(config: &Config, directory: &Path, mount: Option<&Mount>) -> Vec
     let paths = usual.into_iter().chain(own.into_iter().flatten()).chain(mount).chain(listed);
     // Resolve symbolic links now, because inside the sandbox they may point elsewhere.
     paths.filter_map(|path| path.canonicalize().ok()).collect()
-}
-
-/// Sends requests to a helper thread, and buffers them while its channel is full.
-struct OrderQueue<T> {
-    orders: Orders<T>,
-    /// Bounded by the jobs and unconfirmed runs that the core allows.
-    waiting: VecDeque<T>,
-}
-
-impl<T> OrderQueue<T> {
-    fn new(orders: Orders<T>) -> Self {
-        Self { orders, waiting: VecDeque::new() }
-    }
-
-    fn push(&mut self, order: T) {
-        self.waiting.push_back(order);
-        self.flush();
-    }
-
-    fn flush(&mut self) {
-        while let Some(order) = self.waiting.pop_front() {
-            if let Err(full) = self.orders.try_send(order) {
-                return self.waiting.push_front(full.into_inner());
-            }
-        }
-    }
 }
 
 /// A connection to a load balancer.
@@ -462,6 +440,22 @@ impl Shell {
             self.step(Event::Connected { peer, endpoint: &endpoint })?;
         }
         Ok(())
+    }
+
+    /// Passes queries from helper threads to the core.
+    fn take_questions(&mut self) -> Result<(), ShellError> {
+        while let Ok(MasterQuestion { query, answer }) = self.questions.try_recv() {
+            self.open_questions.insert(query.request, answer);
+            self.step(Event::Ask { query })?;
+        }
+        Ok(())
+    }
+
+    fn on_answered(&mut self, request: u64, answer: Result<MasterAnswer, String>) {
+        if let Some(asker) = self.open_questions.remove(&request) {
+            // An error means that the thread has ended.
+            let _ = asker.send(answer);
+        }
     }
 
     fn on_staged(&mut self, staged: StagingResult) -> Result<(), ShellError> {

@@ -42,14 +42,14 @@ const UNANSWERED_MAX: u64 = 5;
 
 /// The answer to a request.
 #[derive(Clone, Copy, Debug)]
-pub struct Answer<'a> {
+pub struct Supplied<'a> {
     /// Length of the whole file, in bytes.
     pub length: u64,
     /// The newest block, if it is in memory. All requested data is in the cache too.
     pub recent_block: Option<&'a Arc<Block>>,
 }
 
-type Callback = Box<dyn FnOnce(Result<Answer<'_>, &FetchError>) + Send>;
+type Callback = Box<dyn FnOnce(Result<Supplied<'_>, &FetchError>) + Send>;
 
 enum Request {
     Fetch {
@@ -142,7 +142,7 @@ impl Supplier {
         wanted: Wanted,
         need: NeededData,
         timeout: Duration,
-        then: impl FnOnce(Result<Answer<'_>, &FetchError>) + Send + 'static,
+        then: impl FnOnce(Result<Supplied<'_>, &FetchError>) + Send + 'static,
     ) {
         let request = Request::Fetch { wanted, need, timeout, then: Box::new(then) };
         if let Some(Request::Fetch { then, .. }) = self.send(request) {
@@ -430,7 +430,7 @@ impl SupplyThread {
             self.events.push_back(FollowUp::Doubt(file));
             return self.events.push_back(FollowUp::AskAgain(ticket, waiting));
         }
-        (waiting.then)(Ok(Answer { length, recent_block: attachment.block.as_ref() }));
+        (waiting.then)(Ok(Supplied { length, recent_block: attachment.block.as_ref() }));
     }
 
     fn endpoint_of(&self, holder: PeerId) -> Option<&str> {

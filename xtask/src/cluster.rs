@@ -23,7 +23,7 @@ pub(crate) fn build(profile: &str, more: &[&str]) -> Result<PathBuf> {
 }
 
 /// A running cluster. Dropping it stops it and removes its directory.
-pub(crate) struct Cluster {
+pub(crate) struct DevCluster {
     dev: Child,
     /// The lines that `zg dev` prints.
     printed: Receiver<String>,
@@ -32,9 +32,9 @@ pub(crate) struct Cluster {
     pub(crate) folder: PathBuf,
 }
 
-impl Cluster {
+impl DevCluster {
     /// Starts `zg dev` with these options, and returns when the cluster is ready to run jobs.
-    pub(crate) fn start(programs: &Path, purpose: &str, options: &[&str]) -> Result<Cluster> {
+    pub(crate) fn start(programs: &Path, purpose: &str, options: &[&str]) -> Result<DevCluster> {
         let zg = programs.join("zg");
         // The directory's path must be short, because paths of Unix sockets are limited to about 100 bytes.
         let folder = std::env::temp_dir().join(format!("zg-{purpose}-{}", std::process::id()));
@@ -52,7 +52,7 @@ impl Cluster {
         std::thread::spawn(move || {
             stdout.lines().map_while(std::io::Result::ok).for_each(|line| _ = sender.send(line))
         });
-        let cluster = Cluster { dev, printed, zg, folder };
+        let cluster = DevCluster { dev, printed, zg, folder };
         if cluster.printed.iter().any(|line| line.starts_with("ready:")) {
             return Ok(cluster);
         }
@@ -95,7 +95,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for DevCluster {
     fn drop(&mut self) {
         if let Ok(None) = self.dev.try_wait()
             && let Err(error) = self.interrupt()

@@ -3,7 +3,7 @@
 //! The first job draws 16 strips, each as a chunk of its own; the second joins them. The result must equal the picture
 //! that the same program draws without a cluster.
 
-use crate::cluster::{self, Cluster};
+use crate::cluster::{self, DevCluster};
 use crate::{Result, output, root, setup};
 use serde_json::Value;
 use std::io::IsTerminal;
@@ -23,7 +23,7 @@ pub(crate) fn demo() -> Result {
     println!("  zg run --array 1-{STRIPS} --input mandelbrot.awk -- sh -c '{draw}'");
     println!("  zg run --input '{JOINED}' -- cat picture\n");
 
-    let (cluster, start_time) = timed(|| Cluster::start(&programs, "demo", &["--workers", "2", "--no-gateway"]))?;
+    let (cluster, start_time) = timed(|| DevCluster::start(&programs, "demo", &["--workers", "2", "--no-gateway"]))?;
     let (origins, draw_time) = timed(|| draw_strips(&cluster, &draw))?;
     let (picture, join_time) = timed(|| cluster.zg(&["run", "--input", JOINED, "--", "cat", "picture"]))?;
     let ((), stop_time) = timed(|| cluster.stop())?;
@@ -56,7 +56,7 @@ pub(crate) fn demo() -> Result {
 }
 
 /// Runs the first job. Returns for each strip which worker drew it, and its processor time.
-fn draw_strips(cluster: &Cluster, draw: &str) -> Result<Vec<String>> {
+fn draw_strips(cluster: &DevCluster, draw: &str) -> Result<Vec<String>> {
     let (program, array) = (root().join(PROGRAM), format!("1-{STRIPS}"));
     cluster.zg(&["run", "--array", &array, "--input", &program.to_string_lossy(), "--", "sh", "-c", draw])?;
     let nodes = cluster.json(&["node", "list"])?;

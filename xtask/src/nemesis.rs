@@ -16,8 +16,8 @@ mod report;
 
 use crate::{Result, cluster, is_root, output, read, write};
 use fastrand::Rng;
-use fault::{Fault, Kind, Target};
-use history::History;
+use fault::{Fault, FaultTarget, Kind};
+use history::LoadHistory;
 use machines::{CLIENTS, LOAD_BALANCERS, MASTERS, Machines, STORAGES, WORKERS};
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -98,7 +98,7 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
     write(at("journal.txt"), "")?;
     let unexpected_ends = run_cluster(&options, seed, &programs)?;
     let (text, journal) = (read(at("history.txt"))?, read(at("journal.txt"))?);
-    let history = History::parse(&text, &journal)?;
+    let history = LoadHistory::parse(&text, &journal)?;
     let mut errors = history.check();
     errors.extend(unexpected_ends);
     let report = report::report(&history, &errors, &describe_machine());
@@ -153,16 +153,16 @@ fn inject(fault: Fault, machines: &mut Machines, load: &mut Load, random: &mut R
     let followers: Vec<&str> = MASTERS.into_iter().filter(|name| *name != leader).collect();
     let mut one_of = |names: &[&'static str]| names[random.usize(..names.len())];
     let targets: Vec<&'static str> = match fault.target {
-        Target::Leader => vec![leader],
-        Target::Follower => vec![one_of(&followers)],
-        Target::Masters => MASTERS.to_vec(),
-        Target::Primary | Target::PrimaryToWorkers => vec![primary],
-        Target::Storage => vec![one_of(&STORAGES)],
-        Target::Worker => vec![one_of(&WORKERS)],
-        Target::OneOfEach => vec![leader, primary, one_of(&STORAGES), one_of(&WORKERS)],
+        FaultTarget::Leader => vec![leader],
+        FaultTarget::Follower => vec![one_of(&followers)],
+        FaultTarget::Masters => MASTERS.to_vec(),
+        FaultTarget::Primary | FaultTarget::PrimaryToWorkers => vec![primary],
+        FaultTarget::Storage => vec![one_of(&STORAGES)],
+        FaultTarget::Worker => vec![one_of(&WORKERS)],
+        FaultTarget::OneOfEach => vec![leader, primary, one_of(&STORAGES), one_of(&WORKERS)],
     };
     let all = [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS, &[CLIENTS]].concat();
-    let others = if fault.target == Target::PrimaryToWorkers { WORKERS.to_vec() } else { all };
+    let others = if fault.target == FaultTarget::PrimaryToWorkers { WORKERS.to_vec() } else { all };
     let disks = || targets.iter().map(|name| machines::dir().join(name));
 
     load.record(&format!("{} {}", fault.name(), targets.join(" ")))?;

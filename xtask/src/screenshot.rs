@@ -1,6 +1,6 @@
 //! `cargo xtask screenshot`: takes the picture of the web page for README.md.
 
-use crate::cluster::{self, Cluster};
+use crate::cluster::{self, DevCluster};
 use crate::{Result, root, run, setup};
 
 /// Jobs for the page to show: name, array, command.
@@ -14,7 +14,7 @@ const JOBS: &[(&str, &str, &str)] = &[
 pub(crate) fn screenshot() -> Result {
     setup::install(&[&[setup::LIBZMQ], setup::BROWSER].concat())?;
     let programs = cluster::build("demo", &["--package", "gateway"])?;
-    let cluster = Cluster::start(&programs, "screenshot", &["--workers", "4"])?;
+    let cluster = DevCluster::start(&programs, "screenshot", &["--workers", "4"])?;
     let page = cluster.page()?;
     for (name, array, script) in JOBS {
         cluster.zg(&["submit", "--name", name, "--array", array, "--", "sh", "-c", script])?;

@@ -20,15 +20,12 @@ use wire::Role;
 
 use crate::cli::failure::Failure;
 pub use directory::write;
-use plan::FreePorts;
+use plan::{FreePorts, GATEWAY};
 pub use plan::{NodePlan, Place};
 use settings::{Peers, settings};
 
 /// The account that operates the ledger.
 pub const OPERATOR: &str = "operator";
-/// The directory that gateways use as their cluster directory.
-const GATEWAY: &str = "gateway";
-
 /// The file in a new master's data directory that lists the initial members of the Raft group. See `zg-master`.
 const FOUNDERS: &str = "FOUNDERS";
 

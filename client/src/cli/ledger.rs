@@ -30,7 +30,7 @@ const SERVED_INTERVAL: Duration = Duration::from_secs(2);
 const ACCOUNT_VARIABLE: &str = "ZG_ACCOUNT";
 
 /// A ledger command as given on the command line.
-pub struct LedgerCommand {
+pub struct LedgerSubcommand {
     spec: &'static CommandSpec,
     matches: ArgMatches,
 }
@@ -59,7 +59,7 @@ impl CommandSpec {
     }
 }
 
-impl Subcommand for LedgerCommand {
+impl Subcommand for LedgerSubcommand {
     fn augment_subcommands(command: Command) -> Command {
         command.subcommands(GROUPS.iter().map(CommandGroup::command))
     }
@@ -73,7 +73,7 @@ impl Subcommand for LedgerCommand {
     }
 }
 
-impl FromArgMatches for LedgerCommand {
+impl FromArgMatches for LedgerSubcommand {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let found = matches.subcommand().and_then(|(group, matches)| {
             let group = GROUPS.iter().find(|known| known.name == group)?;
@@ -90,7 +90,7 @@ impl FromArgMatches for LedgerCommand {
     }
 }
 
-impl LedgerCommand {
+impl LedgerSubcommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let signer = self.signer(context);
         let arguments = self.spec.values(&self.matches, &signer);
@@ -300,11 +300,11 @@ mod tests {
     #[derive(Parser)]
     struct TestCli {
         #[command(subcommand)]
-        command: LedgerCommand,
+        command: LedgerSubcommand,
     }
 
     /// Parses a line in which single quotes protect spaces.
-    fn parse(line: &str) -> Result<LedgerCommand, clap::Error> {
+    fn parse(line: &str) -> Result<LedgerSubcommand, clap::Error> {
         let parts = line.split('\'').enumerate();
         let words = parts.flat_map(|(place, part)| match place % 2 {
             0 => part.split_whitespace().collect(),
@@ -315,7 +315,7 @@ mod tests {
 
     /// The arguments of a line that alice signs.
     fn arguments_of(line: &str) -> Value {
-        let LedgerCommand { spec, matches } = parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        let LedgerSubcommand { spec, matches } = parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         spec.values(&matches, "alice").into()
     }
 

@@ -111,7 +111,7 @@ enum TopLevelCommand {
     /// Print the account of this client
     Whoami,
     #[command(flatten)]
-    Account(ledger::LedgerCommand),
+    Account(ledger::LedgerSubcommand),
     /// Show and stop the runs of tasks
     ///
     /// Each run of a task creates a result, which consists of one or more executions.

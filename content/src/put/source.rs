@@ -10,7 +10,7 @@ use wire::limit::MIB;
 
 use crate::Hasher;
 
-use super::PutError;
+use super::error::PutError;
 
 /// One part of a [`Source`].
 #[derive(Debug)]

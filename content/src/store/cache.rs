@@ -11,8 +11,9 @@ use wire::{FileId, Hash};
 use super::cached::Cached;
 use super::error::StoreError;
 use super::layout::StoreLayout;
-use super::upload::Committed;
-use super::{Expected, Store, lock};
+use super::lock::lock;
+use super::upload::CommittedFile;
+use super::{Expected, Store};
 
 /// The unit of `Metadata::blocks`, in bytes.
 const BYTES_PER_DISK_BLOCK: u64 = 512;
@@ -44,7 +45,7 @@ impl Store {
 
     /// Moves a complete file of a cache to its final name. It is not synced, because a cache verifies its files
     /// after a restart.
-    pub fn seal(&self, cached: &Cached) -> Result<Committed, StoreError> {
+    pub fn seal(&self, cached: &Cached) -> Result<CommittedFile, StoreError> {
         let _publishing = lock(&self.publishing);
         let committed = cached.seal()?;
         if !committed.already_there {

@@ -23,8 +23,8 @@ use super::disk::{Disk, extents};
 use super::error::StoreError;
 use super::fingerprint::{Fingerprint, Observation};
 use super::layout::StoreLayout;
-use super::lock;
-use super::upload::Committed;
+use super::lock::lock;
+use super::upload::CommittedFile;
 use crate::{Expected, Outline, OutlineError, blocks, hash_bytes, outline_file};
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -368,16 +368,16 @@ impl Cached {
     }
 
     /// Moves the complete file to `files/`.
-    pub(super) fn seal(&self) -> Result<Committed, StoreError> {
+    pub(super) fn seal(&self) -> Result<CommittedFile, StoreError> {
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
         let (true, Some(hash)) = (self.is_whole(), self.hash()) else {
             let (held, count) = (self.blocks.held(), self.blocks.count());
             return Err(StoreError::Mismatch(format!("only {held} of {count} blocks are complete")));
         };
-        let committed = Committed { file: self.file, hash, length: self.length, already_there: false };
+        let committed = CommittedFile { file: self.file, hash, length: self.length, already_there: false };
         if matches!(state.location, Location::Sealed | Location::Borrowed) {
-            return Ok(Committed { already_there: true, ..committed });
+            return Ok(CommittedFile { already_there: true, ..committed });
         }
         let CacheShared { disk, layout, .. } = &*self.shared;
         let from = self.path(state.location);

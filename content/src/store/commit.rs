@@ -9,8 +9,9 @@ use std::sync::Arc;
 use wire::{FileId, Hash};
 
 use super::error::StoreError;
-use super::upload::{Commit, Committed, StoreUpload};
-use super::{Expected, Store, lock};
+use super::lock::lock;
+use super::upload::{Commit, CommittedFile, StoreUpload};
+use super::{Expected, Store};
 use crate::Outline;
 
 /// Up to this many directories are synced one by one; with more, the whole filesystem is synced. One new file changes
@@ -28,12 +29,12 @@ struct VerifiedFile {
 impl Store {
     /// Verifies an upload, makes it durable and gives it its name. Succeeds even without the upload if the store has
     /// the expected file already. An upload whose content differs from `expected` is aborted.
-    pub fn commit(&self, upload: u64, expected: Expected, length: u64) -> Result<Committed, StoreError> {
+    pub fn commit(&self, upload: u64, expected: Expected, length: u64) -> Result<CommittedFile, StoreError> {
         self.commit_each(&[Commit { upload, expected, length }]).pop().expect("one result for each")
     }
 
     /// Like `commit`, for several uploads with one sync. Returns a result for each.
-    pub fn commit_each(&self, commits: &[Commit]) -> Vec<Result<Committed, StoreError>> {
+    pub fn commit_each(&self, commits: &[Commit]) -> Vec<Result<CommittedFile, StoreError>> {
         let mut ready = Vec::with_capacity(commits.len());
         let found: Vec<_> = commits.iter().map(|commit| self.end(commit, &mut ready)).collect();
         let mut published = self.publish(&ready).into_iter();
@@ -45,7 +46,7 @@ impl Store {
                 Err(error) => Err(error),
             };
             match &answer {
-                Ok(Committed { already_there: false, .. }) => {
+                Ok(CommittedFile { already_there: false, .. }) => {
                     lock(&self.uploads).remove(&commit.upload);
                 }
                 // Another thread may be committing it.
@@ -58,7 +59,7 @@ impl Store {
     }
 
     /// Returns the file if the store has it already, otherwise verifies the upload and adds it to `ready`.
-    fn end(&self, commit: &Commit, ready: &mut Vec<VerifiedFile>) -> Result<Option<Committed>, StoreError> {
+    fn end(&self, commit: &Commit, ready: &mut Vec<VerifiedFile>) -> Result<Option<CommittedFile>, StoreError> {
         self.check_disk()?;
         let Commit { upload, expected, length } = *commit;
         let found = match expected {
@@ -105,7 +106,7 @@ impl Store {
     /// Makes files durable and visible, and returns a result for each. The order matters: first the contents are
     /// made durable under temporary names, then the files are renamed, then the directories are made durable, and
     /// only then do results report success.
-    fn publish(&self, ready: &[VerifiedFile]) -> Vec<Result<Committed, StoreError>> {
+    fn publish(&self, ready: &[VerifiedFile]) -> Vec<Result<CommittedFile, StoreError>> {
         let sealed: Vec<_> = ready.iter().map(|ready| self.seal_content(ready)).collect();
         let contents: Vec<&File> =
             ready.iter().zip(&sealed).filter(|(_, is)| is.is_ok()).map(|(it, _)| &*it.file).collect();
@@ -142,9 +143,9 @@ impl Store {
     fn place(
         &self,
         ready: &VerifiedFile,
-        placed: &mut BTreeMap<FileId, Committed>,
+        placed: &mut BTreeMap<FileId, CommittedFile>,
         changed: &mut BTreeSet<PathBuf>,
-    ) -> Result<Committed, StoreError> {
+    ) -> Result<CommittedFile, StoreError> {
         let VerifiedFile { from, hash, outline, .. } = ready;
         let (hash, id) = (*hash, FileId::of(*hash));
         if let Some(found) = self.find(hash)? {
@@ -152,7 +153,7 @@ impl Store {
         }
         if let Some(twin) = placed.get(&id) {
             let (here, asked) = (twin.hash, hash);
-            let found = Committed { already_there: true, ..*twin };
+            let found = CommittedFile { already_there: true, ..*twin };
             return if here == asked { Ok(found) } else { Err(StoreError::ExistsDifferent { file: id, here, asked }) };
         }
         let (directories, path) = self.layout.of(id);
@@ -166,7 +167,7 @@ impl Store {
         self.keep_outline(id, outline);
         self.disk.rename(from, &path)?;
         changed.insert(parent);
-        let committed = Committed { file: id, hash, length: outline.length(), already_there: false };
+        let committed = CommittedFile { file: id, hash, length: outline.length(), already_there: false };
         placed.insert(id, committed);
         Ok(committed)
     }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use wire::{FileId, NodeId};
 
 use super::disk::Step;
-use super::{Commit, Committed, Expected, Store, StoreError};
+use super::{Commit, CommittedFile, Expected, Store, StoreError};
 use crate::hash_bytes;
 
 /// A failure, and the step before which it happens, counted from 0.
@@ -52,7 +52,7 @@ fn open(dir: &Path) -> Store {
 }
 
 /// Stores `content` in pieces of `piece` bytes.
-fn put(store: &Store, upload: u64, content: &[u8], piece: usize) -> Result<Committed, StoreError> {
+fn put(store: &Store, upload: u64, content: &[u8], piece: usize) -> Result<CommittedFile, StoreError> {
     store.begin(upload, Some(content.len() as u64))?;
     for (number, bytes) in content.chunks(piece).enumerate() {
         store.write(upload, (number * piece) as u64, bytes)?;
@@ -61,7 +61,7 @@ fn put(store: &Store, upload: u64, content: &[u8], piece: usize) -> Result<Commi
 }
 
 /// Stores all `contents` with one commit, in uploads numbered from `upload`.
-fn put_each(store: &Store, upload: u64, contents: &[Vec<u8>]) -> Vec<Result<Committed, StoreError>> {
+fn put_each(store: &Store, upload: u64, contents: &[Vec<u8>]) -> Vec<Result<CommittedFile, StoreError>> {
     let mut commits = Vec::new();
     for (upload, content) in (upload..).zip(contents) {
         let length = content.len() as u64;
@@ -204,8 +204,8 @@ fn each_upload_of_a_batch_commit_gets_its_own_result() {
         panic!("{answers:?}")
     };
     assert_eq!((new.file, new.already_there), (FileId::of(hash_bytes(b"new")), false));
-    assert_eq!(*known, Committed { already_there: true, ..here });
-    assert_eq!(*twin, Committed { already_there: true, ..*new });
+    assert_eq!(*known, CommittedFile { already_there: true, ..here });
+    assert_eq!(*twin, CommittedFile { already_there: true, ..*new });
     assert!(matches!(again, StoreError::UploadUnknown(2)), "it is in the same commit twice");
     assert!(matches!(wrong, StoreError::Mismatch(_)) && matches!(unknown, StoreError::UploadUnknown(6)));
     assert_eq!(store.list().len(), 2);

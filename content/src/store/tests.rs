@@ -16,7 +16,7 @@ fn a_store() -> (tempfile::TempDir, Store) {
     (dir, store)
 }
 
-fn put(store: &Store, content: &[u8]) -> Result<Committed, StoreError> {
+fn put(store: &Store, content: &[u8]) -> Result<CommittedFile, StoreError> {
     let upload = 7;
     assert_eq!(store.begin(upload, Some(content.len() as u64))?, 0);
     for (number, block) in content.chunks(MIB).enumerate() {

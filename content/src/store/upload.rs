@@ -40,7 +40,7 @@ pub struct Commit {
 
 /// A stored file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommittedFile {
     pub file: FileId,
     pub hash: Hash,
     pub length: u64,

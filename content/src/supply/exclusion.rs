@@ -7,8 +7,17 @@ use std::collections::BTreeMap;
 
 use wire::{Instant, PeerId};
 
-use super::Part;
 use crate::FetchError;
+
+/// A part of a file: the unit of requests and exclusions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Part {
+    /// The file as a whole. In an exclusion it covers the outline and all blocks; a request for it fetches only the
+    /// length.
+    File,
+    Outline,
+    Block(u64),
+}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Reason {

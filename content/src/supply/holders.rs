@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use wire::{Duration, FileId, Instant, PeerId};
 
-use super::Part;
-use super::exclusion::Exclusions;
+use super::exclusion::{Exclusions, Part};
 
 /// If a holder has problems with this many files at once, the holder itself is considered faulty.
 pub(super) const FILES_MAX: usize = 4;

@@ -2,7 +2,7 @@
 
 use fuzz::plan::{field, set_field};
 use fuzz::{Plan, sample};
-use loadbalancer::core::{Action, Config, Event, LoadBalancer, Timings};
+use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
 use wire::{ClientKey, Instant, Kind, MasterAddress, PeerId};
 
 use crate::{assert_valid, for_each_plan};
@@ -15,7 +15,7 @@ fn master(peer: PeerId) -> MasterAddress {
 }
 
 fn a_load_balancer() -> LoadBalancer {
-    let config = Config {
+    let config = CoreConfig {
         node: sample::BALANCER,
         boot: sample::BOOT,
         name: "lb1".into(),

@@ -4,7 +4,7 @@ use fuzz::plan::{field, set_field};
 use fuzz::{Plan, sample};
 use wire::result::Bundle;
 use wire::{ClientKey, Instant, Kind, MasterAddress, NodeId, PeerId, Role, WallTime};
-use worker::core::{Action, Event, Parcel, RunEnd, ServerAddress, Settings, Usage, Worker};
+use worker::core::{Action, CoreConfig, Event, Parcel, RunEnd, ServerAddress, Usage, Worker};
 
 use crate::{assert_valid, for_each_plan};
 
@@ -17,7 +17,7 @@ fn server(endpoint: &str) -> ServerAddress {
 }
 
 fn a_worker(node: NodeId) -> Worker {
-    let mut settings = Settings::new(node, sample::BOOT, 2);
+    let mut settings = CoreConfig::new(node, sample::BOOT, 2);
     let address = MasterAddress { endpoint: "master".into(), key: ClientKey([1; 32]) };
     settings.masters = vec![(MASTER, address)];
     settings.load_balancers = vec![server("lb1"), server("lb2")];

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use serde_json::{Value, json};
 
-use super::{Query, View, after_key, pair};
+use super::{View, ViewParameters, after_key, pair};
 use crate::action::{number_json, role_names};
 use crate::ledger::Ledger;
 use crate::reply::require;
@@ -12,7 +12,7 @@ use crate::text::{hex, uuid};
 use crate::{Account, Asset, Name, Result, node_id};
 
 impl Ledger {
-    pub(super) fn accounts_page(&self, query: Query) -> Result<View> {
+    pub(super) fn accounts_page(&self, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(str::parse::<Name>)?;
         let accounts = after_key(&self.accounts.by_name, after);
         Ok(page.fill(accounts.map(|(name, account)| (name.to_string(), account_json(*name, account)))))
@@ -22,7 +22,7 @@ impl Ledger {
         Ok(account_json(name, self.accounts.expect(name)?))
     }
 
-    pub(super) fn balances_page(&self, holder: Name, query: Query) -> Result<View> {
+    pub(super) fn balances_page(&self, holder: Name, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(|key| {
             let (contract, letters) = pair::<Name, String>(key)?;
             Ok((contract, token_code(&letters)?))
@@ -36,7 +36,7 @@ impl Ledger {
         Ok(page.fill(rows))
     }
 
-    pub(super) fn grants_page(&self, account: Name, query: Query) -> Result<View> {
+    pub(super) fn grants_page(&self, account: Name, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(str::parse::<Name>)?;
         self.accounts.expect(account)?;
         let grants =

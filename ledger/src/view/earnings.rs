@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Query, View, after_key, is_wanted, value};
+use super::{View, ViewParameters, after_key, is_wanted, value};
 use crate::action::number_json;
 use crate::ledger::Ledger;
 use crate::reply::require;
@@ -13,7 +13,7 @@ use crate::{Asset, Name, Result, Symbol};
 
 impl Ledger {
     /// An account's recent earnings, newest first.
-    pub(super) fn history_page(&self, name: Name, query: Query) -> Result<View> {
+    pub(super) fn history_page(&self, name: Name, query: ViewParameters) -> Result<View> {
         self.accounts.expect(name)?;
         let (after, page) = query.page(value::<u64>)?;
         let earnings = self.earnings.recent.get(&name).into_iter().flatten().rev();
@@ -22,7 +22,7 @@ impl Ledger {
     }
 
     /// The sums that customers have paid, or owe, to each account.
-    pub(super) fn earnings_page(&self, mut query: Query) -> Result<View> {
+    pub(super) fn earnings_page(&self, mut query: ViewParameters) -> Result<View> {
         let customer = query.take("customer", str::parse::<Name>)?;
         let account = query.take("account", str::parse::<Name>)?;
         let (after, page) = query.page(relation)?;

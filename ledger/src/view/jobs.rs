@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Query, View, after_key_of, is_wanted, pair};
+use super::{View, ViewParameters, after_key_of, is_wanted, pair};
 use crate::action::number_json;
 use crate::ledger::Ledger;
 use crate::table::shards::{ColdSegment, expect_shard, root_of};
@@ -10,7 +10,7 @@ use crate::text::{base64, hex, uuid};
 use crate::{Contribution, ContributorRole, Name, Protocol, Result};
 
 impl Ledger {
-    pub(super) fn contributions_page(&self, role: ContributorRole, mut query: Query) -> Result<View> {
+    pub(super) fn contributions_page(&self, role: ContributorRole, mut query: ViewParameters) -> Result<View> {
         let who = query.take(role.word(), str::parse::<Name>)?;
         let researcher = query.take("researcher", str::parse::<Name>)?;
         let (after, page) = query.page(pair::<Name, Name>)?;
@@ -26,7 +26,7 @@ impl Ledger {
     }
 
     /// Lists only the rows in memory, not those in cold segments.
-    pub(super) fn rows_page(&self, mut query: Query) -> Result<View> {
+    pub(super) fn rows_page(&self, mut query: ViewParameters) -> Result<View> {
         let worker = query.take("worker", str::parse::<Name>)?;
         let wanted = query.take("researcher", str::parse::<Name>)?;
         let (after, page) = query.page(pair::<Name, u64>)?;
@@ -62,7 +62,7 @@ impl Ledger {
         Ok(json!({ "shard": number, "content": base64(&self.shard_content(number)) }))
     }
 
-    pub(super) fn protocols_page(&self, mut query: Query) -> Result<View> {
+    pub(super) fn protocols_page(&self, mut query: ViewParameters) -> Result<View> {
         let owner = query.take("owner", str::parse::<Name>)?;
         let researcher = query.take("researcher", str::parse::<Name>)?;
         let (after, page) = query.page(pair::<Name, Name>)?;

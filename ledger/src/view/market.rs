@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Query, View, after_key, is_wanted, value, words};
+use super::{View, ViewParameters, after_key, is_wanted, value, words};
 use crate::action::number_json;
 use crate::ledger::Ledger;
 use crate::reply::require;
@@ -14,7 +14,7 @@ const STATES: [&str; 4] = ["CREATED", "ACTIVE", "EXPIRED", "SETTLED"];
 
 impl Ledger {
     /// Lists offers. The filters match workers in the same way as a purchase does.
-    pub(super) fn market_workers_page(&self, mut query: Query) -> Result<View> {
+    pub(super) fn market_workers_page(&self, mut query: ViewParameters) -> Result<View> {
         let (length, price) = (query.take("min_length", value::<u64>)?, query.take("max_price", Asset::money_units)?);
         let (app_type, is_idle) = (query.take("app_type", value::<String>)?, query.take("idle", value::<bool>)?);
         let (after, page) = query.page(str::parse::<Name>)?;
@@ -57,7 +57,7 @@ impl Ledger {
         self.account(name).and_then(|account| account.pubkey).map(|key| hex(&key)).into()
     }
 
-    pub(super) fn agreements_page(&self, mut query: Query) -> Result<View> {
+    pub(super) fn agreements_page(&self, mut query: ViewParameters) -> Result<View> {
         let client = query.take("client", str::parse::<Name>)?;
         let worker = query.take("worker", str::parse::<Name>)?;
         let tester = query.take("tester", str::parse::<Name>)?;
@@ -122,7 +122,7 @@ impl Ledger {
     }
 
     /// Letters to one key.
-    pub(super) fn letters_page(&self, mailbox: &Mailbox, mut query: Query) -> Result<View> {
+    pub(super) fn letters_page(&self, mailbox: &Mailbox, mut query: ViewParameters) -> Result<View> {
         let to = query.take("to", public_key_of)?;
         let to = require!(to, "field_invalid", "'to' is missing: the recipient's public key");
         let topic = query.take("topic", address)?;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Query, View, after_key, value, words};
+use super::{View, ViewParameters, after_key, value, words};
 use crate::action::number_json;
 use crate::ledger::Ledger;
 use crate::reply::require;
@@ -12,7 +12,7 @@ use crate::text::{hex, uuid};
 use crate::{Farm, FarmNode, NextAction, Reservation, ReservationSignature, Result, Workload, parse_gwid};
 
 impl Ledger {
-    pub(super) fn reservations_page(&self, mut query: Query) -> Result<View> {
+    pub(super) fn reservations_page(&self, mut query: ViewParameters) -> Result<View> {
         let node = query.take("node_id", value::<String>)?;
         let states = query.take("state", |text| words(text, &NextAction::WORDS))?;
         let (epoch, cursor) = (query.take("epoch", value::<u64>)?, query.take("cursor", value::<u32>)?);
@@ -35,7 +35,7 @@ impl Ledger {
     }
 
     /// The workloads that nodes have to provide or delete.
-    pub(super) fn workloads_page(&self, mut query: Query) -> Result<View> {
+    pub(super) fn workloads_page(&self, mut query: ViewParameters) -> Result<View> {
         let node = query.take("node_id", value::<String>)?;
         let (epoch, cursor) = (query.take("epoch", value::<u64>)?, query.take("cursor", value::<u32>)?);
         let (after, page) = query.page(parse_gwid)?;
@@ -60,7 +60,7 @@ impl Ledger {
         Ok(found.into_iter().next().map(|(_, row)| row).unwrap_or_default())
     }
 
-    pub(super) fn farms_page(&self, query: Query) -> Result<View> {
+    pub(super) fn farms_page(&self, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(value::<u32>)?;
         self.reservations.expect_started()?;
         let farms = after_key(&self.reservations.farms, after);
@@ -69,7 +69,7 @@ impl Ledger {
         })))
     }
 
-    pub(super) fn farm_nodes_page(&self, query: Query) -> Result<View> {
+    pub(super) fn farm_nodes_page(&self, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(value::<String>)?;
         self.reservations.expect_started()?;
         let reserved = self.reserved(|_| true);

@@ -2,14 +2,14 @@
 
 use serde_json::{Value, json};
 
-use super::{Query, View, after_key, value};
+use super::{View, ViewParameters, after_key, value};
 use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::text::{from_uuid, hex, uuid};
 use crate::{Result, Task, TaskRun};
 
 impl Ledger {
-    pub(super) fn tasks_page(&self, query: Query) -> Result<View> {
+    pub(super) fn tasks_page(&self, query: ViewParameters) -> Result<View> {
         let (after, page) = query.page(value::<u64>)?;
         let rows = after_key(&self.tasks.tasks, after);
         Ok(page.fill(rows.map(|(id, task)| (id.to_string(), self.task_row(*id, task)))))
@@ -39,7 +39,7 @@ impl Ledger {
         })
     }
 
-    pub(super) fn runs_page(&self, mut query: Query) -> Result<View> {
+    pub(super) fn runs_page(&self, mut query: ViewParameters) -> Result<View> {
         let task = query.take("task_id", value::<u64>)?;
         let job = query.take("job", |text| Ok(require!(from_uuid(text), "field_invalid", "'{text}' is not a UUID")))?;
         let is_newest_first = query.take("last", value::<bool>)?.unwrap_or(false);

@@ -1,9 +1,9 @@
 //! Invariants of the core. Tests and the simulator check them between steps; no message may break them.
 
+use wire::range_map::RangeMap;
 use wire::{ChunkSet, JobId, NodeId};
 
 use super::LoadBalancer;
-use super::range_map::RangeMap;
 use super::worker_view::{Claim, KILLS_MAX, UNANSWERED_MAX, WorkerView};
 
 impl LoadBalancer {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::event::{JobOwner, LogEvent};
 use wire::graph::GraphBody;
+use wire::range_map::complement;
 use wire::record::NodeRecord;
 use wire::{
     BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, Duration, Instant, JobId, Message, NodeId, NodeState,
@@ -12,7 +13,6 @@ use wire::{
 
 use super::LoadBalancer;
 use super::log_view::{JobView, KnownEpoch};
-use super::range_map::complement;
 use super::worker_view::Reserved;
 
 impl LoadBalancer {

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::event::JobOwner;
 use wire::job::{JobBody, JobControl, JobSpec};
+use wire::range_map::RangeMap;
 use wire::{BootNonce, ChunkRange, ChunkSet, DecodeError, Instant, JobId, Message, NodeId, WallTime};
-
-use super::range_map::RangeMap;
 
 /// The log up to `index`.
 #[derive(Debug, Default)]

@@ -6,12 +6,12 @@ use wire::{
 };
 
 use super::worker_view::WorkerView;
-use super::{Action, Config, LoadBalancer, QUIET_AFTER, Timer};
+use super::{Action, CoreConfig, LoadBalancer, QUIET_AFTER, Timer};
 
 /// Maximum number of running ranges in one heartbeat.
 const RUNNING_ITEMS_MAX: usize = 1024;
 
-pub(super) fn link(config: &Config, now: Instant) -> MasterLink {
+pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
     let hello = NodeHello {
         boot: config.boot,
         role: Role::LoadBalancer as u8,

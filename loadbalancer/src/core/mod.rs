@@ -20,7 +20,6 @@ mod worker_view;
 
 use std::collections::BTreeMap;
 
-use wire::range_map;
 use wire::{
     BootNonce, ChunkRange, ChunkSet, ClientKey, Contacts, DecodeError, Duration, ErrorCode, FixedPart, Instant, JobId,
     Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToLoadBalancer, error_frame, refusal,
@@ -34,7 +33,7 @@ pub use crate::config::Timings;
 
 /// The identity of this load balancer, its masters, and its timings.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct CoreConfig {
     pub node: NodeId,
     pub boot: BootNonce,
     pub name: String,
@@ -144,7 +143,7 @@ enum GracePeriod {
 /// The state machine of a load balancer.
 #[derive(Debug)]
 pub struct LoadBalancer {
-    config: Config,
+    config: CoreConfig,
     timers: TimerTable<Timer>,
     /// Number of the next request. Numbers are never reused within a boot.
     next_request: u64,
@@ -161,7 +160,7 @@ pub struct LoadBalancer {
 }
 
 impl LoadBalancer {
-    pub fn new(config: Config, now: Instant) -> Self {
+    pub fn new(config: CoreConfig, now: Instant) -> Self {
         assert!(!config.masters.is_empty(), "a load balancer needs masters");
         let mut timers = TimerTable::default();
         for timer in [Timer::Heartbeat, Timer::Watch, Timer::Sweep] {

@@ -6,13 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use wire::range_map::{RangeMap, complement};
 use wire::record::{ChunkItem, holding, records, records_of};
 use wire::{
     BootNonce, ChunkRange, Error, ErrorCode, Inventory, JobId, Killed, Kind, NodeId, PeerId, RetractAnswer,
     StatusState, WorkerStatus,
 };
 
-use super::range_map::{RangeMap, complement};
 use super::worker_view::{Claim, HeldChunks, HeldState, NumberedCommand};
 use super::{LoadBalancer, Timer};
 

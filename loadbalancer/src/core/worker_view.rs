@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::range_map::RangeMap;
 use wire::record::ChunkItem;
 use wire::{BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, RetractAnswer};
 
 use super::log_view::JobView;
-use super::range_map::RangeMap;
 
 /// A worker with this many unanswered commands gets no new ones.
 pub const UNANSWERED_MAX: usize = 64;

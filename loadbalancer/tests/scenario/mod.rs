@@ -1,7 +1,7 @@
 //! Scenarios for one load balancer: the test plays the masters' log and the workers, and compares the messages that the
 //! load balancer sends.
 
-use loadbalancer::core::{Action, Config, Event, LoadBalancer, Timings};
+use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
 use wire::event::{JobOwner, LogEvent};
 use wire::job::{JobBody, JobControl, JobSpec};
 use wire::record::{ChunkItem, NodeRecord, holding, records_bytes, records_of};
@@ -222,8 +222,8 @@ pub fn address_of(master: PeerId) -> MasterAddress {
     MasterAddress { endpoint: format!("tcp://m{}", master.0), key: ClientKey([master.0 as u8; 32]) }
 }
 
-pub fn config(masters: &[PeerId]) -> Config {
-    Config {
+pub fn config(masters: &[PeerId]) -> CoreConfig {
+    CoreConfig {
         node: US,
         boot: OUR_BOOT,
         name: "l1".into(),

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use wire::{Instant, Role};
 
-use super::{Metrics, labels};
+use super::text::{Metrics, labels};
 use crate::bell::Bell;
 use crate::channel::{self, Inbox, Outbox, Receiver, Sender};
 use crate::clock::Clock;

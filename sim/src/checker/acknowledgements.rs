@@ -9,9 +9,9 @@ use wire::{Instant, JobId};
 
 use super::history::History;
 use crate::client::{Acknowledgement, Client, ClientRequest};
+use crate::machine::Machine;
 use crate::network::Host;
 use crate::role::Process;
-use crate::world::Machine;
 
 #[derive(Debug, Default)]
 pub struct AcknowledgementChecker {

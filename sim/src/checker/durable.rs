@@ -7,8 +7,8 @@
 use master::core::raft_id;
 use wire::{Message, RaftMessage, Role};
 
+use crate::machine::Machine;
 use crate::network::Host;
-use crate::world::Machine;
 
 /// Values of `RaftMessage::step`.
 const APPEND_RESPONSE: u8 = 1;

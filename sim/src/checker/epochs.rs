@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use wire::Message;
 
+use crate::machine::Machine;
 use crate::network::Host;
 use crate::role::Process;
 use crate::shell::WorkerShell;
-use crate::world::Machine;
 
 #[derive(Debug, Default)]
 pub struct EpochChecker {

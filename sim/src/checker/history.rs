@@ -16,13 +16,13 @@ use wire::{
 };
 
 use super::metering;
-use super::records::Records;
+use super::records::RecordChecker;
+use crate::machine::Machine;
 use crate::network::Host;
-use crate::process::{Ending, Journal};
+use crate::process::{Ending, RunJournal};
 use crate::role::Process;
 use crate::shell::MasterShell;
 use crate::trace;
-use crate::world::Machine;
 
 /// The leader considers a worker alive for this long after its last message.
 const GRACE: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ pub struct History {
     leader_terms: BTreeMap<u64, LeaderTerm>,
     /// Ended chunks by job and state.
     ended: BTreeMap<JobId, BTreeMap<ChunkState, ChunkSet>>,
-    records: Records,
+    records: RecordChecker,
     /// The ledger, replayed from its journal.
     replay: Replay,
     pub files_seen: BTreeSet<FileId>,
@@ -145,7 +145,7 @@ impl History {
         host: Host,
         shell: &MasterShell,
         machines: &[Machine],
-        journal: &Journal,
+        journal: &RunJournal,
         now: Instant,
     ) -> Vec<Effect> {
         let name = &machines[host.0].name;
@@ -212,7 +212,7 @@ impl History {
         entry: &[u8],
         term: u64,
         machines: &[Machine],
-        journal: &Journal,
+        journal: &RunJournal,
         now: Instant,
         effects: &mut Vec<Effect>,
     ) {
@@ -247,7 +247,7 @@ impl History {
         }
     }
 
-    fn on_event(&mut self, event: &LogEvent<'_>, index: u64, journal: &Journal, machines: &[Machine]) {
+    fn on_event(&mut self, event: &LogEvent<'_>, index: u64, journal: &RunJournal, machines: &[Machine]) {
         let LogEvent::ChunksEnded { job, state, ranges } = event else { return };
         let ended = self.ended.entry(*job).or_default();
         for range in ranges {
@@ -271,7 +271,7 @@ impl History {
     }
 
     /// Checks that a finished chunk ran successfully on the worker that its result names.
-    fn check_finished(&self, job: JobId, range: ChunkRange, journal: &Journal, machines: &[Machine]) {
+    fn check_finished(&self, job: JobId, range: ChunkRange, journal: &RunJournal, machines: &[Machine]) {
         let records = || self.records.of(job, range).filter(|record| record.result.is_some());
         assert_eq!(records().count(), range.count as usize, "each finished chunk of job {job} has one result");
         for ChunkRecord { chunk, node, .. } in records() {
@@ -316,7 +316,7 @@ impl History {
         self.state.jobs.get(&job).map_or(1, |job| job.tries.of(chunk).attempt)
     }
 
-    pub fn check_end(&self, machines: &[Machine], journal: &Journal) {
+    pub fn check_end(&self, machines: &[Machine], journal: &RunJournal) {
         let live = &self.state.jobs_live;
         let stuck: Vec<String> = live.iter().take(STUCK_LISTED_MAX).map(|job| self.stuck(*job, machines)).collect();
         assert!(live.is_empty(), "{} jobs have not ended: {}", live.len(), stuck.join("; "));

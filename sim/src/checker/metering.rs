@@ -4,10 +4,10 @@ use ledger::ContributorRole;
 use master::core::state::State;
 use wire::{ChunkRange, ChunkState, JobId};
 
-use super::records::Records;
-use crate::process::{Ending, Journal, RunEntry};
+use super::records::RecordChecker;
+use crate::process::{Ending, RunEntry, RunJournal};
 
-pub fn check_end(state: &State, records: &Records, journal: &Journal) {
+pub fn check_end(state: &State, records: &RecordChecker, journal: &RunJournal) {
     let Some(ledger) = &state.ledger else { return };
     let mut worked = 0;
     for run in (1..).map_while(|id| ledger.run(id).ok()) {

@@ -7,16 +7,16 @@ use wire::record::ChunkRecord;
 use wire::segment::Segment;
 use wire::{ChunkRange, FileId, JobId};
 
+use crate::machine::Machine;
 use crate::role::Process;
-use crate::world::Machine;
 
 #[derive(Debug, Default)]
-pub struct Records {
+pub struct RecordChecker {
     /// The record that each chunk had when it ended.
     by_job: BTreeMap<JobId, BTreeMap<u32, ChunkRecord>>,
 }
 
-impl Records {
+impl RecordChecker {
     pub fn on_ended(&mut self, job: &AcceptedJob, range: ChunkRange) {
         let known = self.by_job.entry(job.job).or_default();
         known.extend(kept(job, range).into_iter().map(|record| (record.chunk, record)));

@@ -11,11 +11,11 @@ use wire::record::holding;
 use wire::{BootNonce, ChunkRange, ChunkState, Duration, Instant, JobId, Message, WorkerRequest};
 
 use super::history::{Effect, History};
+use crate::machine::Machine;
 use crate::network::Host;
-use crate::process::{Journal, RunEntry};
+use crate::process::{RunEntry, RunJournal};
 use crate::role::Process;
 use crate::shell::{LoadBalancerShell, WorkerShell};
-use crate::world::Machine;
 
 /// A worker that is silent for this long may be declared lost.
 const GRACE: Duration = Duration::from_secs(5);
@@ -150,7 +150,7 @@ impl Reruns {
         self.may_rerun.extend(range.chunks().map(|chunk| (job, chunk)));
     }
 
-    pub fn on_run(&mut self, run: &RunEntry, machines: &[Machine], journal: &Journal, history: &History) {
+    pub fn on_run(&mut self, run: &RunEntry, machines: &[Machine], journal: &RunJournal, history: &History) {
         let (job, chunk) = (run.job, run.chunk);
         let is_twin = |other: &&RunEntry| {
             (other.host, other.boot) == (run.host, run.boot) && other.ended.is_none() && *other != run

@@ -8,7 +8,7 @@ use crate::network::Host;
 
 /// The steps of the test for one guest, in order. Each step is one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
+enum GuestStep {
     /// The client invites the guest.
     Invite,
     /// The guest registers a key.
@@ -29,17 +29,17 @@ pub struct Guests {
     host: Host,
     /// Number of the current guest.
     number: u32,
-    step: Step,
+    step: GuestStep,
     pub is_waiting: bool,
 }
 
 impl Guests {
     pub fn new(host: Host) -> Self {
-        Self { host, number: 1, step: Step::Invite, is_waiting: false }
+        Self { host, number: 1, step: GuestStep::Invite, is_waiting: false }
     }
 
     /// The key that a step of this guest registers.
-    fn key(&self, step: Step) -> ClientKey {
+    fn key(&self, step: GuestStep) -> ClientKey {
         let mut key = [0xee; 32];
         (key[0], key[1]) = (self.host.0 as u8, step as u8);
         key[2..6].copy_from_slice(&self.number.to_le_bytes());
@@ -52,16 +52,18 @@ impl Guests {
         let digits: String = self.number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
         let account = format!("guest.{}{digits}", char::from(b'a' + self.host.0 as u8));
         let account = account.parse::<Name>().expect("it is a valid name").0;
-        let (own, nobody) = (self.key(Step::Join), ClientKey::default());
+        let (own, nobody) = (self.key(GuestStep::Join), ClientKey::default());
         let node = |step| NodeId(*self.key(step).0.first_chunk().expect("a key is longer"));
         let common = ChangeAccess { request, account, seconds: 3_600, ..ChangeAccess::DEFAULT };
         let invite = ChangeAccess { change: ACCESS_INVITE, public_key: self.key(self.step), ..common };
         let join = ChangeAccess { subject: node(self.step), change: ACCESS_JOIN, ..invite };
         let (fixed, key, sender) = match self.step {
-            Step::Invite => (invite, nobody, operator),
-            Step::Join | Step::JoinAgain => (join, self.key(Step::Invite), node(self.step)),
-            Step::Use | Step::UseAgain => (ChangeAccess { role: Role::Worker as u8, ..invite }, own, node(Step::Join)),
-            Step::Revoke => (ChangeAccess { change: ACCESS_REVOKE, public_key: own, ..common }, nobody, operator),
+            GuestStep::Invite => (invite, nobody, operator),
+            GuestStep::Join | GuestStep::JoinAgain => (join, self.key(GuestStep::Invite), node(self.step)),
+            GuestStep::Use | GuestStep::UseAgain => {
+                (ChangeAccess { role: Role::Worker as u8, ..invite }, own, node(GuestStep::Join))
+            }
+            GuestStep::Revoke => (ChangeAccess { change: ACCESS_REVOKE, public_key: own, ..common }, nobody, operator),
         };
         (fixed.frame(sender, &[]), key)
     }
@@ -70,15 +72,15 @@ impl Guests {
     pub fn on_answer(&mut self, is_accepted: bool) -> bool {
         self.is_waiting = false;
         let (next, is_allowed) = match self.step {
-            Step::Invite => (Step::Join, true),
-            Step::Join => (Step::JoinAgain, true),
-            Step::JoinAgain => (Step::Use, false),
-            Step::Use => (Step::Revoke, true),
-            Step::Revoke => (Step::UseAgain, true),
-            Step::UseAgain => (Step::Invite, false),
+            GuestStep::Invite => (GuestStep::Join, true),
+            GuestStep::Join => (GuestStep::JoinAgain, true),
+            GuestStep::JoinAgain => (GuestStep::Use, false),
+            GuestStep::Use => (GuestStep::Revoke, true),
+            GuestStep::Revoke => (GuestStep::UseAgain, true),
+            GuestStep::UseAgain => (GuestStep::Invite, false),
         };
         self.step = next;
-        self.number += u32::from(next == Step::Invite);
+        self.number += u32::from(next == GuestStep::Invite);
         is_accepted == is_allowed
     }
 }

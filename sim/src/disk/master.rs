@@ -32,7 +32,7 @@ pub enum Written {
 
 /// A record in the log. A `Persist` writes them in this order.
 #[derive(Clone, Debug)]
-enum Record {
+enum LogRecord {
     /// Invalidates all earlier records.
     Clear,
     Entry(Entry),
@@ -50,7 +50,7 @@ pub struct MasterDisk {
     /// Number of the last synced write, stored beside the log.
     mark: u64,
     /// Records of a write that a crash interrupted. They have no valid checksum.
-    torn: Vec<Record>,
+    torn: Vec<LogRecord>,
     pending: VecDeque<Write>,
     /// When the last pending write completes: the disk performs one at a time.
     busy_until: Instant,
@@ -121,27 +121,27 @@ impl MasterDisk {
         }
     }
 
-    fn records(&self, persist: Persist) -> Vec<Record> {
+    fn records(&self, persist: Persist) -> Vec<LogRecord> {
         let Persist { entries, hard_state, snapshot, .. } = persist;
-        let clear = snapshot.map(|_| Record::Clear).into_iter();
-        let entries = entries.into_iter().map(Record::Entry);
-        clear.chain(entries).chain([Record::HardState(hard_state), Record::Number(self.last_write + 1)]).collect()
+        let clear = snapshot.map(|_| LogRecord::Clear).into_iter();
+        let entries = entries.into_iter().map(LogRecord::Entry);
+        clear.chain(entries).chain([LogRecord::HardState(hard_state), LogRecord::Number(self.last_write + 1)]).collect()
     }
 
-    fn take(&mut self, record: Record) {
+    fn take(&mut self, record: LogRecord) {
         match record {
-            Record::Clear => {
+            LogRecord::Clear => {
                 self.durable.entries.clear();
                 self.durable.hard_state = HardState::default();
                 self.last_write = 0;
             }
-            Record::Entry(entry) => {
+            LogRecord::Entry(entry) => {
                 let entries = &mut self.durable.entries;
                 entries.truncate(entries.partition_point(|before| before.index < entry.index));
                 entries.push(entry);
             }
-            Record::HardState(hard_state) => self.durable.hard_state = hard_state,
-            Record::Number(number) => self.last_write = number,
+            LogRecord::HardState(hard_state) => self.durable.hard_state = hard_state,
+            LogRecord::Number(number) => self.last_write = number,
         }
     }
 
@@ -187,15 +187,15 @@ impl MasterDisk {
 }
 
 /// Overwrites the second half of a record with zeros.
-fn garble(record: &mut Record) {
+fn garble(record: &mut LogRecord) {
     match record {
-        Record::Entry(entry) => {
+        LogRecord::Entry(entry) => {
             let mut data = entry.data.to_vec();
             let half = data.len() / 2;
             data[half..].fill(0);
             entry.data = data.into();
         }
-        Record::HardState(hard_state) => (hard_state.vote, hard_state.commit) = (0, 0),
-        Record::Clear | Record::Number(_) => {}
+        LogRecord::HardState(hard_state) => (hard_state.vote, hard_state.commit) = (0, 0),
+        LogRecord::Clear | LogRecord::Number(_) => {}
     }
 }

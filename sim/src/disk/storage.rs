@@ -18,7 +18,7 @@ pub struct StorageWork {
 }
 
 #[derive(Debug)]
-struct Pending {
+struct QueuedDiskOrder {
     ticket: DiskTicket,
     order: DiskOrder,
     payload: Vec<u8>,
@@ -33,7 +33,7 @@ pub struct StorageDisk {
     pub discarded: Vec<FileId>,
     uploads: BTreeMap<u64, Vec<u8>>,
     /// Pending orders, by number.
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, QueuedDiskOrder>,
     orders: u64,
     /// When the last pending order completes: the disk performs one at a time.
     busy_until: Instant,
@@ -81,7 +81,7 @@ impl StorageDisk {
     /// Queues an order, and returns its number for `perform`.
     pub fn order(&mut self, ticket: DiskTicket, order: DiskOrder, payload: Vec<u8>) -> u64 {
         self.orders += 1;
-        self.pending.insert(self.orders, Pending { ticket, order, payload });
+        self.pending.insert(self.orders, QueuedDiskOrder { ticket, order, payload });
         self.orders
     }
 
@@ -92,7 +92,8 @@ impl StorageDisk {
     }
 
     pub fn perform(&mut self, number: u64) -> StorageWork {
-        let Pending { ticket, order, payload } = self.pending.remove(&number).expect("each order is performed once");
+        let QueuedDiskOrder { ticket, order, payload } =
+            self.pending.remove(&number).expect("each order is performed once");
         let (result, content) = self.result(order, &payload);
         StorageWork { ticket, result, content }
     }

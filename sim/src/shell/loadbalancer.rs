@@ -1,9 +1,9 @@
 //! The simulated shell of a load balancer, which has no durable state.
 
-use loadbalancer::core::{Action, Config, Event, LoadBalancer, Timings};
+use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
 use wire::PeerId;
 
-use super::{Context, Identity};
+use crate::context::{SimSettings, TurnContext};
 use crate::network;
 
 #[derive(Debug)]
@@ -14,41 +14,41 @@ pub struct LoadBalancerShell {
 }
 
 impl LoadBalancerShell {
-    pub fn start(identity: &Identity, context: &Context<'_>) -> Self {
-        let config = Config {
+    pub fn start(identity: &SimSettings, context: &TurnContext<'_>) -> Self {
+        let config = CoreConfig {
             node: identity.node,
             boot: identity.boot,
             name: identity.name.clone(),
             endpoint: network::endpoint(identity.host),
             public_key: identity.key,
             pid: 1,
-            masters: identity.masters.iter().map(|host| super::master(*host)).collect(),
+            masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
             timings: Timings::default(),
         };
         Self { core: LoadBalancer::new(config, context.now), notes: Vec::new() }
     }
 
-    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut Context<'_>) {
+    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let Some(frame) = frames.first() else { return };
         self.step(Event::Received { from, frame }, context);
     }
 
-    pub fn peer_gone(&mut self, peer: PeerId, context: &mut Context<'_>) {
+    pub fn peer_gone(&mut self, peer: PeerId, context: &mut TurnContext<'_>) {
         self.step(Event::PeerGone { peer }, context);
     }
 
-    pub fn tick(&mut self, context: &mut Context<'_>) {
+    pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         self.step(Event::Tick, context);
     }
 
-    fn step(&mut self, event: Event<'_>, context: &mut Context<'_>) {
+    fn step(&mut self, event: Event<'_>, context: &mut TurnContext<'_>) {
         let mut actions = Vec::new();
         self.core.step(event, context.now, &mut actions);
         for action in actions {
             match action {
                 Action::Send { to, frame } => context.send(to, frame),
                 Action::Connect { address } => {
-                    let peer = super::connect(&address);
+                    let peer = crate::context::connect(&address);
                     self.step(Event::Connecting { peer, address: &address }, context);
                 }
                 Action::Disconnect { .. } | Action::Remember { .. } => {}

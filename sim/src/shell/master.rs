@@ -6,11 +6,11 @@ use wire::record::NodeRecord;
 use wire::segment::CLASS_SEGMENT;
 use wire::{ClientKey, Duration, Instant, PeerId, Role, ToClient};
 
-use super::{Context, Identity, RECEIPT_KEY};
 use crate::client::ledger_client;
+use crate::context::{RECEIPT_KEY, SimSettings, TurnContext};
 use crate::disk::{MasterDisk, Write, Written};
 use crate::network::{self, Host};
-use crate::transfer::Upload;
+use crate::transfer::SimUpload;
 
 /// Time limit to store a segment.
 const SEGMENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,14 +20,14 @@ const FULL_DISK_PAUSE: Duration = Duration::from_millis(50);
 /// A segment that is being stored.
 struct Storing {
     ticket: Ticket,
-    upload: Upload,
+    upload: SimUpload,
     until: Instant,
 }
 
 pub struct MasterShell {
     pub core: Core,
     storing: Option<Storing>,
-    identity: Identity,
+    identity: SimSettings,
     transfers: u64,
     pub disk: MasterDisk,
     /// Decisions for the trace.
@@ -43,7 +43,7 @@ impl std::fmt::Debug for MasterShell {
 }
 
 impl MasterShell {
-    pub fn start(identity: &Identity, mut disk: MasterDisk, context: &mut Context<'_>) -> Self {
+    pub fn start(identity: &SimSettings, mut disk: MasterDisk, context: &mut TurnContext<'_>) -> Self {
         // Small limits, so that a short run has snapshots, compacted logs and watchers that fall behind.
         let snapshot_entries = context.random.between(20, 400);
         let limits = Limits {
@@ -80,7 +80,7 @@ impl MasterShell {
         self.core.check_invariants(&mut self.checked);
     }
 
-    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut Context<'_>) {
+    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let Some(frame) = frames.first() else { return };
         let (host, _) = network::resolve(from);
         if self.identity.roles[host.0] == Role::Master {
@@ -102,7 +102,7 @@ impl MasterShell {
         self.step(Event::Received { from, role: Some(self.identity.roles[host.0]), key, frame }, context);
     }
 
-    pub fn due(&mut self, _number: u64, context: &mut Context<'_>) {
+    pub fn due(&mut self, _number: u64, context: &mut TurnContext<'_>) {
         if context.is_disk_full {
             context.after(FULL_DISK_PAUSE, 0);
             if self.disk.is_persist_next() {
@@ -117,11 +117,11 @@ impl MasterShell {
         }
     }
 
-    pub fn peer_gone(&mut self, peer: PeerId, context: &mut Context<'_>) {
+    pub fn peer_gone(&mut self, peer: PeerId, context: &mut TurnContext<'_>) {
         self.step(Event::PeerGone { peer }, context);
     }
 
-    pub fn tick(&mut self, context: &mut Context<'_>) {
+    pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         self.continue_upload(context);
         self.step(Event::Tick, context);
     }
@@ -133,7 +133,7 @@ impl MasterShell {
         self.core.next_deadline().into_iter().chain(upload).min()
     }
 
-    fn store_segment(&mut self, ticket: Ticket, bytes: Vec<u8>, nodes: &[NodeRecord], context: &mut Context<'_>) {
+    fn store_segment(&mut self, ticket: Ticket, bytes: Vec<u8>, nodes: &[NodeRecord], context: &mut TurnContext<'_>) {
         if self.storing.is_some() {
             return self.step(Event::SegmentNotStored { ticket }, context);
         }
@@ -141,13 +141,13 @@ impl MasterShell {
         let number = self.identity.number_base + self.transfers;
         let host = |node: &NodeRecord| network::host_at(&node.endpoint).expect("all endpoints are simulated");
         let hosts: Vec<Host> = nodes.iter().map(host).collect();
-        let upload = Upload::new(self.identity.node, number, CLASS_SEGMENT.into(), bytes, &hosts, context.now);
+        let upload = SimUpload::new(self.identity.node, number, CLASS_SEGMENT.into(), bytes, &hosts, context.now);
         self.storing = Some(Storing { ticket, upload, until: context.now + SEGMENT_TIMEOUT });
         self.continue_upload(context);
     }
 
     /// Continues to store the current segment.
-    fn continue_upload(&mut self, context: &mut Context<'_>) {
+    fn continue_upload(&mut self, context: &mut TurnContext<'_>) {
         let Some(storing) = &mut self.storing else { return };
         let (ticket, storage) = (storing.ticket, network::server(storing.upload.to));
         if let Some(file) = storing.upload.stored() {
@@ -161,7 +161,7 @@ impl MasterShell {
         context.sent.extend(storing.upload.messages(context.now).into_iter().map(|frames| (storage, frames)));
     }
 
-    fn step(&mut self, event: Event<'_>, context: &mut Context<'_>) {
+    fn step(&mut self, event: Event<'_>, context: &mut TurnContext<'_>) {
         let mut actions = Vec::new();
         self.core.step(event, context.now, context.wall, &mut actions);
         for action in actions {
@@ -193,13 +193,13 @@ impl MasterShell {
         }
     }
 
-    fn write(&mut self, write: Write, context: &mut Context<'_>) {
+    fn write(&mut self, write: Write, context: &mut TurnContext<'_>) {
         let takes = context.disk_pace.draw(context.random);
         let at = self.disk.write(write, context.now, takes);
         context.due.push((at, 0));
     }
 
-    pub fn crash(mut self, context: &mut Context<'_>) -> MasterDisk {
+    pub fn crash(mut self, context: &mut TurnContext<'_>) -> MasterDisk {
         self.disk.crash(context.random);
         self.disk
     }

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use storage::{Action, CoreConfig, DiskOrder, DiskOutput, DiskTicket, Event, Sealed, Storage, StorageLimits};
 use wire::{ClientKey, Duration, FileId, Instant, NodeId, PeerId, ToClient};
 
-use super::{Context, Frames, Identity, RECEIPT_KEY};
+use crate::context::{RECEIPT_KEY, SimFrames, SimSettings, TurnContext};
 use crate::disk::{StorageDisk, StorageWork};
 use crate::network::{self, Host};
-use crate::transfer::Upload;
+use crate::transfer::SimUpload;
 
 /// The timer that continues copying. All other timers have the number of a disk order, and those start at 1.
 const COPIES_DUE: u64 = 0;
@@ -23,7 +23,7 @@ struct Copying {
     ticket: DiskTicket,
     to: Host,
     waiting: VecDeque<FileId>,
-    upload: Option<Upload>,
+    upload: Option<SimUpload>,
     copied: Vec<Sealed>,
 }
 
@@ -38,7 +38,7 @@ pub struct StorageShell {
 }
 
 impl StorageShell {
-    pub fn start(identity: &Identity, mut disk: StorageDisk, context: &Context<'_>) -> Self {
+    pub fn start(identity: &SimSettings, mut disk: StorageDisk, context: &TurnContext<'_>) -> Self {
         disk.start();
         let config = CoreConfig {
             node: identity.node,
@@ -55,14 +55,14 @@ impl StorageShell {
                 failure_domain: String::new(),
             },
             receipt_key: RECEIPT_KEY,
-            masters: identity.masters.iter().map(|host| super::master(*host)).collect(),
+            masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
             limits: StorageLimits { lease: LEASE, ..StorageLimits::default() },
         };
         let (core, transfers) = (Storage::new(config, context.now), identity.number_base);
         Self { core, disk, node: identity.node, copying: Vec::new(), transfers }
     }
 
-    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut Context<'_>) {
+    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let Some((first, content)) = frames.split_first() else { return };
         // The sender is a storage node that this node connected to.
         let (host, _) = network::resolve(from);
@@ -78,7 +78,7 @@ impl StorageShell {
         self.step(Event::Received { from, key: ClientKey::default(), frame: first, payload }, content, context);
     }
 
-    pub fn due(&mut self, number: u64, context: &mut Context<'_>) {
+    pub fn due(&mut self, number: u64, context: &mut TurnContext<'_>) {
         if number == COPIES_DUE {
             return self.continue_copies(context);
         }
@@ -87,7 +87,7 @@ impl StorageShell {
         self.step(Event::Performed { ticket, result }, &content, context);
     }
 
-    pub fn tick(&mut self, context: &mut Context<'_>) {
+    pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         self.continue_copies(context);
         self.step(Event::Tick, &[], context);
     }
@@ -98,7 +98,7 @@ impl StorageShell {
     }
 
     /// Continues to copy files to other nodes, and reports completed orders to the core.
-    fn continue_copies(&mut self, context: &mut Context<'_>) {
+    fn continue_copies(&mut self, context: &mut TurnContext<'_>) {
         let mut completed: Vec<(DiskTicket, bool)> = Vec::new();
         for copying in &mut self.copying {
             while copying.upload.is_none()
@@ -106,7 +106,8 @@ impl StorageShell {
             {
                 let Some(bytes) = self.disk.read(file) else { continue };
                 self.transfers += 1;
-                copying.upload = Some(Upload::copy(self.node, self.transfers, bytes.to_vec(), copying.to, context.now));
+                copying.upload =
+                    Some(SimUpload::copy(self.node, self.transfers, bytes.to_vec(), copying.to, context.now));
             }
             let Some(upload) = &mut copying.upload else {
                 completed.push((copying.ticket, false));
@@ -133,14 +134,14 @@ impl StorageShell {
     }
 
     /// `content` is the payload of a message, or the data that was read.
-    fn step(&mut self, event: Event<'_>, content: &[Vec<u8>], context: &mut Context<'_>) {
+    fn step(&mut self, event: Event<'_>, content: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let mut actions = Vec::new();
         self.core.step(event, context.now, &mut actions);
         for action in actions {
             match action {
                 Action::Send { to, frame } => context.send(to, frame),
                 Action::SendContent { to, frame } => {
-                    let mut frames: Frames = vec![frame];
+                    let mut frames: SimFrames = vec![frame];
                     frames.extend_from_slice(content);
                     context.sent.push((to, frames));
                 }
@@ -157,14 +158,14 @@ impl StorageShell {
                     context.due.push((at, number));
                 }
                 Action::Connect { address } => {
-                    self.step(Event::Connecting { peer: super::connect(&address), address }, &[], context);
+                    self.step(Event::Connecting { peer: crate::context::connect(&address), address }, &[], context);
                 }
                 Action::Disconnect { .. } | Action::Remember { .. } => {}
             }
         }
     }
 
-    pub fn crash(mut self, context: &mut Context<'_>) -> StorageDisk {
+    pub fn crash(mut self, context: &mut TurnContext<'_>) -> StorageDisk {
         self.disk.crash(context.random);
         self.disk
     }

@@ -6,13 +6,13 @@ use wire::job::Input;
 use wire::record::NodeRecord;
 use wire::result::Bundle;
 use wire::{Duration, FixedPart, Instant, JobId, PeerId, Role, ToClient, WallTime};
-use worker::core::{Action, Event, JobDetails, Parcel, RunEnd, ServerAddress, Settings, Take, Usage, Worker};
+use worker::core::{Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, Take, Usage, Worker};
 
 use super::storage::LEASE;
-use super::{Context, Identity};
+use crate::context::{SimSettings, TurnContext};
 use crate::network::{self, Host};
 use crate::process::{Behaviour, Ending, RunEntry, RunNumber};
-use crate::transfer::{Download, Upload};
+use crate::transfer::{SimDownload, SimUpload};
 
 /// Maximum number of runs whose outputs are stored in one file.
 const RUNS_PER_FILE_MAX: usize = 16;
@@ -32,7 +32,7 @@ enum Delayed {
 }
 
 #[derive(Debug)]
-struct Program {
+struct SimProgram {
     number: RunNumber,
     job: JobId,
     chunk: u32,
@@ -45,15 +45,15 @@ struct Program {
 struct Staging {
     /// Indices of the inputs to fetch.
     missing: VecDeque<usize>,
-    download: Option<Download>,
+    download: Option<SimDownload>,
 }
 
 #[derive(Debug)]
 pub struct WorkerShell {
     pub core: Worker,
-    identity: Identity,
+    identity: SimSettings,
     jobs: BTreeMap<JobId, JobDetails>,
-    programs: BTreeMap<u64, Program>,
+    programs: BTreeMap<u64, SimProgram>,
     delayed: BTreeMap<u64, Delayed>,
     delayed_count: u64,
     /// The storage nodes listed by the masters.
@@ -62,7 +62,7 @@ pub struct WorkerShell {
     /// Collected output of each run.
     kept: BTreeMap<u64, Vec<u8>>,
     upload_queue: VecDeque<(JobId, u64)>,
-    upload: Option<(Upload, Vec<(u64, Bundle)>)>,
+    upload: Option<(SimUpload, Vec<(u64, Bundle)>)>,
     transfers: u64,
     /// The load balancers to which it is connected.
     load_balancers: Vec<Host>,
@@ -71,18 +71,18 @@ pub struct WorkerShell {
 }
 
 impl WorkerShell {
-    pub fn start(identity: &Identity, context: &Context<'_>) -> Self {
+    pub fn start(identity: &SimSettings, context: &TurnContext<'_>) -> Self {
         let server = |host: &Host| ServerAddress { endpoint: network::endpoint(*host), key: None };
-        let settings = Settings {
+        let settings = CoreConfig {
             name: identity.name.clone(),
             public_key: identity.key,
-            masters: identity.masters.iter().map(|host| super::master(*host)).collect(),
+            masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
             load_balancers: identity.load_balancers.iter().map(server).collect(),
             receipt_age_max: LEASE / 2,
-            ..Settings::new(identity.node, identity.boot, identity.slots)
+            ..CoreConfig::new(identity.node, identity.boot, identity.slots)
         };
         let settings =
-            if identity.is_random { Settings { save_interval: SAVE_INTERVAL, ..settings } } else { settings };
+            if identity.is_random { CoreConfig { save_interval: SAVE_INTERVAL, ..settings } } else { settings };
         Self {
             core: Worker::new(settings, context.now),
             identity: identity.clone(),
@@ -106,7 +106,7 @@ impl WorkerShell {
         self.core.queued_count() + self.core.running_count() as u64 + self.core.unconfirmed_count() as u64
     }
 
-    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut Context<'_>) {
+    pub fn receive(&mut self, from: PeerId, frames: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let Some((first, content)) = frames.split_first() else { return };
         let (host, _) = network::resolve(from);
         if self.storages.contains(&host) {
@@ -115,7 +115,7 @@ impl WorkerShell {
         self.step(Event::Received { from, frame: first }, context);
     }
 
-    pub fn due(&mut self, number: u64, context: &mut Context<'_>) {
+    pub fn due(&mut self, number: u64, context: &mut TurnContext<'_>) {
         match self.delayed.remove(&number).expect("a timer expires once") {
             Delayed::Connecting { server } => {
                 let endpoint = &network::endpoint(server);
@@ -128,18 +128,18 @@ impl WorkerShell {
         }
     }
 
-    pub fn tick(&mut self, context: &mut Context<'_>) {
+    pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         self.continue_transfers(context);
         self.step(Event::Tick { at: WallTime(context.wall.0) }, context);
     }
 
-    pub fn reconnected(&mut self, server: Host, context: &mut Context<'_>) {
+    pub fn reconnected(&mut self, server: Host, context: &mut TurnContext<'_>) {
         if self.load_balancers.contains(&server) {
             self.connected(server, context);
         }
     }
 
-    fn connected(&mut self, server: Host, context: &mut Context<'_>) {
+    fn connected(&mut self, server: Host, context: &mut TurnContext<'_>) {
         let endpoint = &network::endpoint(server);
         self.step(Event::Connected { peer: network::server(server), endpoint }, context);
     }
@@ -155,19 +155,19 @@ impl WorkerShell {
         assert!(self.programs.len() <= self.identity.slots as usize, "more programs than slots are running");
     }
 
-    pub fn crash(self, context: &mut Context<'_>) {
+    pub fn crash(self, context: &mut TurnContext<'_>) {
         for program in self.programs.into_values() {
             context.journal.end(program.number, context.now, Ending::Killed);
         }
     }
 
     /// Sends the last messages. The caller then ends the process.
-    pub fn stop(&mut self, context: &mut Context<'_>) {
+    pub fn stop(&mut self, context: &mut TurnContext<'_>) {
         self.step(Event::Stop, context);
         self.core.farewell().into_iter().for_each(|(to, frame)| context.send(to, frame));
     }
 
-    fn step(&mut self, event: Event<'_>, context: &mut Context<'_>) {
+    fn step(&mut self, event: Event<'_>, context: &mut TurnContext<'_>) {
         let mut actions = Vec::new();
         self.core.step(event, context.now, &mut actions);
         for action in actions {
@@ -175,11 +175,11 @@ impl WorkerShell {
         }
     }
 
-    fn perform(&mut self, action: Action, context: &mut Context<'_>) {
+    fn perform(&mut self, action: Action, context: &mut TurnContext<'_>) {
         match action {
             Action::Send { to, frame } => context.send(to, frame),
             Action::ConnectMaster { address } => {
-                let peer = super::connect(&address);
+                let peer = crate::context::connect(&address);
                 self.step(Event::ConnectingMaster { peer, address: &address }, context);
             }
             Action::Connect { server } => {
@@ -243,18 +243,18 @@ impl WorkerShell {
         }
     }
 
-    fn delay(&mut self, min_us: u64, max_us: u64, delayed: Delayed, context: &mut Context<'_>) {
+    fn delay(&mut self, min_us: u64, max_us: u64, delayed: Delayed, context: &mut TurnContext<'_>) {
         let delay = Duration::from_micros(context.random.between(min_us, max_us));
         self.delay_by(delay, delayed, context);
     }
 
-    fn delay_by(&mut self, delay: Duration, delayed: Delayed, context: &mut Context<'_>) {
+    fn delay_by(&mut self, delay: Duration, delayed: Delayed, context: &mut TurnContext<'_>) {
         self.delayed_count += 1;
         self.delayed.insert(self.delayed_count, delayed);
         context.after(delay, self.delayed_count);
     }
 
-    fn start_program(&mut self, run: u64, job: JobId, chunk: u32, attempt: u32, context: &mut Context<'_>) {
+    fn start_program(&mut self, run: u64, job: JobId, chunk: u32, attempt: u32, context: &mut TurnContext<'_>) {
         let details = self.jobs.get(&job).expect("the core sent the job first");
         assert!(chunk < details.chunk_count, "job {job} has no chunk {chunk}");
         let behaviour = Behaviour::parse(&details.spec.arguments).expect("the job's body is intact");
@@ -276,13 +276,13 @@ impl WorkerShell {
         }
         let fails =
             context.random.happens(behaviour.fail_per_mille) || u64::from(attempt) <= behaviour.fail_attempt_max;
-        let program = Program { number, job, chunk, behaviour, started_at: context.now };
+        let program = SimProgram { number, job, chunk, behaviour, started_at: context.now };
         self.programs.insert(run, program);
         let end = RunEnd::Code(if fails { 3 } else { 0 });
         self.delay_by(behaviour.duration(context.random), Delayed::Exited { run, end }, context);
     }
 
-    fn exited(&mut self, run: u64, end: RunEnd, context: &mut Context<'_>) {
+    fn exited(&mut self, run: u64, end: RunEnd, context: &mut TurnContext<'_>) {
         // A program may exit by itself before a signal arrives.
         let Some(program) = self.programs.get(&run) else { return };
         if program.behaviour.is_poison {
@@ -305,14 +305,14 @@ impl WorkerShell {
         self.step(Event::Exited { run, end, usage, at: WallTime(context.wall.0) }, context);
     }
 
-    fn use_storage(&mut self, nodes: &[NodeRecord], context: &mut Context<'_>) {
+    fn use_storage(&mut self, nodes: &[NodeRecord], context: &mut TurnContext<'_>) {
         if !nodes.is_empty() {
             self.storages = nodes.iter().filter_map(|node| network::host_at(&node.endpoint)).collect();
         }
         self.continue_transfers(context);
     }
 
-    fn stage(&mut self, job: JobId, context: &mut Context<'_>) {
+    fn stage(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         let inputs = self.jobs[&job].inputs.len();
         if inputs == 0 {
             return self.delay(50, 1_000, Delayed::Staged { job }, context);
@@ -328,7 +328,7 @@ impl WorkerShell {
     }
 
     /// Continues uploads and downloads.
-    fn continue_transfers(&mut self, context: &mut Context<'_>) {
+    fn continue_transfers(&mut self, context: &mut TurnContext<'_>) {
         if self.storages.is_empty() {
             return;
         }
@@ -349,7 +349,7 @@ impl WorkerShell {
                 && let Some(position) = staging.missing.pop_front()
             {
                 let Input { hash, file_length, .. } = self.jobs[&job].spec.inputs[position];
-                staging.download = Some(Download::new(self.identity.node, first_request, hash, file_length));
+                staging.download = Some(SimDownload::new(self.identity.node, first_request, hash, file_length));
             }
             if let Some(download) = &mut staging.download {
                 match download.messages(&self.storages, now) {
@@ -381,12 +381,12 @@ impl WorkerShell {
         }
         if !bundles.is_empty() {
             let number = self.next_transfer();
-            let upload = Upload::new(self.identity.node, number, 1, bytes, &self.storages, now);
+            let upload = SimUpload::new(self.identity.node, number, 1, bytes, &self.storages, now);
             self.upload = Some((upload, bundles));
         }
     }
 
-    fn receive_from_storage(&mut self, from: Host, frame: &[u8], content: &[Vec<u8>], context: &mut Context<'_>) {
+    fn receive_from_storage(&mut self, from: Host, frame: &[u8], content: &[Vec<u8>], context: &mut TurnContext<'_>) {
         let message = ToClient::decode(frame).expect("nodes send valid messages");
         if let Some((upload, _)) = self.upload.as_mut().filter(|(upload, _)| upload.to == from) {
             upload.receive(&message, context.now);

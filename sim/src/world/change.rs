@@ -5,115 +5,60 @@ use std::collections::BTreeSet;
 use master::core::state::State;
 use wire::{BootNonce, Duration, NodeId, Role};
 
-use super::{Scheduled, World};
+use super::World;
 use crate::client::Client;
 use crate::client::ledger_client::LedgerClient;
-use crate::network::{self, Host, LinkQuality};
+use crate::context::{self, MachineDisk, SimSettings};
+use crate::network::{self, Host};
 use crate::role::Process;
-use crate::shell::{self, Disk, DiskPace, Identity, LoadBalancerShell, MasterShell, StorageShell, WorkerShell};
+use crate::schedule::{FaultStep, Scheduled};
+use crate::shell::{LoadBalancerShell, MasterShell, StorageShell, WorkerShell};
 
-/// Time from the start of a write to the crash of `Change::CrashOnWrite`. Shorter than any write.
+/// Time from the start of a write to the crash of `FaultStep::CrashOnWrite`. Shorter than any write.
 const MOMENT_US: u64 = 50;
-
-/// The start or the end of a fault.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Change {
-    Crash {
-        host: Host,
-    },
-    /// A worker ends as if an operator stopped it.
-    Stop {
-        host: Host,
-    },
-    CrashOnWrite {
-        host: Host,
-    },
-    Restart {
-        host: Host,
-    },
-    Pause {
-        host: Host,
-    },
-    Resume {
-        host: Host,
-    },
-    CutOneWay {
-        from: Host,
-        to: Host,
-    },
-    MendOneWay {
-        from: Host,
-        to: Host,
-    },
-    LinkQuality(LinkQuality),
-    DiskPace {
-        host: Host,
-        pace: DiskPace,
-    },
-    DiskFull {
-        host: Host,
-        is_full: bool,
-    },
-    Depose {
-        pause: Duration,
-        cut: Duration,
-    },
-    PowerCut,
-    DamageFile {
-        host: Host,
-    },
-    Drain {
-        host: Host,
-        is_drained: bool,
-    },
-    WallJump {
-        host: Host,
-        by_us: i64,
-    },
-}
 
 impl World {
     /// Crashes a machine that ran a program with `is_poison`, and restarts it soon after.
     pub(super) fn crash_and_restart(&mut self, host: Host) {
-        self.change(Change::Crash { host });
-        self.plan(self.now + Duration::from_millis(500), Change::Restart { host });
+        self.change(FaultStep::Crash { host });
+        self.plan(self.now + Duration::from_millis(500), FaultStep::Restart { host });
     }
 
     /// Performs a change now.
-    pub fn change(&mut self, change: Change) {
+    pub fn change(&mut self, change: FaultStep) {
         self.trace.change(self.now, &change);
         match change {
-            Change::Crash { host } => self.crash(host),
-            Change::Stop { host } => self.stop(host),
-            Change::CrashOnWrite { host } => self.machines[host.0].crashes_on_write = true,
-            Change::Restart { host } => {
+            FaultStep::Crash { host } => self.crash(host),
+            FaultStep::Stop { host } => self.stop(host),
+            FaultStep::CrashOnWrite { host } => self.machines[host.0].crashes_on_write = true,
+            FaultStep::Restart { host } => {
                 self.machines[host.0].crashes_on_write = false;
                 if !self.machines[host.0].is_up() {
                     self.start(host);
                 }
             }
-            Change::Pause { host } => self.machines[host.0].is_paused = true,
-            Change::Resume { host } => self.resume(host),
-            Change::CutOneWay { from, to } => self.network.cut_one_way(from, to),
-            Change::MendOneWay { from, to } => self.network.mend_one_way(from, to),
-            Change::LinkQuality(link_quality) => self.link_quality = link_quality,
-            Change::DiskPace { host, pace } => self.machines[host.0].disk_pace = pace,
-            Change::DiskFull { host, is_full } => self.machines[host.0].is_disk_full = is_full,
-            Change::Depose { pause, cut } => self.depose(pause, cut),
-            Change::PowerCut => self.cut_power(),
-            Change::DamageFile { host } => self.damage(host),
-            Change::Drain { host, is_drained } => self.drain(host, is_drained),
-            Change::WallJump { host, by_us } => self.machines[host.0].wall_offset_us += by_us,
+            FaultStep::Pause { host } => self.machines[host.0].is_paused = true,
+            FaultStep::Resume { host } => self.resume(host),
+            FaultStep::CutOneWay { from, to } => self.network.cut_one_way(from, to),
+            FaultStep::MendOneWay { from, to } => self.network.mend_one_way(from, to),
+            FaultStep::LinkQuality(link_quality) => self.link_quality = link_quality,
+            FaultStep::DiskPace { host, pace } => self.machines[host.0].disk_pace = pace,
+            FaultStep::DiskFull { host, is_full } => self.machines[host.0].is_disk_full = is_full,
+            FaultStep::Depose { pause, cut } => self.depose(pause, cut),
+            FaultStep::PowerCut => self.cut_power(),
+            FaultStep::DamageFile { host } => self.damage(host),
+            FaultStep::Drain { host, is_drained } => self.drain(host, is_drained),
+            FaultStep::WallJump { host, by_us } => self.machines[host.0].wall_offset_us += by_us,
         }
     }
 
-    /// Performs `Change::CrashOnWrite` shortly after a write has begun.
+    /// Performs `FaultStep::CrashOnWrite` shortly after a write has begun.
     pub(super) fn crash_if_writing(&mut self, host: Host) {
         let machine = &mut self.machines[host.0];
         let writes = matches!(&machine.process, Some(Process::Master(shell)) if shell.disk.is_writing());
         if machine.crashes_on_write && writes {
             machine.crashes_on_write = false;
-            self.plan(self.now + Duration::from_micros(MOMENT_US), Change::Crash { host });
+            self.plan(self.now + Duration::from_micros(MOMENT_US), FaultStep::Crash { host });
         }
     }
 
@@ -123,12 +68,12 @@ impl World {
         let now = self.now;
         for other in self.masters().into_iter().filter(|other| *other != leader) {
             for (from, to) in [(leader, other), (other, leader)] {
-                self.change(Change::CutOneWay { from, to });
-                self.plan(now + cut, Change::MendOneWay { from, to });
+                self.change(FaultStep::CutOneWay { from, to });
+                self.plan(now + cut, FaultStep::MendOneWay { from, to });
             }
         }
-        self.plan(now + pause / 8, Change::Pause { host: leader });
-        self.plan(now + pause, Change::Resume { host: leader });
+        self.plan(now + pause / 8, FaultStep::Pause { host: leader });
+        self.plan(now + pause, FaultStep::Resume { host: leader });
     }
 
     /// Damages a file that has another copy.
@@ -162,9 +107,9 @@ impl World {
     fn cut_power(&mut self) {
         let hosts = self.machines.iter().filter(|machine| machine.role != Role::Client).map(|machine| machine.host);
         for host in hosts.collect::<Vec<_>>() {
-            self.change(Change::Crash { host });
+            self.change(FaultStep::Crash { host });
             let at = self.now + Duration::from_micros(self.random.between(1_000, 2_000_000));
-            self.plan(at, Change::Restart { host });
+            self.plan(at, FaultStep::Restart { host });
         }
     }
 
@@ -225,7 +170,7 @@ impl World {
         let machine = &mut self.machines[host.0];
         machine.boots += 1;
         machine.boot = BootNonce::new(machine.boots - machine.boots_forgotten, random);
-        let identity = Identity {
+        let identity = SimSettings {
             host,
             node: machine.node,
             boot: machine.boot,
@@ -239,19 +184,19 @@ impl World {
             copies: self.settings.copies,
             is_random: self.settings.workload.is_some(),
             roles,
-            key: shell::key(host),
+            key: context::key(host),
         };
         let mut context = machine.context(self.now, &mut self.random, &mut self.journal);
-        let process = match std::mem::replace(&mut machine.disk, Disk::None) {
-            Disk::Master(disk) => Process::Master(Box::new(MasterShell::start(&identity, disk, &mut context))),
-            Disk::Storage(disk) => Process::Storage(Box::new(StorageShell::start(&identity, disk, &context))),
-            Disk::None if machine.role == Role::LoadBalancer => {
+        let process = match std::mem::replace(&mut machine.disk, MachineDisk::None) {
+            MachineDisk::Master(disk) => Process::Master(Box::new(MasterShell::start(&identity, disk, &mut context))),
+            MachineDisk::Storage(disk) => Process::Storage(Box::new(StorageShell::start(&identity, disk, &context))),
+            MachineDisk::None if machine.role == Role::LoadBalancer => {
                 Process::LoadBalancer(Box::new(LoadBalancerShell::start(&identity, &context)))
             }
-            Disk::None if machine.role == Role::Worker => {
+            MachineDisk::None if machine.role == Role::Worker => {
                 Process::Worker(Box::new(WorkerShell::start(&identity, &context)))
             }
-            Disk::None => {
+            MachineDisk::None => {
                 let base = 1 + ((number_base >> 20) << 20);
                 let founders: Vec<NodeId> = identity.masters.iter().map(|host| identity.nodes[host.0]).collect();
                 let ledger_client =

@@ -29,7 +29,7 @@ use wire::{
 
 pub use event::{Action, Event, JobDetails, MasterAnswer, Parcel, RunEnd, SlotIndex, Take, Usage};
 pub use settings::{
-    JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, ServerAddress, Settings, UNCONFIRMED_MAX,
+    CoreConfig, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, ServerAddress, UNCONFIRMED_MAX,
 };
 
 use assignment::Assignment;
@@ -77,7 +77,7 @@ pub struct EndedCounts {
 /// The core of a worker.
 #[derive(Debug)]
 pub struct Worker {
-    settings: Settings,
+    settings: CoreConfig,
     masters: MasterLink,
     load_balancers: LoadBalancers,
     assignment: Assignment,
@@ -98,7 +98,7 @@ pub struct Worker {
 }
 
 impl Worker {
-    pub fn new(settings: Settings, now: Instant) -> Self {
+    pub fn new(settings: CoreConfig, now: Instant) -> Self {
         let mut timers = TimerTable::default();
         timers.set(Timer::Heartbeat, now + settings.heartbeat_interval);
         Self {

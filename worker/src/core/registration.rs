@@ -7,7 +7,7 @@ use wire::{
 };
 
 use super::event::Action;
-use super::settings::{ServerAddress, Settings};
+use super::settings::{CoreConfig, ServerAddress};
 use super::{Timer, Worker};
 
 /// A load balancer that this worker is connected to, or should be.
@@ -31,7 +31,7 @@ pub(super) struct LoadBalancers {
 }
 
 impl LoadBalancers {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(settings: &CoreConfig) -> Self {
         let mut load_balancers = Self::default();
         settings.load_balancers.iter().for_each(|server| load_balancers.add(server.clone(), true));
         load_balancers
@@ -81,7 +81,7 @@ impl ServerAddress {
     }
 }
 
-pub(super) fn master_link(settings: &Settings, now: Instant) -> MasterLink {
+pub(super) fn master_link(settings: &CoreConfig, now: Instant) -> MasterLink {
     let hello = NodeHello {
         boot: settings.boot,
         role: Role::Worker as u8,

@@ -34,7 +34,7 @@ pub struct LeftRun {
 
 /// The identity, resources, servers and intervals of a worker.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct CoreConfig {
     pub node: NodeId,
     pub boot: BootNonce,
     pub name: String,
@@ -74,7 +74,7 @@ pub struct Settings {
     pub left: Vec<LeftRun>,
 }
 
-impl Settings {
+impl CoreConfig {
     /// Settings with the default intervals, 4 GiB of memory and no servers.
     pub fn new(node: NodeId, boot: BootNonce, slots: u32) -> Self {
         Self {

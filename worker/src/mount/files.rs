@@ -25,7 +25,7 @@ use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
 use crate::listing::{Listing, PAGE_CHUNKS, StoredReader};
 use crate::lock;
 use crate::slot::{Ancestry, origin_of};
-use crate::supply::{Answer, Block, FileCache, Supplier};
+use crate::supply::{Block, FileCache, Supplied, Supplier};
 
 /// Time limit for opening a file and for looking up a file by id. It is short because a process cannot be killed while
 /// it waits for either.
@@ -299,7 +299,7 @@ impl<K: Kernel> FileServer<K> {
         Counts::add(&self.counts.waited, 1);
         let server = self.clone();
         // If fetching fails, reading the file reports the error.
-        let then = move |_: Result<Answer<'_>, &FetchError>| server.open(inode, reader, true, reply);
+        let then = move |_: Result<Supplied<'_>, &FetchError>| server.open(inode, reader, true, reply);
         self.supplier.request(wanted(content), NeededData::Whole, OPEN_TIMEOUT, then);
     }
 
@@ -447,7 +447,7 @@ impl<K: Kernel> FileServer<K> {
             }
         }
         let server = self.clone();
-        let then = move |answer: Result<Answer<'_>, &FetchError>| {
+        let then = move |answer: Result<Supplied<'_>, &FetchError>| {
             let answer = match answer {
                 Ok(answer) => answer,
                 Err(why) => {
@@ -567,7 +567,7 @@ impl<K: Kernel> FileServer<K> {
     /// Answers a lookup in `by-id` once the file's length is known.
     fn lookup_by_id(self: &Arc<Self>, file: FileId, reader: u32, reply: K::LookupReply) {
         let server = self.clone();
-        let then = move |answer: Result<Answer<'_>, &FetchError>| match answer {
+        let then = move |answer: Result<Supplied<'_>, &FetchError>| match answer {
             Ok(answer) => {
                 let attr = server.inodes_mut().add_by_id(Content::whole(file, None, answer.length));
                 K::found(reply, Some(&attr));

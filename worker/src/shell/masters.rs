@@ -11,8 +11,7 @@ use wire::result::Bundle;
 use wire::segment::SegmentRecord;
 use wire::{DecodeError, JobId, QUERY_SEAL, Query, Reader, Subject};
 
-use super::{Shell, ShellError};
-use crate::core::{Event, MasterAnswer};
+use crate::core::MasterAnswer;
 
 /// Maximum number of earlier attempts of a chunk whose files are used.
 const ATTEMPTS_MAX: u32 = 100;
@@ -21,8 +20,8 @@ type AnswerSender = mpsc::Sender<Result<MasterAnswer, String>>;
 
 /// A query and the channel for its answer.
 pub(super) struct MasterQuestion {
-    query: Query,
-    answer: AnswerSender,
+    pub query: Query,
+    pub answer: AnswerSender,
 }
 
 /// Unanswered queries, by number.
@@ -94,24 +93,6 @@ impl MasterQueries {
         records.retain(|record| record.chunk == chunk && record.attempt < attempt);
         let bundles = records.into_iter().filter_map(|record| record.result?.bundle);
         Ok(bundles.filter(Bundle::has_outputs).collect())
-    }
-}
-
-impl Shell {
-    /// Passes queries from helper threads to the core.
-    pub(super) fn take_questions(&mut self) -> Result<(), ShellError> {
-        while let Ok(MasterQuestion { query, answer }) = self.questions.try_recv() {
-            self.open_questions.insert(query.request, answer);
-            self.step(Event::Ask { query })?;
-        }
-        Ok(())
-    }
-
-    pub(super) fn on_answered(&mut self, request: u64, answer: Result<MasterAnswer, String>) {
-        if let Some(asker) = self.open_questions.remove(&request) {
-            // An error means that the thread has ended.
-            let _ = asker.send(answer);
-        }
     }
 }
 

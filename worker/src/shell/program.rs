@@ -14,7 +14,6 @@ use wire::{JobId, NodeId, SessionCommand};
 
 use super::container::UnpackedImage;
 use super::directory::{Directory, place_of};
-use super::sessions::SessionStreams;
 use super::user::{HOME, NAME, UnixUser};
 use crate::core::JobDetails;
 use crate::slot::{SLOT, StartProgram, c_string};
@@ -24,6 +23,15 @@ const INHERITED: &[(&str, &str)] = &[("PATH", "/usr/local/bin:/usr/bin:/bin"), (
 
 /// `argv[0]` of a program without a name.
 const NAMELESS: &CStr = c"program";
+
+/// The standard streams of a command, as paths on the machine.
+#[derive(Debug, Default)]
+pub(super) struct SessionStreams {
+    /// A pipe, or the terminal.
+    pub(super) input: CString,
+    /// Standard output and error; empty for a terminal.
+    pub(super) outputs: [CString; 2],
+}
 
 /// One run of a chunk on this worker.
 #[derive(Clone, Debug)]

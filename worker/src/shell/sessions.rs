@@ -23,6 +23,7 @@ use wire::{
 };
 
 use super::Shell;
+use super::program::SessionStreams;
 use crate::core::SlotIndex;
 
 /// Maximum number of concurrent sessions on a worker.
@@ -36,15 +37,6 @@ const REST_TIME: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     by_number: BTreeMap<u64, ShellSession>,
-}
-
-/// The standard streams of a command, as paths on the machine.
-#[derive(Debug, Default)]
-pub(super) struct SessionStreams {
-    /// A pipe, or the terminal.
-    pub(super) input: CString,
-    /// Standard output and error; empty for a terminal.
-    pub(super) outputs: [CString; 2],
 }
 
 /// One command. Dropping it hangs up its terminal or breaks its pipes.

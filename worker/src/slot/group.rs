@@ -18,7 +18,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 use wire::NodeId;
 
-use super::now;
+use super::clock::now;
 
 /// Maximum number of processes and threads in a slot. It suffices for ordinary programs and keeps a fork bomb from
 /// exhausting the machine.

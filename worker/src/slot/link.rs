@@ -20,11 +20,12 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use wire::SandboxLevel;
 
+use super::clock::now;
 use super::group::{Group, Memory};
+use super::process_tree as tree;
 use super::protocol::{
     RUNS_MAX, SlotCommand, SlotReport, SlotSettings, StartProgram, TooLong, first_frame, frame_size,
 };
-use super::{now, process_tree as tree};
 use crate::core::RunEnd;
 
 /// The running executable, even after its file has been replaced by a newer version.

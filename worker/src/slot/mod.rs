@@ -10,6 +10,7 @@
 //! control group of its own (`group.rs`), which limits memory and finds the processes even after the slot process was
 //! killed. The group belongs to the slot, because creating one per run would reduce the run rate by 25 to 35 %.
 
+mod clock;
 mod container;
 pub mod group;
 mod link;
@@ -27,9 +28,3 @@ pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE};
 pub use process_tree::{Ancestry, origin_of};
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram, c_string};
 pub(crate) use sandbox::SLOT;
-
-/// The monotonic clock, for measuring durations. Instants of the worker's core come from its shell.
-#[expect(clippy::disallowed_methods, reason = "a slot process measures for itself; the worker's clock is not in it")]
-fn now() -> std::time::Instant {
-    std::time::Instant::now()
-}

@@ -26,8 +26,8 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use wire::SandboxLevel;
 
+use super::clock::now;
 use super::group::{CpuTime, Group, Memory, OomScore};
-use super::now;
 use super::process_tree::{self as tree, ProcessTree};
 use super::protocol::{
     ENGINE_AWAY, Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram, first_frame, frame_size,

@@ -14,7 +14,7 @@ use wire::{
     InventoryRequest, JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message, NodeId, NodeState, NodeWelcome,
     PeerId, ResultConfirmed, Retract, Role, SandboxLevel, StatusState, U32, U64, WallTime, WorkerRequest, Writer,
 };
-use worker::core::{Action, Event, LeftRun, Parcel, RunEnd, ServerAddress, Settings, Take, Usage, Worker};
+use worker::core::{Action, CoreConfig, Event, LeftRun, Parcel, RunEnd, ServerAddress, Take, Usage, Worker};
 
 pub const ME: NodeId = NodeId([0xee; 16]);
 pub const BOOT: u64 = 7 << 32;
@@ -32,14 +32,14 @@ pub fn job(number: u8) -> JobId {
 }
 
 pub struct Builder {
-    settings: Settings,
+    settings: CoreConfig,
     welcome_index: Option<u64>,
     chunk_count: u32,
 }
 
 /// A worker with two slots, registered at log index 5, with two load balancers.
 pub fn a_worker() -> Builder {
-    let mut settings = Settings::new(ME, BootNonce(BOOT), 2);
+    let mut settings = CoreConfig::new(ME, BootNonce(BOOT), 2);
     settings.masters = vec![(MASTER, address("master")), (MASTER2, address("master2"))];
     settings.load_balancers = vec![server("lb1"), server("lb2")];
     Builder { settings, welcome_index: Some(5), chunk_count: 1_000_000 }

@@ -12,7 +12,7 @@ pub(super) enum Kind {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Target {
+pub(super) enum FaultTarget {
     Leader,
     Follower,
     Masters,
@@ -25,18 +25,18 @@ pub(super) enum Target {
     OneOfEach,
 }
 
-use Target::{Follower, Leader, Masters, OneOfEach, Primary, PrimaryToWorkers, Storage, Worker};
+use FaultTarget::{Follower, Leader, Masters, OneOfEach, Primary, PrimaryToWorkers, Storage, Worker};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Fault {
     pub(super) kind: Kind,
-    pub(super) target: Target,
+    pub(super) target: FaultTarget,
 }
 
 impl Kind {
     pub(super) const ALL: [Kind; 5] = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::OneWay, Kind::DiskFull];
 
-    fn targets(self) -> &'static [Target] {
+    fn targets(self) -> &'static [FaultTarget] {
         match self {
             Kind::Kill => &[Leader, Follower, Masters, Primary, Storage, Worker, OneOfEach],
             Kind::Pause => &[Leader, Follower, Primary, Storage, Worker],
@@ -58,7 +58,7 @@ impl Kind {
     }
 }
 
-impl Target {
+impl FaultTarget {
     fn name(self) -> &'static str {
         match self {
             Leader => "leader",

@@ -19,7 +19,7 @@ const OBSOLETE_RUNS_US: u64 = 10_000_000;
 
 /// An answer. All times are in microseconds, from the same clock.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Answer<'a> {
+pub(super) struct LoadAnswer<'a> {
     /// `submit`, `cancel`, `query` or `wait`.
     pub(super) verb: &'a str,
     /// When the request was first sent.
@@ -36,7 +36,7 @@ pub(super) struct Answer<'a> {
     reply: &'a str,
 }
 
-impl Answer<'_> {
+impl LoadAnswer<'_> {
     /// True if `term` and `index` are those of an entry in the log.
     fn has_entry(&self) -> bool {
         ["submit", "cancel"].contains(&self.verb)
@@ -45,7 +45,7 @@ impl Answer<'_> {
 
 /// A request that was refused or not answered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Failure<'a> {
+pub(super) struct FailedRequest<'a> {
     verb: &'a str,
     job: &'a str,
     code: &'a str,
@@ -53,7 +53,7 @@ pub(super) struct Failure<'a> {
 
 /// An answered command to the ledger.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LedgerCommand<'a> {
+pub(super) struct LedgerCall<'a> {
     begun: u64,
     ended: u64,
     /// The work that was recorded or paid for, in microseconds.
@@ -99,17 +99,17 @@ pub(super) struct Stall {
 }
 
 #[derive(Default, Debug)]
-pub(super) struct History<'a> {
-    pub(super) answers: Vec<Answer<'a>>,
-    pub(super) failures: Vec<Failure<'a>>,
+pub(super) struct LoadHistory<'a> {
+    pub(super) answers: Vec<LoadAnswer<'a>>,
+    pub(super) failures: Vec<FailedRequest<'a>>,
     pub(super) faults: Vec<Injection<'a>>,
     /// The UUID of each process, by name.
     pub(super) nodes: BTreeMap<&'a str, &'a str>,
     pub(super) journal: Journal<'a>,
     jobs: BTreeMap<&'a str, FinalJob<'a>>,
     /// Commands that record work.
-    pub(super) records: Vec<LedgerCommand<'a>>,
-    pub(super) payments: Vec<LedgerCommand<'a>>,
+    pub(super) records: Vec<LedgerCall<'a>>,
+    pub(super) payments: Vec<LedgerCall<'a>>,
     books: Books,
     /// Stored files.
     pub(super) files: BTreeSet<&'a str>,
@@ -119,10 +119,10 @@ pub(super) struct History<'a> {
     pub(super) guests: Vec<&'a str>,
 }
 
-impl<'a> History<'a> {
+impl<'a> LoadHistory<'a> {
     /// Parses the output of the load, and the journal of its chunks.
-    pub(super) fn parse(text: &'a str, journal: &'a str) -> Result<History<'a>> {
-        let mut history = History { journal: Journal::parse(journal)?, ..History::default() };
+    pub(super) fn parse(text: &'a str, journal: &'a str) -> Result<LoadHistory<'a>> {
+        let mut history = LoadHistory { journal: Journal::parse(journal)?, ..LoadHistory::default() };
         for line in text.lines() {
             history.parse_line(line).ok_or_else(|| format!("invalid line in the history: `{line}`"))?;
         }
@@ -143,11 +143,11 @@ impl<'a> History<'a> {
             ["put", _begun, _ended, file] => _ = self.files.insert(file),
             ["get", _begun, _ended, file, _, ..] => self.reads.push((file, line.splitn(5, ' ').nth(4)?)),
             ["guest", ..] => self.guests.push(line.splitn(4, ' ').nth(3)?),
-            ["failed", _begun, _ended, verb, job, code, ..] => self.failures.push(Failure { verb, job, code }),
+            ["failed", _begun, _ended, verb, job, code, ..] => self.failures.push(FailedRequest { verb, job, code }),
             [verb @ ("count" | "pay"), begun, ended, amount, outcome] => {
                 let (begun, ended, amount) = (number(begun)?, number(ended)?, number(amount)?);
                 let commands = if verb == "pay" { &mut self.payments } else { &mut self.records };
-                commands.push(LedgerCommand { begun, ended, amount, outcome });
+                commands.push(LedgerCall { begun, ended, amount, outcome });
             }
             ["books", recorded, unpaid, paid] => {
                 self.books = Books { recorded: number(recorded)?, unpaid: number(unpaid)?, paid: number(paid)? };
@@ -158,7 +158,7 @@ impl<'a> History<'a> {
             }
             [verb @ ("submit" | "cancel" | "query" | "wait"), begun, ended, term, index, job, reply] => {
                 let (begun, ended, term, index) = (number(begun)?, number(ended)?, number(term)?, number(index)?);
-                self.answers.push(Answer { verb, begun, ended, term, index, job, reply });
+                self.answers.push(LoadAnswer { verb, begun, ended, term, index, job, reply });
             }
             _ => return None,
         }
@@ -166,7 +166,7 @@ impl<'a> History<'a> {
     }
 
     /// The acknowledged submits, in the order of their answers.
-    pub(super) fn submits(&self) -> impl Iterator<Item = &Answer<'a>> {
+    pub(super) fn submits(&self) -> impl Iterator<Item = &LoadAnswer<'a>> {
         self.answers.iter().filter(|answer| answer.verb == "submit")
     }
 
@@ -207,9 +207,8 @@ impl<'a> History<'a> {
     pub(super) fn interrupted_payments(&self) -> (usize, usize) {
         let kills = self.faults.iter().filter(|injection| injection.fault.kills_leader()).map(|kill| kill.begun);
         let kills: Vec<u64> = kills.collect();
-        let is_interrupted =
-            |payment: &&LedgerCommand| kills.iter().any(|at| (payment.begun..payment.ended).contains(at));
-        let interrupted: Vec<&LedgerCommand> = self.payments.iter().filter(is_interrupted).collect();
+        let is_interrupted = |payment: &&LedgerCall| kills.iter().any(|at| (payment.begun..payment.ended).contains(at));
+        let interrupted: Vec<&LedgerCall> = self.payments.iter().filter(is_interrupted).collect();
         (interrupted.len(), interrupted.iter().filter(|payment| payment.outcome == "before").count())
     }
 
@@ -233,7 +232,7 @@ impl<'a> History<'a> {
 
     /// Terms and indices never decrease between an answer and the requests sent after it, and each change has a new entry.
     fn check_order(&self, errors: &mut Vec<String>) {
-        let mut begun: Vec<&Answer> = self.answers.iter().collect();
+        let mut begun: Vec<&LoadAnswer> = self.answers.iter().collect();
         let mut ended = begun.clone();
         begun.sort_by_key(|answer| answer.begun);
         ended.sort_by_key(|answer| answer.ended);
@@ -365,11 +364,11 @@ impl<'a> History<'a> {
 
     /// The ledger contains each acknowledged command once.
     fn check_ledger(&self, errors: &mut Vec<String>) {
-        let is_refused = |command: &&LedgerCommand| !["now", "before"].contains(&command.outcome);
+        let is_refused = |command: &&LedgerCall| !["now", "before"].contains(&command.outcome);
         for command in self.records.iter().chain(&self.payments).filter(is_refused) {
             errors.push(format!("a valid command was refused: {command:?}"));
         }
-        let sum = |commands: &[LedgerCommand]| commands.iter().map(|command| command.amount).sum::<u64>();
+        let sum = |commands: &[LedgerCall]| commands.iter().map(|command| command.amount).sum::<u64>();
         let (recorded, paid, books) = (sum(&self.records), sum(&self.payments), self.books);
         if (recorded, paid, recorded) != (books.recorded, books.paid, books.paid + books.unpaid) {
             errors.push(format!(
@@ -393,7 +392,7 @@ fn chunk_results(results: &str) -> Vec<[&str; 3]> {
     results.split(',').map(parts).collect()
 }
 
-impl History<'_> {
+impl LoadHistory<'_> {
     /// Checks that each finished chunk ran as the attempt in its result, and that no chunk ran twice unless its worker had a
     /// fault.
     pub(super) fn check_starts(&self, errors: &mut Vec<String>) {
@@ -418,7 +417,7 @@ impl History<'_> {
 }
 
 /// True if the fault may have caused another run of this chunk.
-fn excuses(fault: &Injection, start: &Start, history: &History) -> bool {
+fn excuses(fault: &Injection, start: &Start, history: &LoadHistory) -> bool {
     let has_hit = fault.targets.iter().any(|name| history.nodes.get(name) == Some(&start.node));
     let from = fault.begun.saturating_sub(LOST_RESULTS_US);
     has_hit && (from..fault.ended.saturating_add(OBSOLETE_RUNS_US)).contains(&start.at)
@@ -443,21 +442,21 @@ mod tests {
 
     fn errors_after(good: &str, from: &str, to: &str) -> usize {
         assert!(good.contains(from));
-        History::parse(&good.replacen(from, to, 1), "").unwrap().check().len()
+        LoadHistory::parse(&good.replacen(from, to, 1), "").unwrap().check().len()
     }
 
     #[test]
     fn a_consistent_history_has_no_errors() {
-        assert_eq!(History::parse(GOOD, "").unwrap().check(), [""; 0]);
-        let stalls = History::parse(GOOD, "").unwrap().stalls();
+        assert_eq!(LoadHistory::parse(GOOD, "").unwrap().check(), [""; 0]);
+        let stalls = LoadHistory::parse(GOOD, "").unwrap().stalls();
         assert_eq!((stalls.len(), stalls[0].fault.name().as_str(), stalls[0].submit), (1, "kill-leader", 25));
-        assert_eq!(History::parse(AT_ONCE, "").unwrap().check(), [""; 0]);
+        assert_eq!(LoadHistory::parse(AT_ONCE, "").unwrap().check(), [""; 0]);
         // The log may no longer contain the entry of a repeated submit, and a leader may answer from entries of earlier
         // terms.
         assert_eq!(errors_after(AT_ONCE, "submit 12 22 3 6 c", "submit 12 22 0 6 c"), 0);
         assert_eq!(errors_after(AT_ONCE, "query 13 23 3 6 a", "query 13 23 9 6 a"), 0);
-        assert_eq!(History::parse(PAID, "").unwrap().check(), [""; 0]);
-        assert_eq!(History::parse(PAID, "").unwrap().interrupted_payments(), (1, 1));
+        assert_eq!(LoadHistory::parse(PAID, "").unwrap().check(), [""; 0]);
+        assert_eq!(LoadHistory::parse(PAID, "").unwrap().interrupted_payments(), (1, 1));
         // A cancel that changes nothing needs no entry.
         assert_eq!(errors_after(AT_ONCE, "end a", "cancel 24 25 3 6 a 0\nend a"), 0);
     }
@@ -521,7 +520,7 @@ mod tests {
     #[test]
     fn invalid_lines_are_refused() {
         for line in ["submit 1 2 3 4 a", "harm x kill-leader m1", "harm 1 flood m1", "walk 1 2 3 4 a b", "end a 1"] {
-            assert!(History::parse(line, "").is_err(), "{line}");
+            assert!(LoadHistory::parse(line, "").is_err(), "{line}");
         }
     }
 }

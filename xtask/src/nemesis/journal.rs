@@ -65,7 +65,7 @@ impl<'a> Journal<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::history::History;
+    use super::super::history::LoadHistory;
     use super::*;
 
     const HISTORY: &str = "node n1 worker1\nnode n2 worker2\nsubmit 0 10 1 1 a 1 2\nharm 20000000 kill-worker worker1\n\
@@ -73,7 +73,7 @@ mod tests {
     const JOURNAL: &str = "19.98 a 0 1 n2\n19.99 a 1 1 n1\n25.5 a 1 2 n2\n";
 
     fn errors(history: &str, journal: &str) -> usize {
-        let (history, mut errors) = (History::parse(history, journal).unwrap(), Vec::new());
+        let (history, mut errors) = (LoadHistory::parse(history, journal).unwrap(), Vec::new());
         history.check_starts(&mut errors);
         errors.len()
     }

@@ -1,7 +1,7 @@
 //! The cluster that nemesis tests. It is created by `zg cluster init`, as for real machines. Each process has its own
 //! network address and disk.
 
-use super::process::Process;
+use super::process::NemesisProcess;
 use super::{disk, network};
 use crate::{Result, cluster, output_of, read, write};
 use serde_json::Value;
@@ -27,7 +27,7 @@ pub(super) fn dir() -> PathBuf {
 }
 
 pub(super) struct Machines {
-    processes: Vec<Process>,
+    processes: Vec<NemesisProcess>,
     /// A message for each process that ended by itself.
     unexpected_ends: Vec<String>,
     /// The directory of the programs.
@@ -52,7 +52,7 @@ impl Machines {
             if !LOAD_BALANCERS.contains(&name) {
                 disk::mount(&dir().join(name))?;
             }
-            processes.push(Process::start(name, command(name, programs)?)?);
+            processes.push(NemesisProcess::start(name, command(name, programs)?)?);
         }
         let mut machines = Machines { processes, unexpected_ends: Vec::new(), programs: programs.to_owned() };
         machines.wait_until_complete()?;
@@ -107,7 +107,7 @@ impl Machines {
 
     /// Names the processes that are not up, and the properties that no node has.
     fn missing(&self, nodes: &[Value]) -> String {
-        let is_up = |process: &&Process| {
+        let is_up = |process: &&NemesisProcess| {
             let node = nodes.iter().find(|node| node["name"] == process.name && node["state"] == "up");
             // Until a restarted process has registered again, the node list shows its old pid.
             node.is_some_and(|node| node["pid"] == process.pid())

@@ -1,7 +1,7 @@
 //! A plot of throughput over time with all faults, as SVG.
 
 use super::fault::Kind;
-use super::history::History;
+use super::history::LoadHistory;
 use std::fmt::Write;
 
 const WIDTH: f64 = 1200.0;
@@ -14,7 +14,7 @@ const BOTTOM: f64 = 75.0;
 /// The curve has one value for each interval of this length.
 const BIN_US: u64 = 250_000;
 
-pub(super) fn plot(history: &History) -> String {
+pub(super) fn plot(history: &LoadHistory) -> String {
     let (begun, ended) = history.span();
     let bins = ((ended.saturating_sub(begun)) / BIN_US + 1) as usize;
     let mut counts = vec![0_u64; bins];
@@ -97,7 +97,7 @@ mod tests {
     fn the_plot_contains_all_faults_and_intervals() {
         let text = "submit 0 10000 1 1 a 1 1\nharm 20000 kill-leader m1\nharm 30000 over\nsubmit 15000 915000 2 2 b 2 1\n\
             harm 500000 pause-leader m1\n";
-        let svg = plot(&History::parse(text, "").unwrap());
+        let svg = plot(&LoadHistory::parse(text, "").unwrap());
         assert_eq!(svg.matches("opacity").count(), 2, "{svg}");
         assert_eq!(svg.matches("fill=\"none\"").count(), 1);
         let curve = svg.lines().find(|line| line.contains("fill=\"none\"")).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 const STOP_POLLS_MAX: u32 = 500;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-pub(super) struct Process {
+pub(super) struct NemesisProcess {
     pub(super) name: &'static str,
     command: Command,
     child: Child,
@@ -16,10 +16,10 @@ pub(super) struct Process {
     is_killed: bool,
 }
 
-impl Process {
-    pub(super) fn start(name: &'static str, mut command: Command) -> Result<Process> {
+impl NemesisProcess {
+    pub(super) fn start(name: &'static str, mut command: Command) -> Result<NemesisProcess> {
         let child = command.spawn().map_err(|error| format!("cannot start {name}: {error}"))?;
-        Ok(Process { name, command, child, is_killed: false })
+        Ok(NemesisProcess { name, command, child, is_killed: false })
     }
 
     pub(super) fn pid(&self) -> u32 {

@@ -1,14 +1,14 @@
 //! The report of a run, in Markdown: the effects of each kind of fault, and figures about the load.
 
 use super::fault::Fault;
-use super::history::{History, Stall};
+use super::history::{LoadHistory, Stall};
 use std::fmt::Write;
 
 /// Targets for the median and the longest stall after a fault. They apply only if `Fault::is_bounded`.
 const STALL_MEDIAN_MAX_US: u64 = 1_000_000;
 const STALL_MAX_US: u64 = 3_000_000;
 
-pub(super) fn report(history: &History, errors: &[String], machine: &str) -> String {
+pub(super) fn report(history: &LoadHistory, errors: &[String], machine: &str) -> String {
     let mut text = String::from(
         "| fault | times | longest submit: median, max | longest gap between chunks: median, max | limits: 1 s, 3 s |\n\
          |---|---|---|---|---|\n",
@@ -86,7 +86,7 @@ mod tests {
     fn the_report_shows_the_median_and_maximum_stall_of_each_fault() {
         let text = "submit 0 10000 1 1 a 1 1\nharm 20000 kill-leader m1\nsubmit 15000 415000 2 2 b 2 1\n\
             harm 500000 kill-leader m2\nsubmit 490000 5490000 3 3 c 3 1\n";
-        let report = report(&History::parse(text, "0.3 b 0 1 n\n").unwrap(), &[], "two cores");
+        let report = report(&LoadHistory::parse(text, "0.3 b 0 1 n\n").unwrap(), &[], "two cores");
         assert!(report.contains("| kill-leader | 2 | 4.99 s, 4.99 s | 4.99 s, 4.99 s | **missed** |"), "{report}");
         assert!(report.contains("| acknowledged jobs | 3 in 5 s: 1/s |"), "{report}");
     }

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use node::disk::free_bytes;
 use wire::NodeId;
 
-use super::GATEWAY;
-use super::plan::BULK_SOCKET;
+use super::plan::{BULK_SOCKET, GATEWAY};
 use crate::cli::failure::Failure;
 
 /// Longest path of a Unix socket: 108 bytes with the final zero.

@@ -9,11 +9,13 @@ use node::settings::file::default_port;
 use serde::Deserialize;
 use wire::{ClientKey, NodeId, Role};
 
-use super::GATEWAY;
 use crate::cli::failure::Failure;
 
 /// The socket of a storage node for bulk transfers, in its data directory.
 pub const BULK_SOCKET: &str = "bulk.ipc";
+
+/// The directory that gateways use as their cluster directory.
+pub(super) const GATEWAY: &str = "gateway";
 
 /// The name and machine of a process.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,8 +6,7 @@ use node::settings::Server;
 use node::settings::file::{MasterEntry, ProcessSettings};
 use wire::Role;
 
-use super::GATEWAY;
-use super::plan::NodePlan;
+use super::plan::{GATEWAY, NodePlan};
 
 /// The information about the rest of the cluster that goes into the settings of a process.
 pub struct Peers {

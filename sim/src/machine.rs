@@ -2,13 +2,16 @@
 
 use wire::{BootNonce, Instant, NodeId, Role, WallTime};
 
-use super::{EPOCH_WALL_US, Scheduled};
+use crate::context::{DiskPace, MachineDisk, TurnContext};
 use crate::disk::MasterDisk;
 use crate::network::Host;
-use crate::process::Journal;
+use crate::process::RunJournal;
 use crate::random::Random;
 use crate::role::Process;
-use crate::shell::{Context, Disk, DiskPace};
+use crate::schedule::Scheduled;
+
+/// Wall time at the start.
+pub(crate) const EPOCH_WALL_US: u64 = 1_800_000_000_000_000;
 
 #[derive(Debug)]
 pub struct Machine {
@@ -19,10 +22,10 @@ pub struct Machine {
     /// Number of processes started so far.
     pub boots: u32,
     /// Value of `boots` when its disk was last wiped. The process counts its boots from there.
-    pub(super) boots_forgotten: u32,
+    pub(crate) boots_forgotten: u32,
     pub boot: BootNonce,
     pub process: Option<Process>,
-    pub(super) disk: Disk,
+    pub(crate) disk: MachineDisk,
     pub disk_pace: DiskPace,
     pub is_disk_full: bool,
     /// It crashes during the next write to its log.
@@ -31,9 +34,9 @@ pub struct Machine {
     pub is_corrupted: bool,
     /// Paused, as by SIGSTOP: its events wait.
     pub is_paused: bool,
-    pub(super) waiting: Vec<Scheduled>,
+    pub(crate) waiting: Vec<Scheduled>,
     /// The next deadline of its process.
-    pub(super) deadline: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
     /// True if notes are printed.
     pub is_traced: bool,
     /// Error of its wall clock, in microseconds.
@@ -41,7 +44,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    pub(super) fn new(host: Host, role: Role, node: NodeId, name: String, disk: Disk) -> Self {
+    pub(crate) fn new(host: Host, role: Role, node: NodeId, name: String, disk: MachineDisk) -> Self {
         Self {
             host,
             role,
@@ -64,8 +67,13 @@ impl Machine {
         }
     }
 
-    pub(super) fn context<'a>(&self, now: Instant, random: &'a mut Random, journal: &'a mut Journal) -> Context<'a> {
-        Context {
+    pub(crate) fn context<'a>(
+        &self,
+        now: Instant,
+        random: &'a mut Random,
+        journal: &'a mut RunJournal,
+    ) -> TurnContext<'a> {
+        TurnContext {
             now,
             wall: WallTime((EPOCH_WALL_US + now.0).saturating_add_signed(self.wall_offset_us)),
             random,
@@ -84,22 +92,22 @@ impl Machine {
     pub fn master_disk(&self) -> Option<&MasterDisk> {
         match (&self.process, &self.disk) {
             (Some(Process::Master(shell)), _) => Some(&shell.disk),
-            (None, Disk::Master(disk)) => Some(disk),
+            (None, MachineDisk::Master(disk)) => Some(disk),
             _ => None,
         }
     }
 
     /// Flips a bit in the last log entry while the process is down.
     pub fn corrupt_log(&mut self) {
-        let Disk::Master(disk) = &mut self.disk else { panic!("{} is not a stopped master", self.name) };
+        let MachineDisk::Master(disk) = &mut self.disk else { panic!("{} is not a stopped master", self.name) };
         disk.corrupt_log();
         self.is_corrupted = true;
     }
 
     /// Deletes everything on a master's disk while the process is down, including the boot count.
     pub fn wipe(&mut self) {
-        assert!(matches!(self.disk, Disk::Master(_)), "{} is not a stopped master", self.name);
-        self.disk = Disk::Master(MasterDisk::default());
+        assert!(matches!(self.disk, MachineDisk::Master(_)), "{} is not a stopped master", self.name);
+        self.disk = MachineDisk::Master(MasterDisk::default());
         self.boots_forgotten = self.boots;
         self.is_corrupted = true;
     }
