@@ -17,7 +17,6 @@ use std::fs::{self, File};
 use std::hint::black_box;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -178,8 +177,7 @@ impl Site {
         if self.cache().exists() {
             fs::remove_dir_all(self.cache()).expect("the cache can be deleted");
         }
-        // SAFETY: `sync` takes no arguments and cannot fail.
-        unsafe { libc::sync() };
+        rustix::fs::sync();
     }
 
     /// Stores a file or a directory, and returns its id.
@@ -274,12 +272,7 @@ impl Drop for Bindfs {
 }
 
 fn is_fuse(path: &Path) -> bool {
-    let path = std::ffi::CString::new(path.as_os_str().as_bytes()).expect("a path without a zero");
-    // SAFETY: a structure of numbers, all of which may be zero.
-    let mut about: libc::statfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the path is NUL-terminated, and `about` is a valid `statfs` to write to.
-    let failed = unsafe { libc::statfs(path.as_ptr(), &mut about) } != 0;
-    !failed && about.f_type as u64 == FUSE
+    rustix::fs::statfs(path).is_ok_and(|about| about.f_type as u64 == FUSE)
 }
 
 /// Disk space of a directory, in bytes.
@@ -424,8 +417,7 @@ fn cold(dir: &Path, mounting: &mut Site, writing: &mut Site, ids: &[String; 2]) 
         let (mut tcp, mut written, mut submitted, mut opened) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for _ in 0..COLD_ROUNDS {
             if length == BIG {
-                // SAFETY: `sync` takes no arguments and cannot fail.
-                unsafe { libc::sync() };
+                rustix::fs::sync();
                 tcp.push(time(|| stream(&dir.join("big"), &streamed)));
                 fs::remove_file(&streamed).expect("the copy can be deleted");
             }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bench::BenchCluster;
 use client::{Connection, JobDraft};
+use rustix::process::{Pid, Signal, kill_process};
 use wire::Role;
 use wire::record::NodeRecord;
 
@@ -86,17 +87,16 @@ fn memory_of(pid: u32) -> f64 {
 fn slowed<T>(pids: &[u32], work: impl FnOnce() -> T) -> T {
     let signal = |signal| {
         for pid in pids {
-            // SAFETY: `kill` takes no pointers. The pid belongs to our own cluster, which is still running.
-            unsafe { libc::kill(*pid as libc::pid_t, signal) };
+            kill_process(Pid::from_raw(*pid as i32).expect("a pid"), signal).expect("the node is running");
         }
     };
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
-                signal(libc::SIGSTOP);
+                signal(Signal::STOP);
                 std::thread::sleep(Duration::from_millis(45));
-                signal(libc::SIGCONT);
+                signal(Signal::CONT);
                 std::thread::sleep(Duration::from_millis(5));
             }
         });

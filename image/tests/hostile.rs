@@ -218,8 +218,7 @@ fn a_file_that_is_not_an_image_archive_is_refused_with_the_reason() {
 
 #[test]
 fn the_owner_of_a_file_is_kept_by_number() {
-    // SAFETY: geteuid has no preconditions.
-    if unsafe { libc::geteuid() } != 0 {
+    if !rustix::process::geteuid().is_root() {
         return eprintln!("skipped: only root can change owners");
     }
     let site = Site::new();

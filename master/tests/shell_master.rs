@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use node::{Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
+use rustix::process::{Pid, Signal, kill_process};
 use wire::record::JobRecord;
 use wire::{BootNonce, FixedPart, JobId, Message, NodeId, PeerId, QUERY_ALL, Query, Reader, Role, Subject};
 
@@ -227,8 +228,7 @@ fn a_master_with_a_full_disk_keeps_running() {
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let answers = lines.find(|line| line.as_ref().is_ok_and(|line| line.contains("disk is full")));
     assert!(answers.is_some(), "the log contains the reason");
-    // SAFETY: the process is a child that was not waited for.
-    unsafe { libc::kill(child.id() as libc::pid_t, libc::SIGTERM) };
+    kill_process(Pid::from_child(&child), Signal::TERM).expect("the process exists");
     drop(lines);
     assert!(child.wait().unwrap().success());
 }
@@ -237,7 +237,6 @@ fn a_master_with_a_full_disk_keeps_running() {
 fn sigterm_stops_a_master() {
     let site = Site::new("");
     let mut master = site.start();
-    // SAFETY: the process is a child that was not waited for.
-    unsafe { libc::kill(master.child.id() as libc::pid_t, libc::SIGTERM) };
+    kill_process(Pid::from_child(&master.child), Signal::TERM).expect("the process exists");
     assert!(master.child.wait().unwrap().success());
 }

@@ -5,6 +5,8 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
 use crate::containers::{an_image, can_run_containers};
 use crate::dev::{Dev, SOON, cases, run, run_cases};
 use crate::gateway::Http;
@@ -86,9 +88,8 @@ fn large_bodies_and_silent_clients_do_not_block_other_clients(dev: &Dev) {
     }
 
     let gateway = Http::process(dev);
-    let limit = libc::rlimit { rlim_cur: FILES_MAX, rlim_max: FILES_MAX };
-    // SAFETY: `limit` is read, and nothing is written.
-    assert_eq!(unsafe { libc::prlimit(gateway, libc::RLIMIT_NOFILE, &limit, std::ptr::null_mut()) }, 0);
+    let limit = Rlimit { current: Some(FILES_MAX), maximum: Some(FILES_MAX) };
+    prlimit(Pid::from_raw(gateway), Resource::Nofile, limit).expect("the limit can be lowered");
     // A client that connected before the silent ones is still served.
     let mut first = TcpStream::connect(&http.address).expect("it listens");
     first.write_all(b"POST /api/v1/files HTTP/1.1\r\n").expect("sent");

@@ -33,8 +33,7 @@ fn on_one_cluster() {
 
 pub fn can_run_containers() -> bool {
     let is_there = |program: &str| Command::new(program).arg("--version").output().is_ok();
-    // SAFETY: geteuid has no preconditions.
-    let can = unsafe { libc::geteuid() } == 0 && is_there("crun") && Path::new(BUSYBOX).exists();
+    let can = rustix::process::geteuid().is_root() && is_there("crun") && Path::new(BUSYBOX).exists();
     if !can {
         eprintln!("skipped: containers need root, crun and {BUSYBOX}");
     }

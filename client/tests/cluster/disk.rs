@@ -3,12 +3,13 @@
 
 use std::ffi::CString;
 use std::fs;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::json;
+
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::dev::{Dev, cases, run_cases, short_folder};
 
@@ -21,16 +22,10 @@ impl SmallDisk {
     /// Returns `None` if this process may not mount file systems.
     fn mount(mebibytes: u32) -> Option<SmallDisk> {
         let folder = short_folder();
-        let target = CString::new(folder.path().as_os_str().as_bytes()).expect("no NUL");
-        let kind = c"tmpfs";
         let data = CString::new(format!("size={mebibytes}m")).expect("no NUL");
-        // SAFETY: all strings outlive the call.
-        let mounted =
-            unsafe { libc::mount(kind.as_ptr(), target.as_ptr(), kind.as_ptr(), 0, data.as_ptr().cast()) == 0 };
-        if !mounted {
-            eprintln!("skipped: cannot mount: {}", std::io::Error::last_os_error());
-        }
-        mounted.then_some(SmallDisk { folder })
+        let mounted = mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), &*data);
+        mounted.inspect_err(|error| eprintln!("skipped: cannot mount: {error}")).ok()?;
+        Some(SmallDisk { folder })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -40,9 +35,8 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let target = CString::new(self.folder.path().as_os_str().as_bytes()).expect("no NUL");
-        // SAFETY: the string outlives the call. If it fails, a directory is left in /tmp.
-        unsafe { libc::umount2(target.as_ptr(), libc::MNT_DETACH) };
+        // If this fails, a directory is left in /tmp.
+        let _ = unmount(self.folder.path(), UnmountFlags::DETACH);
     }
 }
 

@@ -61,8 +61,9 @@ impl Engine {
     fn restart(&mut self) {
         let note = self.socket.with_file_name("exec/containerd/containerd.pid");
         let pid = fs::read_to_string(&note).expect("it had one");
-        // SAFETY: kill takes no pointers. The result is ignored because the process may have ended already.
-        unsafe { libc::kill(pid.trim().parse().expect("a pid"), libc::SIGKILL) };
+        let pid = rustix::process::Pid::from_raw(pid.trim().parse().expect("a number")).expect("a pid");
+        // The process may have ended already.
+        let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         // Remove the pid file, or the new engine would mistake a zombie for a running containerd.
         fs::remove_file(note).expect("it is there");
         self.daemon = Self::daemon(self.socket.parent().expect("it is in a folder"));

@@ -18,8 +18,7 @@ fn bytes(length: usize, seed: u32) -> Vec<u8> {
 }
 
 fn may_mount() -> bool {
-    // SAFETY: geteuid has no preconditions.
-    let may = Path::new("/dev/fuse").exists() && unsafe { libc::geteuid() } == 0;
+    let may = Path::new("/dev/fuse").exists() && rustix::process::geteuid().is_root();
     if !may {
         eprintln!("skipped: this needs /dev/fuse and root");
     }

@@ -6,11 +6,13 @@ use std::process::{Child, Command, Stdio};
 
 use wire::NodeId;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::dev::{until, wait_for};
 
 pub fn signal(pid: libc::pid_t, signal: i32) {
-    // SAFETY: kill takes no pointers.
-    assert_eq!(unsafe { libc::kill(pid, signal) }, 0, "process {pid} is gone");
+    let (target, signal) = (Pid::from_raw(pid).expect("a pid"), Signal::from_named_raw(signal).expect("a signal"));
+    assert_eq!(kill_process(target, signal), Ok(()), "process {pid} is gone");
 }
 
 /// An environment variable that no other process has. Everything that a chunk starts inherits it.

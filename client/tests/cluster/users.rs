@@ -176,8 +176,7 @@ fn a_personal_worker_runs_only_the_jobs_of_its_owner(dev: &Dev) {
 }
 
 fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
-    // SAFETY: geteuid has no arguments.
-    if unsafe { libc::geteuid() } != 0 {
+    if !rustix::process::geteuid().is_root() {
         return;
     }
     let id = |who: &str| zg(dev, who, &["run", "--", "id", "-u"]).expect_success().text();

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use content::{Download, FetchError, Holder, HolderAddress};
 use node::{Certificate, PeerClass};
+use rustix::process::{Pid, Signal, kill_process};
 use wire::record::StoredFile;
 use wire::{BootNonce, ClientKey, Duration, NodeId, Role};
 
@@ -111,11 +112,8 @@ impl Site {
 
 /// The length of the written part of a staged file. The space for the rest is reserved and reads as a hole.
 fn written(path: &Path) -> u64 {
-    use std::os::fd::AsRawFd;
     let Ok(file) = std::fs::File::open(path) else { return 0 };
-    // SAFETY: the descriptor is open, and lseek has no memory arguments.
-    let hole = unsafe { libc::lseek(file.as_raw_fd(), 0, libc::SEEK_HOLE) };
-    u64::try_from(hole).unwrap_or(0)
+    rustix::fs::seek(&file, rustix::fs::SeekFrom::Hole(0)).unwrap_or(0)
 }
 
 impl Running {
@@ -127,9 +125,7 @@ impl Running {
 
     /// Sends SIGTERM, and returns the exit code.
     pub fn terminate(&mut self) -> Option<i32> {
-        // SAFETY: the process id is valid until the process is waited for.
-        let status = unsafe { libc::kill(self.child.id() as libc::pid_t, libc::SIGTERM) };
-        assert_eq!(status, 0);
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("the process exists");
         self.child.wait().expect("an exit status").code()
     }
 }
