@@ -1,4 +1,4 @@
-//! Results of tasks and their details, in the JSON format of the Stevedore API (contracts.md §6).
+//! Results of tasks and their details, in the JSON format of the Stevedore API (ledger spec §6).
 //!
 //! A result is a job, and a detail is one of its chunks. The ledger maps results to jobs; their state comes from the
 //! masters.

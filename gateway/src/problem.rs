@@ -1,5 +1,5 @@
 //! Error responses: a code for programs, a message for people, and the HTTP status that belongs to the code
-//! (contracts.md §8).
+//! (ledger spec §8).
 
 use std::borrow::Cow;
 

@@ -111,7 +111,7 @@ pub(crate) fn role_names(roles: u16) -> Value {
     ROLES.into_iter().enumerate().filter(has).map(|(_, word)| word).collect()
 }
 
-/// The canonical JSON of a reservation, which its customer signs: keys sorted, no spaces (contracts.md §5.1).
+/// The canonical JSON of a reservation, which its customer signs: keys sorted, no spaces (ledger spec §5.1).
 pub fn canonical_json(text: &str) -> Result<String> {
     crate::json::parse(text).map(|value| value.to_string())
 }

@@ -1,4 +1,4 @@
-//! Amounts of a token in its smallest unit (contracts.md §1.3).
+//! Amounts of a token in its smallest unit (ledger spec §1.3).
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! The parameters of a ledger, fixed when the cluster is created (contracts.md §1.9).
+//! The parameters of a ledger, fixed when the cluster is created (ledger spec §1.9).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Account names: up to 13 characters packed into 64 bits, as in EOSIO (contracts.md §1.3).
+//! Account names: up to 13 characters packed into 64 bits, as in EOSIO (ledger spec §1.3).
 
 use std::fmt;
 use std::str::FromStr;

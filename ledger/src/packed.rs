@@ -1,4 +1,4 @@
-//! The packed encoding of commands and replies: little-endian, no padding, lengths before texts and lists (contracts.md §1.2).
+//! The packed encoding of commands and replies: little-endian, no padding, lengths before texts and lists (ledger spec §1.2).
 
 use borsh::BorshSerialize;
 

@@ -1,4 +1,4 @@
-//! Pay for CPU time, without rounding (contracts.md §3.5).
+//! Pay for CPU time, without rounding (ledger spec §3.5).
 
 use std::fmt;
 use std::str::FromStr;

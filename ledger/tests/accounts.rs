@@ -1,4 +1,4 @@
-//! Accounts, grants and tokens: contracts.md §2.
+//! Accounts, grants and tokens: ledger spec §2.
 
 mod support;
 

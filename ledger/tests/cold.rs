@@ -1,4 +1,4 @@
-//! Moving long shards to files: contracts.md §3.6.
+//! Moving long shards to files: ledger spec §3.6.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! Signed commands, their nonces and replies: contracts.md §1.
+//! Signed commands, their nonces and replies: ledger spec §1.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! The jobs and the registry contract: contracts.md §3.
+//! The jobs and the registry contract: ledger spec §3.
 
 mod support;
 

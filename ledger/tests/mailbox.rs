@@ -1,4 +1,4 @@
-//! Letters between clients and workers: contracts.md §4.8.
+//! Letters between clients and workers: ledger spec §4.8.
 
 mod support;
 

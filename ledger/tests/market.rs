@@ -1,4 +1,4 @@
-//! The market: contracts.md §4.
+//! The market: ledger spec §4.
 
 mod support;
 

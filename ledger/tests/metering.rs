@@ -1,4 +1,4 @@
-//! Recording the CPU time of chunks in the jobs contract: contracts.md §7, K-2 and K-3.
+//! Recording the CPU time of chunks in the jobs contract: ledger spec §7, K-2 and K-3.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! Reservations: contracts.md §5.
+//! Reservations: ledger spec §5.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! Views: the answers of contracts.md §1.8, §2.3, §3.7, §4.9 and §5.6.
+//! Views: the answers of ledger spec §1.8, §2.3, §3.7, §4.9 and §5.6.
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! Accounts: registration, roles, grants to contracts, and the binding of nodes to accounts (contracts.md §2.2).
+//! Accounts: registration, roles, grants to contracts, and the binding of nodes to accounts (ledger spec §2.2).
 
 use crate::arguments::unpack;
 use crate::crypto::is_usable;

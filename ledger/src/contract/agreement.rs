@@ -1,4 +1,4 @@
-//! Agreements from their purchase to the settlement: acknowledgement, testing, payment (contracts.md §4.4 to §4.6).
+//! Agreements from their purchase to the settlement: acknowledgement, testing, payment (ledger spec §4.4 to §4.6).
 //!
 //! An agreement is a purchase of worker time. The masters run the client's job on the purchased workers, and a random
 //! sample of its chunks on testers, which are other workers drawn at random. The masters compare the outputs and report

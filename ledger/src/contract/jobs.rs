@@ -1,4 +1,4 @@
-//! The jobs contract: time contributed to each researcher, and payouts (contracts.md §3.2).
+//! The jobs contract: time contributed to each researcher, and payouts (ledger spec §3.2).
 
 use crate::arguments::unpack;
 use crate::event::emit;
@@ -43,7 +43,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Fails unless the researcher has a protocol (precondition K of contracts.md §3.2).
+    /// Fails unless the researcher has a protocol (precondition K of ledger spec §3.2).
     fn expect_researcher(&self, researcher: Name) -> Result<()> {
         self.registry.main_of(researcher).map(drop)
     }

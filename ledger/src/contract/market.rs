@@ -1,4 +1,4 @@
-//! The market: workers offer time at a price, and clients buy agreements (contracts.md §4.3 and §4.4).
+//! The market: workers offer time at a price, and clients buy agreements (ledger spec §4.3 and §4.4).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Metering: collects the CPU time of chunks, and records it in the jobs contract (contracts.md §7, K-2 and K-3).
+//! Metering: collects the CPU time of chunks, and records it in the jobs contract (ledger spec §7, K-2 and K-3).
 //!
 //! Times are recorded when a job ends and every `meter_flush_ticks`, so that a job of a million chunks is one row, not a million.
 

@@ -1,4 +1,4 @@
-//! The registry contract: research protocols, and the payments from their funds (contracts.md §3.3).
+//! The registry contract: research protocols, and the payments from their funds (ledger spec §3.3).
 
 use crate::arguments::unpack;
 use crate::event::emit;

@@ -1,4 +1,4 @@
-//! Reservations: workloads for specific nodes, signed by the customer, the signers and the farmers (contracts.md §5).
+//! Reservations: workloads for specific nodes, signed by the customer, the signers and the farmers (ledger spec §5).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Moving the archive of completed work to files and back (contracts.md §3.6).
+//! Moving the archive of completed work to files and back (ledger spec §3.6).
 
 use crate::arguments::unpack;
 use crate::event::emit;

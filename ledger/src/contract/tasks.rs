@@ -1,4 +1,4 @@
-//! Tasks and their runs: registration, import status, refresh, removal, requests to run (contracts.md §6).
+//! Tasks and their runs: registration, import status, refresh, removal, requests to run (ledger spec §6).
 //!
 //! A gateway signs the commands of its callers, and names the caller in the argument `on_behalf_of`.
 

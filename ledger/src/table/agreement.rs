@@ -1,4 +1,4 @@
-//! Agreements between a client, workers and testers (contracts.md §4.2).
+//! Agreements between a client, workers and testers (ledger spec §4.2).
 
 use borsh::{BorshDeserialize, BorshSerialize};
 

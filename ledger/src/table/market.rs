@@ -1,4 +1,4 @@
-//! The market: its rules, workers' offers, reputations, and the agreements that were bought (contracts.md §4.2).
+//! The market: its rules, workers' offers, reputations, and the agreements that were bought (ledger spec §4.2).
 
 use std::collections::BTreeMap;
 

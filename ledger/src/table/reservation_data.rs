@@ -1,4 +1,4 @@
-//! The signed JSON of a reservation: its fields, and the workloads that nodes have to provide (contracts.md §5.1).
+//! The signed JSON of a reservation: its fields, and the workloads that nodes have to provide (ledger spec §5.1).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Reservations with their signatures and results, and the farms whose nodes can be reserved (contracts.md §5.2).
+//! Reservations with their signatures and results, and the farms whose nodes can be reserved (ledger spec §5.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 

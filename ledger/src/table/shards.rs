@@ -1,4 +1,4 @@
-//! The archive of completed work: rows in 1,024 shards, each with a hash that anybody can check (contracts.md §3.6).
+//! The archive of completed work: rows in 1,024 shards, each with a hash that anybody can check (ledger spec §3.6).
 //!
 //! The rows of a long shard are moved to a file on the storage nodes, a cold segment. Their keys stay here, so that no
 //! work is recorded twice. Rows are loaded back only from a file that matches the recorded hash.

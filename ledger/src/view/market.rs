@@ -1,4 +1,4 @@
-//! Views of offers, agreements and letters (contracts.md §4.9).
+//! Views of offers, agreements and letters (ledger spec §4.9).
 
 use serde_json::{Value, json};
 

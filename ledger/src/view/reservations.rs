@@ -1,4 +1,4 @@
-//! Views of reservations, farms and their nodes (contracts.md §5.6).
+//! Views of reservations, farms and their nodes (ledger spec §5.6).
 
 use serde_json::{Value, json};
 

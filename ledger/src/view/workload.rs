@@ -1,4 +1,4 @@
-//! Workloads as nodes read them (contracts.md §5.1).
+//! Workloads as nodes read them (ledger spec §5.1).
 
 use serde_json::{Value, json};
 

@@ -1,4 +1,4 @@
-//! Encrypted letters between the client and the workers of an agreement (contracts.md §4.8).
+//! Encrypted letters between the client and the workers of an agreement (ledger spec §4.8).
 //!
 //! The text is encrypted as a libsodium sealed box, with the recipient's public key converted to X25519.
 

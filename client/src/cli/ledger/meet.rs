@@ -1,4 +1,4 @@
-//! `zg market meet`: the client and the workers of an agreement exchange their endpoints (contracts.md §4.8).
+//! `zg market meet`: the client and the workers of an agreement exchange their endpoints (ledger spec §4.8).
 //!
 //! At first they have only each other's public keys, so they exchange encrypted letters through the masters. Letters
 //! can be lost. The client repeats its requests until every worker has answered. A worker that receives no request

@@ -85,7 +85,7 @@ impl SigningAccount {
     }
 }
 
-/// The text that the signature argument covers (contracts.md §1.5).
+/// The text that the signature argument covers (ledger spec §1.5).
 fn signed_text(kind: Kind, arguments: &Map<String, Value>, reservation: &Value) -> String {
     let argument = |name: &str| arguments.get(name).map(plain).unwrap_or_default();
     let (id, json) = (plain(&reservation["id"]), plain(&reservation["json"]));
