@@ -498,8 +498,8 @@ fn a_peer_reconnects_to_a_restarted_server() {
     };
     assert_eq!(cluster.address(), address);
     assert_eq!(answered(&worker.ask(&mut cluster, vec![watch(W1, 2)])), Answered::Batch(2));
-    // The worker's old peer number means nothing to the new server.
-    assert_ne!(cluster.received[0].1.node, None);
+    // The new server has identified the worker by its key.
+    assert_eq!(cluster.received.last().expect("the second watch").1.node, Some(W1));
 }
 
 #[test]
