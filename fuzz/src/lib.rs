@@ -4,7 +4,7 @@
 //! bytes select a message and the damage to it.
 
 pub mod memory;
-#[path = "../../master/tests/support/messages.rs"]
+#[path = "../../master/tests/scenario/messages.rs"]
 pub mod messages;
 pub mod plan;
 pub mod sample;

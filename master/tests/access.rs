@@ -1,7 +1,7 @@
 //! Access control: what owners, other accounts and operators may do, and what an invitation or a revoked key allows.
 
-use crate::support::frames::*;
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::*;
 use content::SealedRange;
 use ledger::Name;
 use wire::job::{Input, JobSpec};
@@ -31,7 +31,7 @@ fn change(change: u8, key: ClientKey, account: &str) -> Vec<u8> {
 }
 
 /// Gives the account a key.
-fn add(master: &mut MasterUnderTest, account: &str, key: ClientKey) {
+fn add(master: &mut Scenario, account: &str, key: ClientKey) {
     let invitation = ClientKey([key.0[0] + 100; 32]);
     assert_eq!(
         master.receives_from(OPERATOR, change(ACCESS_INVITE, invitation, account)),
@@ -41,7 +41,7 @@ fn add(master: &mut MasterUnderTest, account: &str, key: ClientKey) {
 }
 
 /// Ann has submitted job J1, and Bob is another account.
-fn ann_and_bob() -> MasterUnderTest {
+fn ann_and_bob() -> Scenario {
     let mut master = a_master().build();
     add(&mut master, "ann", ANN);
     add(&mut master, "bob", BOB);
@@ -55,7 +55,7 @@ fn query(subject: Subject, uuid: [u8; 16], flags: u32, text: &str) -> Vec<u8> {
 }
 
 /// Sends a query with this key. Returns the number of records in the answer, or the error.
-fn asks(master: &mut MasterUnderTest, key: ClientKey, question: Vec<u8>) -> Result<u32, String> {
+fn asks(master: &mut Scenario, key: ClientKey, question: Vec<u8>) -> Result<u32, String> {
     let role = Some(Role::Client);
     let event = master::core::Event::Received { from: CLIENT_PEER, role, key, frame: &question };
     let mut sent = master.step(event);
@@ -246,7 +246,7 @@ fn an_access_token_expires_even_if_the_log_is_idle() {
 }
 
 /// Sends a storage node's query: may the holder of the key store files, and read this one?
-fn rights(master: &mut MasterUnderTest, key: ClientKey, file: FileId) -> u8 {
+fn rights(master: &mut Scenario, key: ClientKey, file: FileId) -> u8 {
     let body = [&key.0[..], &FileId::NIL.0, &file.0].concat();
     let question = Query { request: 1, subject: Subject::Readable as u16, ..Query::DEFAULT }.frame(CLIENT, &body);
     let event =
@@ -264,7 +264,7 @@ fn storage_nodes_learn_who_may_store_and_read_a_file() {
     master.receives_from(ANN, submit_with(2, J2, &input_of(&file), &[file.file]));
     let reader = ClientKey([50; 32]);
     master.receives_from(ANN, a_token(reader, "ann", Scope::Read));
-    let rights_of_all = |master: &mut MasterUnderTest| [ANN, reader, BOB].map(|key| rights(master, key, file.file));
+    let rights_of_all = |master: &mut Scenario| [ANN, reader, BOB].map(|key| rights(master, key, file.file));
     assert_eq!(rights_of_all(&mut master), [0b11, 0b10, 0b01]);
     let share = |is_shared| {
         let fixed = ShareJob { request: 4, job_uuid: J2, account: name("bob"), is_shared, ..ShareJob::DEFAULT };

@@ -1,7 +1,7 @@
 //! How logged requests change jobs. Whatever the order of requests, each chunk ends only once.
 
-use crate::support::MASTER;
-use crate::support::frames::*;
+use crate::scenario::MASTER;
+use crate::scenario::frames::*;
 use master::core::entry::{CANCEL_RUNNING_MAX, EpochGrant, stamped_cancel};
 use master::core::state::{Epoch, RequestOutcome, State};
 use proptest::prelude::*;

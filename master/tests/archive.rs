@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::frames::*;
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::*;
 use master::core::Event;
 use master::core::entry::{ArchivedSegment, EpochGrant, stamped_cancel};
 use master::core::state::{AcceptedJob, RequestOutcome, State};
@@ -174,18 +174,18 @@ fn late_requests_do_not_change_archived_chunks() {
 }
 
 /// A master with a storage node and segments of this size.
-fn a_master_with_storage(segment_chunks: u32) -> MasterUnderTest {
+fn a_master_with_storage(segment_chunks: u32) -> Scenario {
     let mut master = a_master().limits(|limits| limits.segment_chunks = segment_chunks).build();
     master.registers(STORAGE_PEER, &a_node(STORAGE, Role::Storage, 1));
     master
 }
 
-fn a_tick(master: &mut MasterUnderTest) {
+fn a_tick(master: &mut Scenario) {
     master.wait(Duration::from_millis(30));
 }
 
 /// Confirms that the oldest segment is stored.
-fn stores(master: &mut MasterUnderTest) -> Segment {
+fn stores(master: &mut Scenario) -> Segment {
     let (ticket, bytes) = master.segments.pop_front().expect("a pending upload");
     let file = a_segment_file(&bytes);
     master.step(Event::SegmentStored { ticket, file: &file });
@@ -193,12 +193,12 @@ fn stores(master: &mut MasterUnderTest) -> Segment {
     Segment::decode(&bytes).expect("a valid segment")
 }
 
-fn ends(master: &mut MasterUnderTest, job: wire::JobId, batch: u64, first: u32, count: u32) -> Vec<String> {
+fn ends(master: &mut Scenario, job: wire::JobId, batch: u64, first: u32, count: u32) -> Vec<String> {
     let run = a_run(first, &vec![a_result(); count as usize]);
     master.receives(W1_PEER, succeeded(W1, job, &[run]).number(batch).frame())
 }
 
-fn archived(master: &MasterUnderTest, job: wire::JobId) -> Vec<(u32, u32)> {
+fn archived(master: &Scenario, job: wire::JobId) -> Vec<(u32, u32)> {
     master.core.state().jobs[&job].segments.iter().map(|(range, _)| (range.first, range.count)).collect()
 }
 
@@ -285,7 +285,7 @@ fn a_segment_without_a_receipt_is_not_archived() {
 }
 
 /// A master with little memory for records.
-fn a_master_with_little_room(segment_chunks: u32, record_bytes_max: u64) -> MasterUnderTest {
+fn a_master_with_little_room(segment_chunks: u32, record_bytes_max: u64) -> Scenario {
     let limit = |limits: &mut master::Limits| {
         (limits.segment_chunks, limits.record_bytes_max) = (segment_chunks, record_bytes_max);
     };
@@ -294,7 +294,7 @@ fn a_master_with_little_room(segment_chunks: u32, record_bytes_max: u64) -> Mast
     master
 }
 
-fn memory_reports(master: &mut MasterUnderTest) -> Vec<bool> {
+fn memory_reports(master: &mut Scenario) -> Vec<bool> {
     let lines = std::mem::take(&mut master.log).into_iter();
     let reports = lines.filter(|line| line.contains("bytes of records of ended chunks"));
     reports.map(|line| line.contains("refusing results")).collect()
@@ -308,7 +308,7 @@ fn results_wait_while_the_memory_for_records_is_full() {
         master.receives(CLIENT_PEER, submit(request, job, &a_spec(3)));
     }
     let busy = "too many results are waiting to be archived";
-    let apart = |master: &mut MasterUnderTest, job, batch, chunk| {
+    let apart = |master: &mut Scenario, job, batch, chunk| {
         let result = wire::result::ChunkResult { duration_us: u64::from(chunk), ..a_result() };
         let worker = if chunk == 1 { W2 } else { W1 };
         master.receives(W1_PEER, succeeded(worker, job, &[a_run(chunk, &[result])]).number(batch).frame())
@@ -355,7 +355,7 @@ fn with_little_memory_small_jobs_and_then_parts_of_segments_are_archived() {
     }
     let varied =
         |count: u64| -> Vec<_> { (0..count).map(|n| wire::result::ChunkResult { cpu_us: n, ..a_result() }).collect() };
-    let end = |master: &mut MasterUnderTest, job, batch, first, count| {
+    let end = |master: &mut Scenario, job, batch, first, count| {
         let runs = [a_run(first, &varied(count))];
         assert_eq!(
             master.receives(W1_PEER, succeeded(W1, job, &runs).number(batch).frame()),
@@ -399,7 +399,7 @@ fn chunks_that_end_during_an_upload_are_archived_next() {
 
 /// Sends a query. Returns the records in the answer, and the key of the next page.
 fn ask<T>(
-    master: &mut MasterUnderTest,
+    master: &mut Scenario,
     subject: Subject,
     after: u64,
     limit: u32,

@@ -8,7 +8,7 @@ use wire::result::{Bundle, ChunkResult};
 use wire::{Cause, ChunkState, Hash, JobId, JobState, NodeId, Role};
 
 use crate::apply::Replica;
-use crate::support::frames::*;
+use crate::scenario::frames::*;
 
 const W3: NodeId = NodeId([0x13; 16]);
 const WORKERS: [NodeId; 3] = [W1, W2, W3];

@@ -1,6 +1,6 @@
 //! References to files, and when files are deleted.
 
-use crate::support::frames::*;
+use crate::scenario::frames::*;
 use master::core::entry::Expiry;
 use master::core::state::{RequestOutcome, State};
 use wire::job::Input;

@@ -7,7 +7,7 @@ use wire::job::{Dependency, JobSpec};
 use wire::record::ChunkCounts;
 use wire::{DependencyKind, JobId, JobState, Role, WallTime, log};
 
-use crate::support::messages::*;
+use crate::scenario::messages::*;
 
 const GRAPH: JobId = JobId([0xD0; 16]);
 

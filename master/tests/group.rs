@@ -1,8 +1,8 @@
 //! Groups of masters, and the loss of leaders, followers, messages and data.
 
-use crate::support::WALL;
-use crate::support::frames::*;
-use crate::support::group::{Group, SECONDS, job, master};
+use crate::scenario::WALL;
+use crate::scenario::frames::*;
+use crate::scenario::group::{Group, SECONDS, job, master};
 use master::core::{Event, Recovered};
 use wire::job::JobSpec;
 use wire::limit::BLOCK_SIZE;

@@ -1,7 +1,7 @@
 //! Which requests the leader accepts, which it answers without a log entry, and which workers it considers alive.
 
-use crate::support::frames::*;
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::*;
 use master::core::entry::{CANCEL_RUNNING_MAX, stamped_cancel};
 use wire::job::{Input, JobSpec};
 use wire::record::StoredFile;
@@ -140,7 +140,7 @@ fn remains_are_deleted_first_when_storage_is_full() {
         master.receives(W1_PEER, batch.frame());
         master.wait(Duration::from_secs(1));
     }
-    let left = |master: &MasterUnderTest| {
+    let left = |master: &Scenario| {
         let jobs = &master.core.state().jobs;
         [J1, J2]
             .map(|job| (!jobs[&job].remains.is_empty(), master.core.state().files.get(a_file(&job.0).file).is_some()))
@@ -278,7 +278,7 @@ fn a_cancel_is_logged_with_the_running_chunks() {
     assert!(refused[0].starts_with("1: error"), "only a leader can add running chunks: {refused:?}");
 
     assert_eq!(master.receives(CLIENT_PEER, cancel(4, J1, 0, 6)), ["1: committed #4 changed 6"]);
-    let canceled = |master: &MasterUnderTest, chunk| {
+    let canceled = |master: &Scenario, chunk| {
         let run = master.core.state().jobs[&J1].canceled.of(chunk)?;
         Some((chunk, run.worker, run.started_at.0.saturating_sub(WALL)))
     };

@@ -14,9 +14,9 @@ use wire::{
     PinFile, Query, Role, Subject, hex, log,
 };
 
-use crate::support::frames::*;
-use crate::support::group::{Group, SECONDS};
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::group::{Group, SECONDS};
+use crate::scenario::*;
 
 const OPERATOR: [u8; 32] = [9; 32];
 const STORAGE_PEER: PeerId = PeerId(9);
@@ -35,11 +35,11 @@ fn genesis() -> Genesis {
 }
 
 /// A master whose ledger has a token, but no units of it.
-fn a_master_with_money() -> MasterUnderTest {
+fn a_master_with_money() -> Scenario {
     with_money(a_master())
 }
 
-fn with_money(master: Builder) -> MasterUnderTest {
+fn with_money(master: Builder) -> Scenario {
     let mut master = master.genesis(genesis()).build();
     master.wait(Duration::from_millis(100));
     let body = [&name("zgtoken").0.to_le_bytes()[..], &name("operator").0.to_le_bytes(), &amount(1 << 40)].concat();
@@ -53,7 +53,7 @@ fn amount(units: i64) -> [u8; 16] {
     ledger::Asset { amount: units, ..one }.encode()
 }
 
-fn command(master: &MasterUnderTest, request: u64, nonce: u64, kind: Kind, body: &[u8]) -> Vec<u8> {
+fn command(master: &Scenario, request: u64, nonce: u64, kind: Kind, body: &[u8]) -> Vec<u8> {
     command_for(master.core.state().cluster(), request, nonce, kind, body)
 }
 
@@ -63,18 +63,18 @@ fn command_for(cluster: [u8; 16], request: u64, nonce: u64, kind: Kind, body: &[
 }
 
 /// A command that issues one unit.
-fn issue(master: &MasterUnderTest, request: u64, nonce: u64) -> Vec<u8> {
+fn issue(master: &Scenario, request: u64, nonce: u64) -> Vec<u8> {
     let body = [&name("zgtoken").0.to_le_bytes()[..], &name("operator").0.to_le_bytes(), &amount(1), &[0; 4]].concat();
     command(master, request, nonce, Kind::IssueToken, &body)
 }
 
 /// Sends a command of the operator, which must succeed.
-fn does(master: &mut MasterUnderTest, nonce: u64, kind: Kind, arguments: serde_json::Value) {
+fn does(master: &mut Scenario, nonce: u64, kind: Kind, arguments: serde_json::Value) {
     assert_eq!(asks(master, nonce, kind, &arguments), "done");
 }
 
 /// Sends a command of the operator and returns the reply.
-fn asks(master: &mut MasterUnderTest, nonce: u64, kind: Kind, arguments: &serde_json::Value) -> String {
+fn asks(master: &mut Scenario, nonce: u64, kind: Kind, arguments: &serde_json::Value) -> String {
     let replies = master.receives(CLIENT_PEER, command(master, nonce, nonce, kind, &packed(kind, arguments)));
     let [replies] = &replies[..] else { panic!("expected one reply: {replies:?}") };
     replies.strip_prefix(&format!("1: reply #{nonce} ")).unwrap_or_else(|| panic!("{replies}")).into()
@@ -103,7 +103,7 @@ fn question(path: &str) -> Vec<u8> {
     query(7, Subject::Ledger).frame(CLIENT, path.as_bytes())
 }
 
-fn money(master: &MasterUnderTest) -> i64 {
+fn money(master: &Scenario) -> i64 {
     let ledger = master.core.state().ledger.as_ref().expect("the ledger exists");
     ledger.balances(name("operator")).map(|(_, of)| of.amount).sum()
 }
@@ -118,7 +118,7 @@ fn a_ledger_is_created_once_and_adds_a_block_per_second() {
 
     let mut master = a_master().genesis(genesis()).build();
     master.wait(Duration::from_millis(10_500));
-    let height = |master: &MasterUnderTest| master.core.state().ledger.as_ref().expect("the ledger exists").height();
+    let height = |master: &Scenario| master.core.state().ledger.as_ref().expect("the ledger exists").height();
     assert!((9..=10).contains(&height(&master)), "{}", height(&master));
     let (cluster, number) = (master.core.state().cluster(), master.core.state().ledger.as_ref().unwrap().number());
     let mut master = master.crash_and_restart();
@@ -270,7 +270,7 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
 
     let spec = paid(3, 3_600_000);
     master.receives(CLIENT_PEER, submit(7, J1, &spec));
-    let total = |master: &MasterUnderTest| {
+    let total = |master: &Scenario| {
         let ledger = master.core.state().ledger.as_ref().expect("the ledger exists");
         ledger
             .contribution(ledger::ContributorRole::Worker, name("operator"), name("operator"))
@@ -316,7 +316,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
     let mut master = a_master_with_money();
     (2..).zip(research()).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
     does(&mut master, 6, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
-    let running_max = |master: &MasterUnderTest, job| {
+    let running_max = |master: &Scenario, job| {
         let control = master.core.state().jobs[&job].dispatch_control();
         if control.is_held { None } else { Some(control.running_max) }
     };
@@ -357,7 +357,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
 fn a_job_that_may_run_keeps_its_share_of_the_fund() {
     let mut master = a_master_with_money();
     (2..).zip(research()).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
-    let covered = |master: &MasterUnderTest| [J1, J2].map(|job| master.core.state().jobs[&job].covered_count());
+    let covered = |master: &Scenario| [J1, J2].map(|job| master.core.state().jobs[&job].covered_count());
     master.receives(CLIENT_PEER, submit(7, J1, &wire::job::JobSpec { is_held: true, ..paid(4, 10) }));
     master.receives(CLIENT_PEER, submit(8, J2, &paid(8, 10)));
     assert_eq!(covered(&master), [0, 5], "a held job needs nothing");
@@ -373,7 +373,7 @@ fn work(time: u64) -> serde_json::Value {
 }
 
 /// A master with a storage node and a limit of two rows per shard. One shard has three rows. The next nonce is 9.
-fn a_master_with_a_long_shard() -> MasterUnderTest {
+fn a_master_with_a_long_shard() -> Scenario {
     let mut master = with_money(a_master().limits(|limits| limits.shard_rows_max = 2));
     master.registers(STORAGE_PEER, &a_node(STORAGE, Role::Storage, 1));
     let rows = TIMES[..3].iter().map(|time| (Kind::NewJob, work(*time)));
@@ -382,12 +382,12 @@ fn a_master_with_a_long_shard() -> MasterUnderTest {
     master
 }
 
-fn ledger_of(master: &MasterUnderTest) -> &Ledger {
+fn ledger_of(master: &Scenario) -> &Ledger {
     master.core.state().ledger.as_ref().expect("the ledger exists")
 }
 
 /// Completes the oldest pending upload. Returns the file and its bytes.
-fn stores(master: &mut MasterUnderTest) -> (wire::record::StoredFile, Vec<u8>) {
+fn stores(master: &mut Scenario) -> (wire::record::StoredFile, Vec<u8>) {
     let (ticket, bytes) = master.segments.pop_front().expect("a pending upload");
     let file = a_file(&bytes);
     master.step(Event::SegmentStored { ticket, file: &file });
@@ -590,7 +590,7 @@ fn an_oversized_answer_is_reported_to_the_client_as_an_error() {
 }
 
 /// Offers W1 for reservations, as the operator. Returns its node id in the ledger.
-fn offer_node(master: &mut MasterUnderTest) -> String {
+fn offer_node(master: &mut Scenario) -> String {
     let node = NodeRecord { cpus_milli: 4_000, memory: 1 << 30, ..a_node(W1, Role::Worker, 1) };
     master.registers(W1_PEER, &node);
     does(master, 4, Kind::RegisterFarm, json!({"name":"north"}));
@@ -606,7 +606,7 @@ fn offer_node(master: &mut MasterUnderTest) -> String {
 }
 
 /// The operator reserves a container on its own node W1. Also returns the signature that ends the reservation.
-fn a_master_with_a_reservation() -> (MasterUnderTest, String) {
+fn a_master_with_a_reservation() -> (Scenario, String) {
     let mut master = a_master_with_money();
     let image = a_file(b"an image");
     master.receives(CLIENT_PEER, record_file(2, &image));
@@ -646,7 +646,7 @@ fn a_reserved_container_is_a_job_of_its_node_until_the_reservation_ends() {
     assert_eq!((service.settings.port, service.settings.cpus_milli), (31_000, 2_000));
     assert!(service.placement.as_ref().is_some_and(|placement| placement.nodes.iter().eq([&W1])));
     let job = service.job;
-    let shown = |master: &MasterUnderTest| {
+    let shown = |master: &Scenario| {
         let reservation = ledger_of(master).view("reservations/1").expect("it exists").body;
         let results = reservation["results"].as_array().expect("a list");
         let state =

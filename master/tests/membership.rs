@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::frames::*;
-use crate::support::group::{Group, SECONDS, job, master};
+use crate::scenario::frames::*;
+use crate::scenario::group::{Group, SECONDS, job, master};
 use master::core::state::Membership;
 use master::core::{Core, Event, Recovered};
 use proptest::prelude::*;
@@ -216,7 +216,7 @@ fn masters_change_one_at_a_time() {
     group.step(
         leader,
         Event::Received {
-            from: crate::support::CLIENT_PEER,
+            from: crate::scenario::CLIENT_PEER,
             role: None,
             key: ClientKey::default(),
             frame: &change(1, 3, ADD),
@@ -225,7 +225,7 @@ fn masters_change_one_at_a_time() {
     group.step(
         leader,
         Event::Received {
-            from: crate::support::W1_PEER,
+            from: crate::scenario::W1_PEER,
             role: None,
             key: ClientKey::default(),
             frame: &change(1, 4, ADD),

@@ -1,7 +1,7 @@
 //! Reading the output of running chunks through the leader.
 
-use crate::support::frames::*;
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::*;
 use wire::{Duration, FixedPart, JobId, OutputRead, PeerId, ReadOutput, Role};
 
 fn read(request: u64, job: JobId, chunk: u32, offset: u64) -> Vec<u8> {
@@ -16,7 +16,7 @@ fn wrote(request: u64, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Chunks 0 and 1 run on W1, which is connected, and chunk 2 runs on W2, which is not.
-fn a_busy_master() -> MasterUnderTest {
+fn a_busy_master() -> Scenario {
     let mut master = a_master().build();
     master.makes_primary(1);
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));

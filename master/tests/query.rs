@@ -1,7 +1,7 @@
 //! Answers to queries.
 
-use crate::support::frames::*;
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::*;
 use wire::job::{Input, JobSpec};
 use wire::record::{
     ChunkCounts, ChunkRecord, FileRecord, InputCounts, JobRecord, NodeInputs, NodeRecord, StatusRecord, StoredFile,
@@ -13,7 +13,7 @@ use wire::{
 
 /// Sends a query. Returns the records in the answer, and the key of the next page.
 fn ask<T>(
-    master: &mut MasterUnderTest,
+    master: &mut Scenario,
     query: Query,
     text: &str,
     decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
@@ -35,7 +35,7 @@ fn ask<T>(
     }
 }
 
-fn job_by(master: &mut MasterUnderTest, text: &str) -> Result<JobRecord, (ErrorCode, String)> {
+fn job_by(master: &mut Scenario, text: &str) -> Result<JobRecord, (ErrorCode, String)> {
     ask(master, query(1, Subject::Job), text, JobRecord::decode).map(|(mut records, _)| records.remove(0))
 }
 
@@ -78,8 +78,7 @@ fn running_chunks_are_counted() {
 #[test]
 fn input_statistics_come_from_the_last_heartbeat_or_result() {
     let mut master = a_master().build();
-    let inputs =
-        |master: &mut MasterUnderTest| ask(master, query(1, Subject::Inputs), "", NodeInputs::decode).unwrap().0;
+    let inputs = |master: &mut Scenario| ask(master, query(1, Subject::Inputs), "", NodeInputs::decode).unwrap().0;
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     assert_eq!(inputs(&mut master), []);
     for bytes_fetched in [7, 9] {
@@ -129,7 +128,7 @@ fn chunk_records_contain_start_and_cancel_times() {
     master.receives(W1_PEER, heartbeat_running(W1, boot(1), &[an_item(J1, 1, 1, 1)], &ages));
     master.runs_all(&[(J1, 1, 1, W1), (J1, 2, 1, W2)]);
     let (started_at, nobody) = (WALL + master.now.0 - 300_000, wire::NodeId::NIL);
-    let answers = |master: &mut MasterUnderTest| {
+    let answers = |master: &mut Scenario| {
         let (chunks, _) = ask(master, query(1, Subject::Chunks), "last", ChunkRecord::decode).unwrap();
         assert!(chunks.iter().all(|chunk| chunk.attempt == 1 && chunk.result.is_none()));
         chunks.iter().map(|c| (c.state, c.node, c.started_at.0, c.finished_at.0)).collect::<Vec<_>>()
@@ -162,7 +161,7 @@ fn running_chunks_of_a_worker_are_listed() {
     let early = Query { uuid: W1.0, ..query(1, Subject::Running) };
     assert_eq!(ask(&mut master, early, "", |_| Ok(())).unwrap_err().0, ErrorCode::NotReady);
     master.receives(BALANCER_PEER, balancer_heartbeat(boot(1), epoch, &[]));
-    let answers = |master: &mut MasterUnderTest, node: wire::NodeId| {
+    let answers = |master: &mut Scenario, node: wire::NodeId| {
         let on_node = Query { uuid: node.0, ..query(1, Subject::Running) };
         let decode = |from: &mut Reader<'_>| Ok((*from.plain::<JobId>()?, ChunkRecord::decode(from)?));
         let (chunks, _) = ask(master, on_node, "", decode).unwrap();
@@ -198,7 +197,7 @@ fn inputs_are_listed_after_the_job_has_ended() {
     let spec = JobSpec { inputs: inputs.clone(), ..a_spec(1) };
     master.receives(CLIENT_PEER, submit_with(200, J1, &spec, &ids));
     let expected: Vec<_> = ids.into_iter().zip(inputs).collect();
-    let answers = |master: &mut MasterUnderTest, after, limit| {
+    let answers = |master: &mut Scenario, after, limit| {
         let page = Query { after, limit, ..query(1, Subject::JobInputs) };
         ask(master, page, "last", |from| Ok((*from.plain()?, Input::decode(from)?))).unwrap()
     };
@@ -270,7 +269,7 @@ fn nodes_without_heartbeats_are_lost() {
     let mut master = a_master().build();
     master.makes_primary(1);
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
-    let nodes = |master: &mut MasterUnderTest| {
+    let nodes = |master: &mut Scenario| {
         let (nodes, _) = ask(master, query(1, Subject::Nodes), "", NodeRecord::decode).unwrap();
         nodes.iter().map(|n| (n.name.clone(), n.state, n.is_leader, n.is_primary)).collect::<Vec<_>>()
     };

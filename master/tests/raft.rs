@@ -1,7 +1,7 @@
 //! Durability of a single master: acknowledgements wait for the disk, and restarts restore everything.
 
-use crate::support::frames::*;
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::*;
 use master::core::{Event, RecoverError, Recovered};
 use wire::{Duration, JobId, Role};
 

@@ -1,7 +1,7 @@
 //! Remains are outputs of a chunk other than its accepted result, such as those of a canceled run. They are kept, but
 //! never change the chunk's state.
 
-use crate::support::frames::*;
+use crate::scenario::frames::*;
 use master::core::entry::{ArchivedSegment, EpochGrant, Expiry};
 use master::core::state::{RequestOutcome, State};
 use wire::job::JobSpec;

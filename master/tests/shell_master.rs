@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use wire::record::JobRecord;
 use wire::{BootNonce, FixedPart, JobId, Message, NodeId, PeerId, QUERY_ALL, Query, Reader, Role, Subject};
 
-use crate::support::frames::*;
+use crate::scenario::frames::*;
 
 /// Longer than any step takes on a busy machine. Reached only if a test fails.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -101,7 +101,7 @@ impl Running {
 
     fn next_text(&mut self) -> String {
         let frame = self.next();
-        crate::support::describe(PeerId(0), &frame)
+        crate::scenario::describe(PeerId(0), &frame)
     }
 
     /// All jobs of the master.
@@ -110,7 +110,7 @@ impl Running {
         self.send(all.frame(CLIENT, b""));
         let frame = self.next();
         let Ok(Message::Answer(fixed, body)) = Message::decode(&frame) else {
-            panic!("{}", crate::support::describe(PeerId(0), &frame))
+            panic!("{}", crate::scenario::describe(PeerId(0), &frame))
         };
         let mut from = Reader::new(body);
         (0..fixed.num_records).map(|_| JobRecord::decode(&mut from).unwrap()).collect()
@@ -129,7 +129,7 @@ impl Drop for Running {
     }
 }
 
-const MASTER: NodeId = crate::support::MASTER;
+const MASTER: NodeId = crate::scenario::MASTER;
 
 fn job(n: u32) -> JobId {
     let mut id = [7; 16];

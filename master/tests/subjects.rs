@@ -14,7 +14,7 @@ mod output;
 mod query;
 mod raft;
 mod remains;
+mod scenario;
 mod shell_master;
 mod succession;
-mod support;
 mod watch;

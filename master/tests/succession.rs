@@ -1,7 +1,7 @@
 //! When the leader grants the next epoch, and to which load balancer.
 
-use crate::support::frames::*;
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::*;
 use wire::{BootNonce, Duration, FixedPart, LoadBalancerHeartbeat, NodeId, Role};
 
 const AUXILIARY: NodeId = NodeId([0xB2; 16]);
@@ -13,7 +13,7 @@ fn beat(node: NodeId, boot: BootNonce, workers_seen: u32) -> Vec<u8> {
 }
 
 /// A master with a primary load balancer and another one.
-fn a_master_with_two() -> MasterUnderTest {
+fn a_master_with_two() -> Scenario {
     let mut master = a_master().build();
     assert_eq!(master.makes_primary(1), 1);
     master.registers(W2_PEER, &a_node(AUXILIARY, Role::LoadBalancer, 1));
@@ -23,7 +23,7 @@ fn a_master_with_two() -> MasterUnderTest {
 /// Sends heartbeats from both load balancers for `duration`. `primary` and `auxiliary` are the numbers of workers that
 /// they report; `None` sends no heartbeats. Returns each new primary and when it took over.
 fn speak(
-    master: &mut MasterUnderTest,
+    master: &mut Scenario,
     primary: Option<u32>,
     auxiliary: Option<u32>,
     duration: Duration,
@@ -76,7 +76,7 @@ fn a_silent_primary_is_replaced_within_a_second() {
 }
 
 /// Sends heartbeats until the primary is replaced. Returns the time that this took.
-fn after_replacement(master: &mut MasterUnderTest, primary: Option<u32>, auxiliary: Option<u32>) -> Duration {
+fn after_replacement(master: &mut Scenario, primary: Option<u32>, auxiliary: Option<u32>) -> Duration {
     let began_at = master.now;
     while speak(master, primary, auxiliary, BEAT).is_empty() {
         assert!(master.now.since(began_at) < 60 * SECOND, "the primary is not replaced");

@@ -1,7 +1,7 @@
 //! Events for watchers.
 
-use crate::support::frames::*;
-use crate::support::*;
+use crate::scenario::frames::*;
+use crate::scenario::*;
 use master::core::Event;
 use wire::job::JobSpec;
 use wire::{Duration, FixedPart, JobId, Message, Role, WATCH_FRESH};

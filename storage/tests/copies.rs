@@ -12,7 +12,7 @@ use crate::scenario::*;
 /// A registered node that has received a list of these other storage nodes, each given as id and boot.
 fn with_others(others: &[(u8, u64)]) -> Scenario {
     let mut node = a_storage_node(limits(), &[M1]);
-    node.pass(Duration::ZERO);
+    node.wait(Duration::ZERO);
     list_others(&mut node, others);
     node
 }
@@ -165,7 +165,7 @@ fn an_unavailable_node_is_replaced_by_the_next_and_checked_again_later() {
     let done = copied(&mut node, 4, vec![sealed(7)]);
     assert!(done[0].contains("done 5") && done[0].matches("and on").count() == 2, "{done:?}");
     // The first node is checked again after a while, and then gets files again.
-    let asked = node.pass(Duration::from_secs(10));
+    let asked = node.wait(Duration::from_secs(10));
     let unavailable = first[0].split(' ').nth(4).expect("a name");
     assert!(asked.contains(&format!("#5 copy 0 to {unavailable}")), "{asked:?}");
     copied(&mut node, 5, vec![]);

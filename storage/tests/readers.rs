@@ -28,7 +28,7 @@ fn answer(node: &mut Scenario, request: u64, bits: &[u8]) -> Vec<String> {
 fn a_node_that_knows_ann() -> Scenario {
     let limits = storage::StorageLimits { read_bytes_max: 2 * WHOLE_FILE_SIZE_MAX, ..limits() };
     let mut node = a_storage_node(limits, &[M1]);
-    node.pass(Duration::from_millis(1));
+    node.wait(Duration::from_millis(1));
     assert_eq!(node.learns_keys(&[ANN]), ["admit 1"]);
     node
 }
@@ -38,7 +38,7 @@ fn a_file_is_read_after_the_masters_have_agreed() {
     let mut node = a_node_that_knows_ann();
     for request in [read(), FileRequest { file_uuid: file(), ..FileRequest::DEFAULT }.seed_frame(CLIENT, &[])] {
         for _ in 0..3 {
-            node.pass(Duration::from_secs(1));
+            node.wait(Duration::from_secs(1));
             let heartbeat = LeaderHeartbeat { flags: HEARTBEAT_LEADER, ..LeaderHeartbeat::DEFAULT };
             node.receives(M1, &heartbeat.frame(MASTER, b""));
         }
@@ -80,7 +80,7 @@ fn a_file_that_may_not_be_read_appears_unknown_and_must_be_uploaded_in_full() {
 #[test]
 fn without_masters_requests_of_accounts_are_refused_as_busy() {
     let mut node = a_node_that_knows_ann();
-    node.pass(Duration::from_secs(30));
+    node.wait(Duration::from_secs(30));
     let refused = node.receives_from(ANN, &read());
     assert!(refused[0].contains("busy"), "{refused:?}");
 }

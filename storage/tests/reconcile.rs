@@ -24,7 +24,7 @@ fn a_node_without_leases() -> Scenario {
 /// A node that has just registered. All its files have a lease.
 fn a_new_node() -> Scenario {
     let mut node = a_storage_node(limits(), &[M1]);
-    node.pass(Duration::ZERO);
+    node.wait(Duration::ZERO);
     welcome(&mut node);
     node
 }
@@ -40,7 +40,7 @@ fn run(node: &mut Scenario, duration: Duration) -> Vec<String> {
     for _ in 0..duration.as_secs() {
         let fixed = LeaderHeartbeat { flags: wire::HEARTBEAT_LEADER, ..LeaderHeartbeat::DEFAULT };
         node.receives(M1, &fixed.frame(MASTER, b""));
-        for action in node.pass(Duration::from_secs(1)) {
+        for action in node.wait(Duration::from_secs(1)) {
             if let Some(output) = periodic_result(&action) {
                 node.performed(ticket(&action), output);
             }
@@ -157,8 +157,8 @@ fn no_file_is_deleted_soon_after_a_start_or_a_new_registration() {
     assert_eq!(page(&mut node, &[(A, true)], &[], &[B]), [""; 0]);
     run(&mut node, LEASE);
     // The node registers again after the leader was silent.
-    node.pass(Duration::from_secs(4));
-    node.pass(Duration::from_secs(1));
+    node.wait(Duration::from_secs(4));
+    node.wait(Duration::from_secs(1));
     welcome(&mut node);
     assert_eq!(page(&mut node, &[(A, true)], &[], &[]), [""; 0]);
     run(&mut node, LEASE);
@@ -200,7 +200,7 @@ fn files_are_scrubbed_one_at_a_time_at_a_limited_rate() {
     for second in 0..100 {
         let fixed = LeaderHeartbeat { flags: wire::HEARTBEAT_LEADER, ..LeaderHeartbeat::DEFAULT };
         node.receives(M1, &fixed.frame(MASTER, b""));
-        for action in node.pass(Duration::from_secs(1)) {
+        for action in node.wait(Duration::from_secs(1)) {
             if action.ends_with("scrub") {
                 scrubs.push(second);
                 let is_right = scrubs.len() != 3;

@@ -178,13 +178,13 @@ fn empty_blocks_large_blocks_and_large_files_are_refused() {
 fn an_idle_upload_is_aborted() {
     let mut node = with_an_upload(3 * BLOCK);
     node.receives_payload(C, &block(5, 0), BLOCK);
-    node.pass(Duration::from_secs(61));
+    node.wait(Duration::from_secs(61));
     node.performed(2, DiskOutput::Written { contiguous: BLOCK });
     // An upload is not idle while a block waits for the disk.
-    assert_eq!(node.pass(Duration::from_secs(59)), [""; 0]);
+    assert_eq!(node.wait(Duration::from_secs(59)), [""; 0]);
     let mut aborted = Vec::new();
     for _ in 0..2 {
-        aborted.extend(node.pass_to_deadline());
+        aborted.extend(node.wait_for_deadline());
     }
     assert_eq!(aborted, ["#3 abort 1"]);
     assert_eq!(node.performed(3, DiskOutput::Aborted), [""; 0]);

@@ -1,9 +1,9 @@
 //! The life of a chunk on a worker: inputs, slots, time limits and outputs. Also covers seed jobs, which are sent by
 //! peers that implement only the original protocol (the "seed").
 
-mod support;
+mod scenario;
 
-use support::{LB1, MASTER, Scenario, a_worker, job};
+use scenario::{LB1, MASTER, Scenario, a_worker, job};
 use wire::job::{Input, JobBody, JobSpec, Service};
 use wire::{Duration, FileId, FixedPart, NodeId, PeerId, ReadOutput, WallTime, WorkerRequest};
 use worker::core::{Event, RunEnd};
@@ -137,7 +137,7 @@ fn a_program_is_terminated_at_its_time_limit_and_killed_after_the_grace_period()
     assert_eq!(worker.wait_quietly(MS), ["terminate 0"]);
     assert_eq!(worker.wait_quietly(1_999 * MS), [""; 0]);
     assert_eq!(worker.wait_quietly(MS), ["kill 0"]);
-    worker.leads(support::MASTER, 1);
+    worker.leads(scenario::MASTER, 1);
     assert_eq!(worker.ends(job(J1), 0, RunEnd::Signal(9)), ["collect 0 Remains"]);
     let sent = worker.tick();
     assert!(sent.contains(&"master: batch 1 j1 attempt 1: 0+1 timeout with 0 files".to_owned()), "{sent:?}");
@@ -240,7 +240,7 @@ fn an_idle_job_is_removed() {
     worker.assign(1, job(J1), 0, 1);
     assert_eq!(worker.wait_quietly(90_000 * MS), ["save j1.0 as 2"], "it has a chunk here");
     worker.ends(job(J1), 0, RunEnd::Code(0));
-    worker.leads(support::MASTER, 1);
+    worker.leads(scenario::MASTER, 1);
     worker.tick();
     worker.confirm(1, 9);
     assert_eq!(worker.wait_quietly(120_000 * MS), ["remove j1"]);
@@ -361,7 +361,7 @@ fn an_idle_job_is_removed_at_once_while_the_disk_is_almost_full() {
     worker.assign(1, job(J1), 0, 1);
     assert_eq!(worker.step(Event::DiskLow { is_low: true }), [""; 0], "it has a chunk here");
     worker.ends(job(J1), 0, RunEnd::Code(0));
-    worker.leads(support::MASTER, 1);
+    worker.leads(scenario::MASTER, 1);
     worker.tick();
     assert!(worker.confirm(1, 9).contains(&"remove j1".to_owned()));
     let waits = worker.assign(2, job(J2), 0, 1);

@@ -1,9 +1,9 @@
 //! Registration with the masters, and the connections to load balancers. Finding the leader is tested in
 //! `wire/tests/master_link.rs`.
 
-mod support;
+mod scenario;
 
-use support::{LB1, LB2, MASTER, MASTER2, a_node, a_worker, job};
+use scenario::{LB1, LB2, MASTER, MASTER2, a_node, a_worker, job};
 use wire::{Duration, FixedPart, LeaderHeartbeat, PeerId, Role};
 use worker::core::{Event, RunEnd};
 
@@ -105,7 +105,7 @@ fn heartbeats_with_running_chunks_are_sent_to_the_leader_and_both_load_balancers
 fn heartbeats_are_sent_to_all_masters_after_the_leader_has_stepped_down() {
     let mut worker = a_worker().build();
     let follower = LeaderHeartbeat { term: 3, ..LeaderHeartbeat::DEFAULT };
-    worker.receives(MASTER, follower.frame(support::ME, &[]));
+    worker.receives(MASTER, follower.frame(scenario::ME, &[]));
     let sent = worker.wait(1_000 * MS);
     assert_eq!(sent[..2], ["master: idle credit 6", "master2: idle credit 6"]);
 }

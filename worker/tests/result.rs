@@ -1,8 +1,8 @@
 //! Results are kept, sent in batches, and repeated until they are confirmed.
 
-mod support;
+mod scenario;
 
-use support::{LB1, MASTER, MASTER2, a_bundle, a_file, a_worker, job};
+use scenario::{LB1, MASTER, MASTER2, a_bundle, a_file, a_worker, job};
 use wire::record::InputCounts;
 use wire::{Duration, ErrorCode, Message, PeerId};
 use worker::core::{Event, Parcel, RunEnd};
@@ -53,7 +53,7 @@ fn unconfirmed_results_are_sent_to_a_new_leader_at_once() {
 fn without_a_leader_results_wait() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 1);
-    worker.receives(MASTER, wire::error_frame(support::ME, ErrorCode::NotLeader, None, 0, job(J1), "master2"));
+    worker.receives(MASTER, wire::error_frame(scenario::ME, ErrorCode::NotLeader, None, 0, job(J1), "master2"));
     worker.ends(job(J1), 0, RunEnd::Code(0));
     assert_eq!(worker.tick(), ["lb1: idle credit 6", "lb2: idle credit 6"]);
     worker.leads(MASTER2, 2);
@@ -211,7 +211,7 @@ fn only_a_master_confirms() {
     worker.tick();
     let confirmed = wire::ResultConfirmed { batch: 1, ..wire::ResultConfirmed::DEFAULT };
     for peer in [LB1, PeerId(99)] {
-        let answer = worker.receives(peer, wire::FixedPart::frame(&confirmed, support::ME, &[]));
+        let answer = worker.receives(peer, wire::FixedPart::frame(&confirmed, scenario::ME, &[]));
         assert!(answer[0].contains("not_allowed"), "{answer:?}");
     }
     assert_eq!(worker.worker.unconfirmed_count(), 1);

@@ -1,21 +1,21 @@
 //! The outputs of running programs are saved, so that they survive the loss of the worker.
 
-mod support;
+mod scenario;
 
-use support::{MASTER, MASTER2, a_bundle, a_file, a_worker, job};
+use scenario::{MASTER, MASTER2, a_bundle, a_file, a_worker, job};
 use wire::{Duration, ErrorCode, WallTime};
 use worker::core::{Event, LeftRun, Parcel, RunEnd};
 
 const J1: u8 = 1;
 const SECOND: Duration = Duration::from_secs(1);
 
-fn stored(worker: &mut support::Scenario, save: u64) -> Vec<String> {
+fn stored(worker: &mut scenario::Scenario, save: u64) -> Vec<String> {
     let parcels = [Parcel { run: save, bundle: Some(a_bundle(0)), is_refused: false }];
     worker.step(Event::Uploaded { file: Some(&a_file()), parcels: &parcels })
 }
 
 /// Advances the time with a leader heartbeat every second, and returns all actions except heartbeats.
-fn wait(worker: &mut support::Scenario, duration: Duration) -> Vec<String> {
+fn wait(worker: &mut scenario::Scenario, duration: Duration) -> Vec<String> {
     let mut done = Vec::new();
     for _ in 0..duration.as_micros() / SECOND.as_micros() {
         done.extend(worker.wait_quietly(SECOND));

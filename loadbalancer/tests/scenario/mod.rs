@@ -1,5 +1,4 @@
-//! Scenarios for one load balancer: the test plays the masters' log and the workers, and compares the messages that the
-//! load balancer sends.
+//! Scenarios for one load balancer: the test plays the masters' log and the workers, and compares the actions as text.
 
 use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
 use wire::event::{JobOwner, LogEvent};
@@ -52,34 +51,6 @@ pub fn job_snapshot(frame: &[u8]) -> LogEvent<'_> {
     }
 }
 
-/// An action of the load balancer, decoded.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Output {
-    Assign { to: NodeId, sequence: u64, job: JobId, range: ChunkRange, attempt: u32, has_body: bool },
-    EmptyAssign { to: NodeId, sequence: u64, time_limit_ms: u64 },
-    Retract { to: NodeId, sequence: u64, job: JobId, range: ChunkRange },
-    Kill { to: NodeId, request: u64, job: JobId, range: ChunkRange, index: u64 },
-    RequestInventory { to: NodeId, epoch: u64 },
-    Lost { worker: NodeId, boot: BootNonce, flags: u32, items: Vec<(JobId, ChunkRange, u32)> },
-    QueryStatus { request: u64 },
-    Hello { to: PeerId, boot: BootNonce, name: String },
-    Heartbeat { to: PeerId, epoch: u64, index: u64, workers_seen: u32, running: u32 },
-    Watch { after: u64, fresh: bool },
-    Refused { to: PeerId, code: u16 },
-    Connect { address: MasterAddress },
-    Disconnect { peer: PeerId },
-}
-
-/// An assignment without the job's body.
-pub fn assign(to: NodeId, sequence: u64, job: JobId, range: ChunkRange, attempt: u32) -> Output {
-    Output::Assign { to, sequence, job, range, attempt, has_body: false }
-}
-
-/// The first assignment of a job to a worker.
-pub fn assign_with_body(to: NodeId, sequence: u64, job: JobId, range: ChunkRange, attempt: u32) -> Output {
-    Output::Assign { to, sequence, job, range, attempt, has_body: true }
-}
-
 /// Builds the messages of a worker from its state, which the test changes directly.
 #[derive(Clone, Debug)]
 pub struct Worker {
@@ -126,10 +97,6 @@ impl Worker {
         }
     }
 
-    pub fn heartbeat(&self) -> Vec<u8> {
-        self.status().frame(self.node, &[])
-    }
-
     pub fn heartbeat_running(&self, items: &[ChunkItem]) -> Vec<u8> {
         let num_items = items.len() as u32;
         WorkerStatus { num_items, ..self.status() }.frame(self.node, records_bytes(items))
@@ -147,7 +114,7 @@ impl Worker {
         status.frame(self.node, &[])
     }
 
-    pub fn inventory(&self, items: &[ChunkItem]) -> Vec<u8> {
+    fn inventory(&self, items: &[ChunkItem]) -> Vec<u8> {
         let inventory = Inventory {
             boot: self.boot,
             epoch: self.epoch,
@@ -244,161 +211,124 @@ pub struct Scenario {
     watch: Option<Watch>,
     /// Request number of the last hello.
     pub hello_request: u64,
+    /// Request number of the last query.
+    query_request: u64,
+    /// Request numbers of all kills so far, including repeated ones.
+    pub kill_requests: Vec<u64>,
     /// Set to false to hold back answers to watches.
     pub answers_watches: bool,
-    sent: Vec<Output>,
+    /// Set to true to include hellos, heartbeats and watches in the returned lines.
+    pub shows_routine: bool,
     pub notes: Vec<String>,
     pub epoch: u64,
 }
 
 /// A load balancer that is primary in epoch 1 and knows no jobs.
 pub fn a_load_balancer() -> Scenario {
-    let mut scenario = a_fresh_load_balancer();
-    scenario.snapshot(&[]);
-    scenario.grant(1);
-    scenario.sent.clear();
-    scenario
+    let mut balancer = a_fresh_load_balancer();
+    balancer.snapshot(&[]);
+    balancer.grant(1);
+    balancer
 }
 
 /// A load balancer that has just started.
 pub fn a_fresh_load_balancer() -> Scenario {
+    let mut balancer = an_unstarted_load_balancer();
+    balancer.tick();
+    balancer
+}
+
+/// A load balancer before its first tick.
+pub fn an_unstarted_load_balancer() -> Scenario {
     let now = Instant(1_000_000);
-    let mut scenario = Scenario {
+    Scenario {
         core: LoadBalancer::new(config(&[MASTER]), now),
         now,
         log: Vec::new(),
         watch: None,
         hello_request: 0,
+        query_request: 0,
+        kill_requests: Vec::new(),
         answers_watches: true,
-        sent: Vec::new(),
+        shows_routine: false,
         notes: Vec::new(),
         epoch: 0,
-    };
-    scenario.tick();
-    scenario
+    }
 }
 
 impl Scenario {
-    fn step(&mut self, event: Event<'_>) {
+    /// Handles one event and returns the actions as text.
+    pub fn step(&mut self, event: Event<'_>) -> Vec<String> {
         let mut actions = Vec::new();
         self.core.step(event, self.now, &mut actions);
         self.core.check_invariants();
+        let mut lines = Vec::new();
         for action in actions {
             match action {
-                Action::Send { to, frame } => self.record(to, &frame),
-                Action::Connect { address } => self.sent.push(Output::Connect { address }),
-                Action::Disconnect { peer } => self.sent.push(Output::Disconnect { peer }),
+                Action::Send { to, frame } => {
+                    let message = Message::decode(&frame).expect("a valid message");
+                    match message {
+                        Message::NodeHello(hello, _) => self.hello_request = hello.request,
+                        Message::Query(query, _) => self.query_request = query.request,
+                        Message::Kill(kill, _) => self.kill_requests.push(kill.request),
+                        Message::Watch(watch, _) => self.watch = Some(watch),
+                        _ => {}
+                    }
+                    let is_routine =
+                        matches!(message.kind(), Kind::NodeHello | Kind::LoadBalancerHeartbeat | Kind::Watch);
+                    if self.shows_routine || !is_routine {
+                        lines.push(format!("{}: {}", who(to), message_text(message)));
+                    }
+                }
+                Action::Connect { address } => lines.push(format!("connect {}", address.endpoint)),
+                Action::Disconnect { peer } => lines.push(format!("disconnect {}", who(peer))),
                 Action::Remember { .. } => {}
                 Action::Note(note) => self.notes.push(note),
             }
         }
+        lines
     }
 
-    pub fn tick(&mut self) {
-        self.step(Event::Tick);
+    pub fn tick(&mut self) -> Vec<String> {
+        self.step(Event::Tick)
     }
 
     /// Delivers a message and ticks.
-    pub fn receives(&mut self, from: PeerId, frame: &[u8]) {
-        self.step(Event::Received { from, frame });
-        self.tick();
+    pub fn receives(&mut self, from: PeerId, frame: &[u8]) -> Vec<String> {
+        [self.step(Event::Received { from, frame }), self.tick()].concat()
     }
 
-    pub fn connecting(&mut self, peer: PeerId, address: &MasterAddress) {
-        self.step(Event::Connecting { peer, address });
+    /// Delivers a heartbeat of the worker.
+    pub fn heartbeat(&mut self, worker: &Worker) -> Vec<String> {
+        self.receives(worker.peer, &worker.status().frame(worker.node, &[]))
     }
 
-    pub fn disconnects(&mut self, peer: PeerId) {
-        self.step(Event::PeerGone { peer });
+    /// Delivers an inventory of the worker.
+    pub fn inventory(&mut self, worker: &Worker, items: &[ChunkItem]) -> Vec<String> {
+        self.receives(worker.peer, &worker.inventory(items))
     }
 
-    fn record(&mut self, to: PeerId, frame: &[u8]) {
-        let node = || w((to.0 - 100) as u8);
-        let sent = match Message::decode(frame).expect("a valid message") {
-            Message::WorkerRequest(request, body) => {
-                let (to, sequence, range) = (node(), request.sequence, r(request.first, request.count));
-                let has_body = request.flags & REQUEST_KNOWN == 0;
-                assert_eq!(has_body, !body.is_empty());
-                if range.count == 0 {
-                    Output::EmptyAssign { to, sequence, time_limit_ms: request.time_limit_ms }
-                } else {
-                    Output::Assign { to, sequence, job: request.job_uuid, range, attempt: request.attempt, has_body }
-                }
-            }
-            Message::Retract(retract, _) => Output::Retract {
-                to: node(),
-                sequence: retract.sequence,
-                job: retract.job_uuid,
-                range: r(retract.first, retract.count),
-            },
-            Message::Kill(kill, _) => Output::Kill {
-                to: node(),
-                request: kill.request,
-                job: kill.job_uuid,
-                range: r(kill.first, kill.count),
-                index: kill.index,
-            },
-            Message::InventoryRequest(request, _) => Output::RequestInventory { to: node(), epoch: request.epoch },
-            Message::Lost(lost, body) => {
-                assert_eq!(to, MASTER);
-                let items = records_of::<ChunkItem>(body, lost.num_items).expect("complete items");
-                Output::Lost {
-                    worker: lost.worker_uuid,
-                    boot: lost.worker_boot,
-                    flags: lost.flags,
-                    items: items.iter().map(|item| (item.job(), item.range(), item.attempt)).collect(),
-                }
-            }
-            Message::Query(query, _) => Output::QueryStatus { request: query.request },
-            Message::NodeHello(hello, body) => {
-                let name = Reader::new(body).string().expect("a name").to_vec();
-                self.hello_request = hello.request;
-                Output::Hello { to, boot: hello.boot, name: String::from_utf8(name).expect("UTF-8") }
-            }
-            Message::LoadBalancerHeartbeat(heartbeat, _) => Output::Heartbeat {
-                to,
-                epoch: heartbeat.epoch,
-                index: heartbeat.index,
-                workers_seen: heartbeat.workers_seen,
-                running: heartbeat.num_items,
-            },
-            Message::Watch(watch, _) => {
-                self.watch = Some(watch);
-                Output::Watch { after: watch.after, fresh: watch.flags & WATCH_FRESH != 0 }
-            }
-            Message::Error(error, _) => Output::Refused { to, code: error.code },
-            other => panic!("unexpected {:?}", other.kind()),
-        };
-        self.sent.push(sent);
+    /// Advances the time, with a tick at each deadline. All workers are silent.
+    pub fn wait(&mut self, duration: Duration) -> Vec<String> {
+        self.wait_with(duration, &[])
     }
 
-    /// Everything that was sent since the last call.
-    pub fn all_sent(&mut self) -> Vec<Output> {
-        std::mem::take(&mut self.sent)
-    }
-
-    /// Everything that was sent since the last call, except hellos, heartbeats and watches.
-    pub fn sent(&mut self) -> Vec<Output> {
-        let mut sent = self.all_sent();
-        sent.retain(|sent| !matches!(sent, Output::Hello { .. } | Output::Heartbeat { .. } | Output::Watch { .. }));
-        sent
-    }
-
-    /// Lets time pass, with a tick at every deadline and a heartbeat of the `alive` workers every second.
-    pub fn pass(&mut self, duration: Duration, alive: &[&Worker]) {
+    /// Like `wait`, but the `alive` workers send a heartbeat every second.
+    pub fn wait_with(&mut self, duration: Duration, alive: &[&Worker]) -> Vec<String> {
         let end = self.now + duration;
         let mut heartbeat_at = self.now + ms(1000);
+        let mut lines = Vec::new();
         loop {
             let next = self.core.next_deadline().unwrap_or(end).max(self.now).min(heartbeat_at).min(end);
             self.now = next;
-            self.tick();
+            lines.extend(self.tick());
             if next == heartbeat_at {
-                alive.iter().for_each(|worker| self.receives(worker.peer, &worker.heartbeat()));
+                lines.extend(alive.iter().flat_map(|worker| self.heartbeat(worker)));
                 heartbeat_at = heartbeat_at + ms(1000);
             }
-            self.answer_watch();
+            lines.extend(self.answer_watch());
             if next == end {
-                return;
+                return lines;
             }
             // A timer set to the current time is due at once, so advance the clock or the loop would never end.
             if self.core.next_deadline().is_some_and(|deadline| deadline <= self.now) {
@@ -418,108 +348,156 @@ impl Scenario {
     }
 
     /// Appends an entry to the log, and answers the watch.
-    pub fn log(&mut self, events: &[LogEvent<'_>]) {
+    pub fn log(&mut self, events: &[LogEvent<'_>]) -> Vec<String> {
         let mut body = Writer::new();
         events.iter().for_each(|event| event.encode(&mut body));
         self.log.push((events.len() as u32, body.bytes));
-        self.answer_watch();
+        self.answer_watch()
     }
 
     /// Answers the watch if there are new entries.
-    pub fn answer_watch(&mut self) {
+    pub fn answer_watch(&mut self) -> Vec<String> {
         let index = self.index();
-        let is_answered = |watch: &mut Watch| watch.flags & WATCH_FRESH == 0 && watch.after < index;
-        if !self.answers_watches {
-            return;
-        }
-        let Some(watch) = self.watch.take_if(is_answered) else { return };
+        let is_due = |watch: &mut Watch| self.answers_watches && watch.flags & WATCH_FRESH == 0 && watch.after < index;
+        let Some(watch) = self.watch.take_if(is_due) else { return Vec::new() };
         let entries = &self.log[watch.after as usize..];
         let num_events = entries.iter().map(|(count, _)| count).sum();
         let body: Vec<u8> = entries.iter().flat_map(|(_, bytes)| bytes.clone()).collect();
         let (request, after) = (watch.request, watch.after);
         let batch = WatchBatch { request, after, index, num_events, ..WatchBatch::DEFAULT };
-        self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body));
+        self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body))
     }
 
-    /// Answers the watch with a snapshot at the current index.
-    pub fn snapshot(&mut self, events: &[LogEvent<'_>]) {
-        self.welcome();
-        let watch = self.watch.take().expect("a watch");
+    /// Answers the last query with the current index.
+    pub fn answer_query(&mut self) -> Vec<String> {
+        let answer = Answer { request: self.query_request, index: self.index(), ..Answer::DEFAULT };
+        self.receives(MASTER, &answer.frame(NODE_OF_MASTER, &[]))
+    }
+
+    /// Answers the last hello, and then the watch with a snapshot at the current index.
+    pub fn snapshot(&mut self, events: &[LogEvent<'_>]) -> Vec<String> {
+        let welcome = NodeWelcome { request: self.hello_request, ..NodeWelcome::DEFAULT };
+        let welcomed = self.receives(MASTER, &welcome.frame(NODE_OF_MASTER, &[]));
+        let Watch { request, after, .. } = self.watch.take().expect("a watch");
         let mut body = Writer::new();
         events.iter().for_each(|event| event.encode(&mut body));
-        let batch = WatchBatch {
-            request: watch.request,
-            after: watch.after,
-            index: self.index(),
-            flags: BATCH_SNAPSHOT,
-            num_events: events.len() as u32,
-            ..WatchBatch::DEFAULT
-        };
-        self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body.bytes));
-    }
-
-    /// Answers the most recent hello, as the leader would.
-    fn welcome(&mut self) {
-        let welcome = NodeWelcome { request: self.hello_request, ..NodeWelcome::DEFAULT };
-        self.receives(MASTER, &welcome.frame(NODE_OF_MASTER, &[]));
+        let (index, num_events) = (self.index(), events.len() as u32);
+        let batch = WatchBatch { request, after, index, flags: BATCH_SNAPSHOT, num_events, ..WatchBatch::DEFAULT };
+        [welcomed, self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body.bytes))].concat()
     }
 
     /// Makes the load balancer primary.
-    pub fn grant(&mut self, epoch: u64) {
+    pub fn grant(&mut self, epoch: u64) -> Vec<String> {
         self.epoch = epoch;
-        self.log(&[LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch }]);
+        self.log(&[LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch }])
     }
 
     /// Makes another load balancer primary.
-    pub fn grant_other(&mut self, epoch: u64) {
-        let (load_balancer, boot) = (OTHER_LOAD_BALANCER, BootNonce(1));
-        self.log(&[LogEvent::EpochGranted { load_balancer, boot, epoch }]);
+    pub fn grant_other(&mut self, epoch: u64) -> Vec<String> {
+        self.log(&[LogEvent::EpochGranted { load_balancer: OTHER_LOAD_BALANCER, boot: BootNonce(1), epoch }])
     }
 
-    pub fn submit(&mut self, job: JobId, chunk_count: u32) {
-        self.submit_with(job, chunk_count, &JobSpec::default());
+    pub fn submit(&mut self, job: JobId, chunk_count: u32) -> Vec<String> {
+        self.submit_with(job, chunk_count, &JobSpec::default())
     }
 
-    pub fn submit_with(&mut self, job: JobId, chunk_count: u32, spec: &JobSpec) {
-        let (number, frame) = (self.index(), submit(job, chunk_count, spec));
-        self.log(&[LogEvent::JobAccepted {
-            number,
-            submitted_at: WallTime(0),
-            owner: JobOwner::default(),
-            frame: (&frame[..]).into(),
-        }]);
+    pub fn submit_with(&mut self, job: JobId, chunk_count: u32, spec: &JobSpec) -> Vec<String> {
+        let (number, owner, frame) = (self.index(), JobOwner::default(), submit(job, chunk_count, spec));
+        self.log(&[LogEvent::JobAccepted { number, submitted_at: WallTime(0), owner, frame: (&frame[..]).into() }])
     }
 
     /// Logs the end of these chunks.
-    pub fn end(&mut self, job: JobId, range: ChunkRange, state: ChunkState) {
-        self.log(&[LogEvent::ChunksEnded { job, state, ranges: vec![range] }]);
+    pub fn end(&mut self, job: JobId, range: ChunkRange, state: ChunkState) -> Vec<String> {
+        self.log(&[LogEvent::ChunksEnded { job, state, ranges: vec![range] }])
     }
 
     /// Registers and connects the worker, with an empty inventory.
-    pub fn join(&mut self, worker: &mut Worker) {
-        self.register(worker);
+    pub fn join(&mut self, worker: &mut Worker) -> Vec<String> {
+        let registered = self.register(worker);
         worker.epoch = self.epoch;
-        self.receives(worker.peer, &worker.inventory(&[]));
-        self.sent.clear();
+        [registered, self.inventory(worker, &[])].concat()
     }
 
     /// Registers and connects the worker.
-    pub fn register(&mut self, worker: &mut Worker) {
-        self.log(&[worker.registered()]);
+    pub fn register(&mut self, worker: &mut Worker) -> Vec<String> {
+        let logged = self.log(&[worker.registered()]);
         // A worker's confirmed index starts at the log index in its `node_welcome`.
         worker.confirmed_index = self.index();
-        self.receives(worker.peer, &worker.heartbeat());
+        [logged, self.heartbeat(worker)].concat()
     }
 
-    /// Reports that the worker has accepted `range`, has processed the commands up to `sequence`, and has room for
-    /// `credit` more chunks.
-    pub fn accept(&mut self, worker: &mut Worker, sequence: u64, credit: u32, job: JobId, range: ChunkRange) {
-        (worker.seen, worker.credit) = (sequence, credit);
-        self.receives(worker.peer, &worker.accepted(job, range, 1));
+    /// Reports that the worker has accepted `range`, has processed the commands up to `seen`, and has room for `credit`
+    /// more chunks.
+    pub fn accept(
+        &mut self,
+        worker: &mut Worker,
+        seen: u64,
+        credit: u32,
+        job: JobId,
+        range: ChunkRange,
+    ) -> Vec<String> {
+        (worker.seen, worker.credit) = (seen, credit);
+        self.receives(worker.peer, &worker.accepted(job, range, 1))
     }
 
     /// Ranges of the job that the load balancer has on record as held by the worker.
     pub fn held(&self, worker: &Worker, job: JobId) -> Vec<ChunkRange> {
         self.core.held_by(worker.node, job).ranges().collect()
+    }
+}
+
+fn who(peer: PeerId) -> String {
+    match peer {
+        MASTER => "master".into(),
+        PeerId(number @ 101..=109) => format!("w{}", number - 100),
+        PeerId(other) => format!("peer {other}"),
+    }
+}
+
+/// A range of chunks, such as `j1 0+4`.
+fn chunks(job: JobId, first: u32, count: u32) -> String {
+    format!("j{} {first}+{count}", job.0[0] - 0x80)
+}
+
+/// A message as text, with the fields that the tests check. `#` marks the sequence number of a command.
+fn message_text(message: Message<'_>) -> String {
+    match message {
+        Message::WorkerRequest(m, body) => {
+            assert_eq!(m.flags & REQUEST_KNOWN != 0, body.is_empty());
+            let with_body = if body.is_empty() { "" } else { " with body" };
+            let assigned = match (m.count, m.time_limit_ms) {
+                (0, 0) => "nothing".into(),
+                (0, u64::MAX) => "nothing, no time limit".into(),
+                (0, limit) => format!("nothing, time limit {limit} ms"),
+                _ => format!("{} attempt {}", chunks(m.job_uuid, m.first, m.count), m.attempt),
+            };
+            format!("assign #{} {assigned}{with_body}", m.sequence)
+        }
+        Message::Retract(m, _) => format!("retract #{} {}", m.sequence, chunks(m.job_uuid, m.first, m.count)),
+        Message::Kill(m, _) => format!("kill {} index {}", chunks(m.job_uuid, m.first, m.count), m.index),
+        Message::InventoryRequest(m, _) => format!("request inventory epoch {}", m.epoch),
+        Message::Lost(m, body) => {
+            assert_eq!(m.flags & !(LOST_NEWER_BOOT | LOST_STOPPED), 0);
+            let stopped = if m.flags & LOST_STOPPED != 0 { " stopped" } else { "" };
+            let restarted = if m.flags & LOST_NEWER_BOOT != 0 { " restarted" } else { "" };
+            let items = records_of::<ChunkItem>(body, m.num_items).expect("whole items").iter();
+            let text =
+                |it: &ChunkItem| format!(", {} attempt {}", chunks(it.job(), it.first, it.count), { it.attempt });
+            let items: String = items.map(text).collect();
+            format!("lost w{} boot {}{stopped}{restarted}{items}", m.worker_uuid.0[0] - 0x10, m.worker_boot.0)
+        }
+        Message::Query(..) => "query".into(),
+        Message::NodeHello(m, body) => {
+            let name = Reader::new(body).string().expect("a name");
+            format!("hello {} boot {}", String::from_utf8_lossy(name), m.boot.0)
+        }
+        Message::LoadBalancerHeartbeat(m, _) => {
+            format!("heartbeat epoch {} index {} workers {} running {}", m.epoch, m.index, m.workers_seen, m.num_items)
+        }
+        Message::Watch(m, _) => {
+            format!("watch after {}{}", m.after, if m.flags & WATCH_FRESH != 0 { " fresh" } else { "" })
+        }
+        Message::Error(m, _) => format!("error {}", ErrorCode::from_number(m.code).expect("a known code")),
+        other => panic!("unexpected {:?}", other.kind()),
     }
 }

@@ -160,12 +160,12 @@ impl Scenario {
         self.step(Event::Performed { ticket: DiskTicket(ticket), result })
     }
 
-    pub fn pass(&mut self, duration: Duration) -> Vec<String> {
+    pub fn wait(&mut self, duration: Duration) -> Vec<String> {
         self.now = self.now + duration;
         self.step(Event::Tick)
     }
 
-    pub fn pass_to_deadline(&mut self) -> Vec<String> {
+    pub fn wait_for_deadline(&mut self) -> Vec<String> {
         self.now = self.storage.next_deadline().expect("a deadline");
         self.step(Event::Tick)
     }

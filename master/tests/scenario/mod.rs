@@ -68,10 +68,10 @@ impl Builder {
         self
     }
 
-    pub fn build(self) -> MasterUnderTest {
+    pub fn build(self) -> Scenario {
         let now = Instant(1_000_000);
         let core = Core::new(self.config.clone(), self.disk.clone(), now).expect("the disk is undamaged");
-        let mut master = MasterUnderTest {
+        let mut master = Scenario {
             core,
             config: self.config,
             disk: self.disk,
@@ -90,7 +90,7 @@ impl Builder {
     }
 }
 
-pub struct MasterUnderTest {
+pub struct Scenario {
     pub core: Core,
     config: CoreConfig,
     /// The durable data.
@@ -112,7 +112,7 @@ pub struct MasterUnderTest {
     checked: Option<u64>,
 }
 
-impl MasterUnderTest {
+impl Scenario {
     /// Handles a message and returns the replies as text.
     pub fn receives(&mut self, from: PeerId, frame: Vec<u8>) -> Vec<String> {
         self.receives_all(&[(from, frame)])
@@ -245,7 +245,7 @@ impl MasterUnderTest {
     }
 
     /// Restarts the master from its durable data.
-    pub fn crash_and_restart(self) -> MasterUnderTest {
+    pub fn crash_and_restart(self) -> Scenario {
         let mut config = self.config;
         config.boot = wire::BootNonce(config.boot.0 + (1 << 32));
         Builder { config, disk: self.disk, waits_for_disk: self.waits_for_disk }.build()
