@@ -50,7 +50,9 @@ fn allocations(work: impl Fn()) -> u64 {
 }
 
 fn parse(frame: &[u8]) {
-    black_box(Message::decode(black_box(frame)).expect("the frame is valid"));
+    // By reference: moving the message would copy the size of the largest kind, which takes longer than parsing.
+    let message = Message::decode(black_box(frame));
+    assert!(black_box(&message).is_ok(), "the frame is valid");
 }
 
 fn build_worker_request() -> Vec<u8> {
