@@ -7,6 +7,7 @@ mod copies;
 mod files;
 mod graphs;
 mod group;
+mod interplay;
 mod leader;
 mod ledger;
 mod membership;

@@ -328,7 +328,8 @@ impl State {
                 }
                 let live = self.jobs_live.iter().filter(|job| self.jobs[job].owner == account);
                 for job in live.copied().collect::<Vec<JobId>>() {
-                    let range = self.jobs[&job].range();
+                    // Canceling a job deletes its copies.
+                    let Some(range) = self.jobs.get(&job).map(AcceptedJob::range) else { continue };
                     self.cancel(&Cancel { job, range, running: Vec::new() }, applied)?;
                 }
                 removed

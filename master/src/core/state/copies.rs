@@ -65,7 +65,9 @@ impl AcceptedJob {
     /// The `submit_job` message of a copy.
     fn frame_of_copy(&self, copy: JobId, holder: u64) -> Vec<u8> {
         let (fixed, body) = self.message();
-        let spec = JobSpec::decode(body.spec).expect("the message was decoded when the job was accepted");
+        let mut spec = JobSpec::decode(body.spec).expect("the message was decoded when the job was accepted");
+        // A job that the original no longer waits for may have been deleted.
+        spec.after.retain(|after| self.dependencies.jobs().any(|open| open == after.job));
         let name = match holder {
             1..=0xffff => format!("copy {holder} of job {}", self.number),
             account => format!("copy of job {} for {}", self.number, Name(account)),
@@ -122,6 +124,11 @@ impl State {
     fn original(&self, copy: JobId) -> Option<&AcceptedJob> {
         let original = self.jobs.get(&self.jobs[&copy].settings.copy_of)?;
         original.copies.contains(&copy).then_some(original)
+    }
+
+    /// The copy of a job that `holder` runs, as long as it is being compared.
+    fn copy_for(&self, job: JobId, holder: u64) -> Option<JobId> {
+        self.jobs[&job].copies.iter().copied().find(|copy| self.jobs[copy].settings.copy_for == holder)
     }
 
     /// The job number that the job's programs see. For a copy, this is the number of the original.
@@ -245,7 +252,7 @@ impl State {
                 self.report_control(job, applied);
             }
             for account in silent {
-                self.decide_without(job, JobId(ledger::copy_id(job.0, account.0)), applied);
+                self.decide_without(job, account, applied);
             }
         }
     }
@@ -258,7 +265,8 @@ impl State {
     /// Cancels chunks in the copy of a silent worker if more than half of the expected workers have already run them,
     /// so that these chunks can be decided. Otherwise the work of the other workers would be lost when the agreement
     /// ends.
-    fn decide_without(&mut self, job: JobId, silent: JobId, applied: &mut AppliedEntry<'_>) {
+    fn decide_without(&mut self, job: JobId, account: Name, applied: &mut AppliedEntry<'_>) {
+        let Some(silent) = self.copy_for(job, account.0) else { return };
         let copies: Vec<&AcceptedJob> = self.jobs[&job].copies.iter().map(|copy| &self.jobs[copy]).collect();
         let is_decided = |chunk: &u32| {
             let has_run = |copy: &&&AcceptedJob| {
@@ -266,11 +274,11 @@ impl State {
             };
             copies.iter().filter(has_run).count() > copies.iter().filter(|copy| copy.open.contains(*chunk)).count()
         };
-        let Some(known) = self.jobs.get(&silent) else { return };
-        let decided: ChunkSet = known.open.iter().filter(is_decided).map(ChunkRange::one).collect();
+        let decided: ChunkSet = self.jobs[&silent].open.iter().filter(is_decided).map(ChunkRange::one).collect();
         let stamp = self.stamp;
         for range in decided.ranges() {
-            let changes = self.change(silent, |copy| copy.cancel(range, &[], stamp)).expect("it was just found");
+            // A failure in an earlier range may have ended the job and deleted its copies.
+            let Ok(changes) = self.change(silent, |copy| copy.cancel(range, &[], stamp)) else { return };
             self.finish_changes(silent, changes, applied);
         }
     }
@@ -310,9 +318,13 @@ impl State {
         sample: Option<&ChunkSet>,
         applied: &mut AppliedEntry<'_>,
     ) {
-        let copy = JobId(ledger::copy_id(job.0, holder));
-        if self.jobs.contains_key(&copy) {
+        if self.copy_for(job, holder).is_some() {
             return;
+        }
+        // The first choice can be taken: anybody can predict it, and an earlier copy may have been kept.
+        let mut copy = JobId(ledger::copy_id(job.0, holder));
+        while self.jobs.contains_key(&copy) || self.graphs.contains_key(&copy) || self.forgotten.names(copy) {
+            copy = JobId(ledger::copy_id(copy.0, holder));
         }
         let original = &self.jobs[&job];
         let (owner, control, open) = (original.owner, original.control, original.open.clone());

@@ -81,6 +81,10 @@ impl State {
             let detail = format!("job {} has not ended: cancel it first", job.number);
             return Err(RequestOutcome::refused(detail));
         }
+        if job.is_hidden {
+            let detail = format!("job {} is a copy that is still being compared: wait for its original", job.number);
+            return Err(RequestOutcome::refused(detail));
+        }
         if let Some(user) =
             self.jobs_live.iter().map(|live| &self.jobs[live]).find(|live| live.settings.uses.contains(&id))
         {
@@ -127,7 +131,7 @@ impl State {
         let used: BTreeSet<JobId> =
             self.jobs_live.iter().flat_map(|job| self.jobs[job].settings.uses.clone()).collect();
         let old = self.jobs_ended.iter().take_while(|(ended_at, _)| *ended_at <= expiry.jobs_before);
-        let old = old.filter(|(_, job)| !used.contains(job));
+        let old = old.filter(|(_, job)| !used.contains(job) && !self.jobs[job].is_hidden);
         let mut files = 0;
         let is_little = |job: &JobId| {
             let is_little = files < RELEASED_AT_ONCE_MAX;

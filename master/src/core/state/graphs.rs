@@ -68,6 +68,10 @@ impl State {
         let submits = graph.submits();
         let mut earlier: BTreeMap<JobId, &Submit<'_>> = BTreeMap::new();
         for submit in &submits {
+            if submit.job == graph.graph {
+                let detail = format!("the graph and one of its jobs have the same uuid {}", submit.job);
+                return RequestOutcome::ExistsDifferent { detail };
+            }
             if self.known_job(submit.job, submit.frame).is_some() || earlier.contains_key(&submit.job) {
                 let detail = format!("job {} of the graph was submitted before", submit.job);
                 return RequestOutcome::ExistsDifferent { detail };

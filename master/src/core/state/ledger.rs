@@ -74,6 +74,7 @@ impl State {
         let number = job.number;
         let why = match job {
             _ if !job.is_live() => "has ended",
+            _ if !job.settings.copy_of.is_nil() => "is a copy of another job",
             _ if !job.control.is_held => "is not held: submit it with --hold",
             _ if !job.copies.is_empty() => "has copies already",
             _ if job.open.len() > COMPARED_MAX => "has too many chunks to be compared: submit several jobs",

@@ -75,6 +75,9 @@ impl State {
         if self.is_forgotten(id) {
             return Some((ResultState::Ok, "its program has ended".into(), String::new()));
         }
+        if self.graphs.contains_key(&id) {
+            return failed(format!("the uuid {id} belongs to a graph"));
+        }
         let Some(job) = self.jobs.get(&id) else {
             return match self.start_service(workload, applied) {
                 Ok(()) => None,
