@@ -250,9 +250,15 @@ impl Cached {
         Ok(())
     }
 
-    /// Reads the range at `offset`. The caller must have checked that its blocks are held.
+    /// Reads the range at `offset`. The caller must have checked that its blocks are held. Fails if one is absent now.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.file()?.read_exact_at(bytes, offset)
+        let file = self.file()?;
+        // Since the caller's check, a borrowed file may have been replaced by an empty one, whose holes read as zeros.
+        let end = offset.saturating_add(bytes.len() as u64).min(self.length);
+        if (offset / BLOCK..end.div_ceil(BLOCK)).any(|block| self.state(block) == BlockState::Absent) {
+            return Err(io::Error::other("the cached blocks were discarded"));
+        }
+        file.read_exact_at(bytes, offset)
     }
 
     /// The open file, for reading only.
@@ -306,7 +312,8 @@ impl Cached {
         };
         let mut bytes = vec![0; (self.length - block * BLOCK).min(BLOCK) as usize];
         // A read error, or a file that is too short, counts as a wrong block.
-        let is_right = self.read_at(&mut bytes, block * BLOCK).is_ok() && outline.holds(block, &bytes);
+        let read = self.file().and_then(|file| file.read_exact_at(&mut bytes, block * BLOCK));
+        let is_right = read.is_ok() && outline.holds(block, &bytes);
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
         if state.resets != resets || self.state(block) != BlockState::Claimed {
@@ -317,7 +324,8 @@ impl Cached {
             self.set_hash(outline, &bytes);
         } else {
             tracing::warn!(file = %self.file, block, "a cached block is wrong and is fetched again");
-            // On the first check, only an earlier process can have written the block, and no program has read it yet.
+            // The first reset is either the first look at a file from an earlier process, or a change that
+            // `detect_changes` or the observation of a sealed file has reported already.
             if state.resets > 1 {
                 self.modifications.fetch_add(1, Ordering::AcqRel);
             }

@@ -482,6 +482,7 @@ fn a_damaged_borrowed_file_is_replaced_by_a_copy_and_never_written() {
     assert!(cached.recheck(4).expect("read") && !cached.recheck(5).expect("read"));
     cached.fill(5, remote.block(5)).expect("valid");
     assert_eq!((cached.state(5), cached.state(4)), (BlockState::Held, BlockState::Absent), "the cache starts a copy");
+    cached.read_at(&mut [0; 8], 4 * MIB as u64).expect_err("a reader that saw block 4 as held gets no zeros");
     assert!(part(dir.path(), &remote).exists() && !cached.borrow().expect("found"));
     let cached = remote.complete(&store).expect("valid");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
