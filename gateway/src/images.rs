@@ -33,7 +33,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const PIN_SECONDS: u64 = 600;
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of an image's configuration in a registry.
-const CONFIG_SIZE_MAX: i64 = 8 << 20;
+const CONFIG_SIZE_MAX: usize = 8 << 20;
 /// The maximum number of files, directories and links in an image.
 const ENTRIES_MAX: u64 = 1_000_000;
 /// The maximum length of the error message that a task stores, in bytes.
@@ -70,12 +70,15 @@ impl Importer {
         });
     }
 
-    /// Imports the images of new tasks until a request fails.
+    /// Imports the images of new tasks until the tasks cannot be listed.
     fn run(&self, connection: &mut Connection) -> Result<(), Problem> {
         loop {
             for task in &connection.view_all("tasks")? {
                 if ["SUBMITTED", "IMPORTING"].iter().any(|status| task["status"] == **status) {
-                    self.import(connection, task)?;
+                    // One task must not hold up the others.
+                    if let Err(problem) = self.import(connection, task) {
+                        tracing::warn!("cannot update task {}: {}", task["task_id"], problem.message());
+                    }
                 }
             }
             thread::sleep(INTERVAL);
@@ -112,6 +115,7 @@ impl Importer {
                 let file: FileId = uuid.parse().map_err(|_| format!("'{uuid}' is not the UUID of a file"))?;
                 let record = connection.file(file)?.ok_or_else(|| format!("file {file} does not exist"))?;
                 let mut archive = NamedTempFile::new()?;
+                check_room(archive.path(), record.length)?;
                 connection.read_to(FileAddress { file, piece: None }, &mut archive)?;
                 // A file that is not an archive is treated as a program.
                 let is_program = !image::is_archive(archive.as_file())?;
@@ -146,8 +150,9 @@ impl Importer {
         if let Some(socket) = self.docker_socket.as_ref().filter(|socket| socket.exists()) {
             let failed = |error: String| format!("Docker Engine at {}: {error}", socket.display());
             if let Some(mut pieces) = image::engine::export(socket, repository).await.map_err(failed)? {
+                let mut size = 0;
                 while let Some(piece) = pieces.next().await {
-                    self.append(&mut archive, piece.map_err(failed)?.as_ref())?;
+                    self.append(&mut archive, piece.map_err(failed)?.as_ref(), &mut size)?;
                 }
                 return Ok(archive);
             }
@@ -155,15 +160,14 @@ impl Importer {
         self.pull(repository, archive).await
     }
 
-    fn append(&self, file: &mut NamedTempFile, piece: &[u8]) -> Result<(), Error> {
-        file.write_all(piece)?;
-        if file.as_file().metadata()?.len() > self.size_max {
+    /// Writes a piece of an image, and adds its length to `size`, the bytes of the image so far.
+    fn append(&self, file: &mut NamedTempFile, piece: &[u8], size: &mut u64) -> Result<(), Error> {
+        *size += piece.len() as u64;
+        if *size > self.size_max {
             return Err(format!("the image is larger than {} bytes", self.size_max).into());
         }
-        if room(file.path()) == 0 {
-            return Err("the gateway's disk is full".into());
-        }
-        Ok(())
+        check_room(file.path(), piece.len() as u64)?;
+        Ok(file.write_all(piece)?)
     }
 
     async fn pull(&self, repository: &str, mut archive: NamedTempFile) -> Result<NamedTempFile, Error> {
@@ -187,22 +191,29 @@ impl Importer {
         let failed = |error: oci_client::errors::OciDistributionError| format!("{registry}: {error}");
         let auth = RegistryAuth::Anonymous;
         client.auth(&reference, &auth, RegistryOperation::Pull).await.map_err(failed)?;
-        let (listed, _) = client.pull_image_manifest(&reference, &auth).await.map_err(failed)?;
-        if listed.config.size > CONFIG_SIZE_MAX {
-            return Err(format!("{registry}: the image's configuration has {} bytes", listed.config.size).into());
+        let (mut manifest, _) = client.pull_image_manifest(&reference, &auth).await.map_err(failed)?;
+        // Ignore the URLs in the manifest: they could point into the gateway's internal network.
+        manifest.layers.iter_mut().chain([&mut manifest.config]).for_each(|blob| blob.urls = None);
+        let mut config = Vec::new();
+        let mut pieces = client.pull_blob_stream(&reference, &manifest.config).await.map_err(failed)?;
+        while let Some(piece) = pieces.next().await {
+            config.extend_from_slice(&piece?);
+            if config.len() > CONFIG_SIZE_MAX {
+                let why = format!("{registry}: the image's configuration is larger than {CONFIG_SIZE_MAX} bytes");
+                return Err(why.into());
+            }
         }
-        let (manifest, _, config) = client.pull_manifest_and_config(&reference, &auth).await.map_err(failed)?;
-        let mut layers = Vec::new();
-        for mut layer in manifest.layers {
-            // Ignore a layer's own URLs: they could point into the gateway's internal network.
-            layer.urls = None;
+        let config = String::from_utf8(config).map_err(|_| format!("{registry}: the configuration is not UTF-8"))?;
+        let (mut layers, mut size) = (Vec::new(), 0);
+        for layer in &manifest.layers {
             let mut blob = NamedTempFile::new()?;
-            let mut pieces = client.pull_blob_stream(&reference, &layer).await.map_err(failed)?;
+            let mut pieces = client.pull_blob_stream(&reference, layer).await.map_err(failed)?;
             while let Some(piece) = pieces.next().await {
-                self.append(&mut blob, &piece?)?;
+                self.append(&mut blob, &piece?, &mut size)?;
             }
             layers.push(blob.reopen()?);
         }
+        check_room(archive.path(), size)?;
         image::pack(repository, &config, &mut layers, archive.as_file_mut())?;
         Ok(archive)
     }
@@ -211,6 +222,11 @@ impl Importer {
 /// Free disk space in bytes, excluding the space reserved for other programs.
 fn room(path: &Path) -> u64 {
     node::disk::free_bytes(path).saturating_sub(node::disk::WORKER_FREE_BYTES_MIN)
+}
+
+/// Fails if the disk of `path` has no room for this many bytes.
+fn check_room(path: &Path, bytes: u64) -> Result<(), Error> {
+    if room(path) < bytes { Err("the gateway's disk is full".into()) } else { Ok(()) }
 }
 
 /// Sets the status of a task, unless another gateway was faster, or the task was refreshed or removed meanwhile.
