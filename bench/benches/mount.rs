@@ -197,13 +197,13 @@ impl Site {
 /// A job that runs, and holds its inputs, until this is dropped.
 struct Holding {
     submit: Child,
-    /// Directory shared with the job. The job writes its input path to `said`, and runs as long as `held` exists.
+    /// Directory shared with the job. The job writes its input path to `printed`, and runs as long as `held` exists.
     talk: tempfile::TempDir,
     /// The job's input directory.
     inputs: PathBuf,
 }
 
-const HOLD: &str = "echo \"$ZG_INPUT_DIR\" > $1/new; mv $1/new $1/said; while [ -e $1/held ]; do sleep 0.2; done";
+const HOLD: &str = "echo \"$ZG_INPUT_DIR\" > $1/new; mv $1/new $1/printed; while [ -e $1/held ]; do sleep 0.2; done";
 
 impl Holding {
     /// Submits the job and waits until its program runs. Each input has the form `SOURCE:NAME`.
@@ -218,12 +218,12 @@ impl Holding {
         }
         zg.args(["--", "sh", "-c", HOLD, "sh"]).arg(talk.path());
         let mut submit = zg.spawn().expect("zg submit starts");
-        let said = talk.path().join("said");
+        let printed = talk.path().join("printed");
         wait_for("the job to start", || {
             assert!(submit.try_wait().expect("it is ours").is_none(), "the job has ended");
-            said.exists()
+            printed.exists()
         });
-        let inputs = fs::read_to_string(said).expect("it is read");
+        let inputs = fs::read_to_string(printed).expect("it is read");
         Self { submit, talk, inputs: inputs.trim_end().into() }
     }
 
@@ -524,14 +524,14 @@ fn partial(dir: &Path, mut mounting: Site, id: &str) {
     println!("\n| | result | target |\n|---|---|---|");
     let moved = ten_reads(&mut mounting, id);
     drop(mounting);
-    let said = moved.map_or("everything, before the program started".to_owned(), |moved| {
+    let printed = moved.map_or("everything, before the program started".to_owned(), |moved| {
         format!("{:.1} MiB", moved as f64 / MIB as f64)
     });
-    println!("| data fetched for ten reads of 1 MiB from a file of 1 GiB | {said} | <= 20 MiB |");
-    let said = match moved {
+    println!("| data fetched for ten reads of 1 MiB from a file of 1 GiB | {printed} | <= 20 MiB |");
+    let printed = match moved {
         Some(_) => milliseconds(first_byte(dir).median),
         // Fetching the whole sparse file would need 10 GiB of real disk space.
         None => "not measured: the whole file would be fetched".to_owned(),
     };
-    println!("| time until the first byte of a file of 10 GiB | {said} | <= 100 ms |");
+    println!("| time until the first byte of a file of 10 GiB | {printed} | <= 100 ms |");
 }

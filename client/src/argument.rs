@@ -95,7 +95,7 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "value" => "Maximum total price, e.g. '0.2 ZIG'; the rest is returned",
         "verdict" => "Result of the test",
         "worker" => "Account of the worker",
-        "workers" => "Workers whose time to buy, one for each copy of the work [default: the cheapest]",
+        "workers" => "Workers to buy time from, one per copy of the work [default: the cheapest]",
         _ => "",
     }
 }

@@ -65,7 +65,7 @@ impl FromStr for JobSelector {
         if is_number || is_prefix {
             return Ok(Self::One(text.into()));
         }
-        let examples = "5, 1,3,5-8, last, all, or at least 4 digits of a UUID";
+        let examples = "'5', '1,3,5-8', 'last', 'all', or the first 4 or more digits of a UUID";
         let wrong = || ParseError { value: text.into(), what: "a valid job", examples };
         if text.contains('%') {
             return Err(wrong());

@@ -224,21 +224,21 @@ fn a_file_unknown_to_all_holders_fails_at_once() {
 }
 
 #[test]
-fn claimed_blocks_are_verified_before_a_read_is_answered() {
+fn unverified_blocks_are_verified_before_a_read_is_answered() {
     let mut supply = a_supply().blocks(3).build();
     supply.reads(1, 1, 1);
-    let claimed = [BlockState::Absent, BlockState::Claimed, BlockState::Claimed];
-    assert_eq!(supply.opened(&claimed, true), ["check 1"]);
+    let unverified = [BlockState::Absent, BlockState::Unverified, BlockState::Unverified];
+    assert_eq!(supply.opened(&unverified, true), ["check 1"]);
     assert_eq!(supply.done("check 1", Outcome::Right), ["answer 1"]);
     assert_eq!(supply.reads(2, 2, 1), ["check 2"]);
     assert_eq!(supply.done("check 2", Outcome::Wrong), ["A: block 2"], "no holder is distrusted");
 }
 
 #[test]
-fn a_file_with_all_blocks_claimed_is_verified_and_sealed() {
+fn a_file_with_all_blocks_unverified_is_verified_and_sealed() {
     let mut supply = a_supply().blocks(2).build();
     assert_eq!(supply.wants(Fetching::Lazily), ["open"]);
-    assert_eq!(supply.opened(&[BlockState::Claimed; 2], true), ["check 0", "check 1"]);
+    assert_eq!(supply.opened(&[BlockState::Unverified; 2], true), ["check 0", "check 1"]);
     supply.done("check 1", Outcome::Right);
     assert_eq!(supply.done("check 0", Outcome::Right), ["seal"]);
     assert_eq!(supply.done("seal", Outcome::Right), ["close"]);
@@ -274,7 +274,7 @@ fn a_modified_file_is_opened_again_and_keeps_its_tickets() {
     let mut supply = a_supply().blocks(2).ready();
     supply.reads(1, 0, 1);
     assert_eq!(supply.doubts(), ["close", "open"]);
-    assert_eq!(supply.opened(&[BlockState::Claimed, BlockState::Absent], true), ["check 0"]);
+    assert_eq!(supply.opened(&[BlockState::Unverified, BlockState::Absent], true), ["check 0"]);
     assert_eq!(supply.done("check 0", Outcome::Right), ["answer 1"]);
 }
 

@@ -28,8 +28,8 @@ use crate::signer::Signer;
 
 /// Pause between two checks for new tasks.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long an image is pinned, so that it is not deleted before its task is ready. After that, the task's reference
-/// keeps it.
+/// How long an image is pinned, so that it is not deleted before its task is ready. Once the task is ready, its
+/// reference keeps the image.
 const PIN_SECONDS: u64 = 600;
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of an image's configuration in a registry.

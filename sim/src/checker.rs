@@ -1,9 +1,9 @@
 //! Checks the guarantees after every event, and panics at the first violation.
 //!
 //! The checkers have access to the logs on the masters' disks, all messages and all programs. They keep their own copy
-//! of the replicated state (`history`), and check the acknowledgements to clients (`acknowledgements`), that nothing is
-//! acknowledged before it is durable (`durable`), that each epoch has one primary (`epochs`), that no chunk runs
-//! again unnecessarily (`rerun`), that work is paid for exactly (`metering`), and the records of chunks (`records`).
+//! of the replicated state (`history`). They check acknowledgements to clients (`acknowledgements`) and chunk records
+//! (`records`). They also check that nothing is acknowledged before it is durable (`durable`), each epoch has one
+//! primary (`epochs`), no chunk runs again unnecessarily (`rerun`), and work is paid for exactly (`metering`).
 
 mod acknowledgements;
 mod durable;

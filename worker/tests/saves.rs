@@ -37,7 +37,7 @@ fn outputs_are_saved_periodically_until_the_program_ends() {
     assert_eq!(wait(&mut worker, 600 * SECOND), [""; 0]);
     assert_eq!(wait(&mut worker, 60 * SECOND), ["save j1.0 as 3"]);
     assert_eq!(worker.exits(job(J1), 0, RunEnd::Code(0)), ["release run 3", "collect 0 Everything"]);
-    assert_eq!(stored(&mut worker, 3), [""; 0], "its result follows");
+    assert_eq!(stored(&mut worker, 3), [""; 0], "the save is not reported, because the final result follows");
 }
 
 #[test]

@@ -16,9 +16,9 @@ use wire::{ArraySpec, Cause, FileId, JobId};
 
 const SUM: &str = "cksum <\"$ZG_INPUT_DIR/f\"";
 
-/// A script that writes a line to `said`, and continues when `go` exists.
-fn waits(said: &Path, go: &Path) -> String {
-    format!("echo begun >'{}'; until [ -e '{}' ]; do sleep 0.01; done", said.display(), go.display())
+/// A script that writes a line to `printed`, and continues when `go` exists.
+fn waits(printed: &Path, go: &Path) -> String {
+    format!("echo begun >'{}'; until [ -e '{}' ]; do sleep 0.01; done", printed.display(), go.display())
 }
 
 /// Assigns chunks of a job with several chunks, numbered from 0.
@@ -46,7 +46,7 @@ fn a_chunk_fails_if_its_open_input_is_changed() {
     // The program exits with 9 on wrong data, but the cause must show that the worker detected the change itself.
     let is_right = format!("[ \"$(cksum <&3)\" = '{}' ] || exit 9", right_sum.trim());
     let closed = format!("{is_right}; exec 3<&-; sleep 0.3");
-    let (said, go) = (mounted.site.path("said"), mounted.site.path("go"));
+    let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));
     let part = mounted.site.path("data/cache/partial").join(format!("{}.part", inputs[1].0));
     // Four ways to read the input: with FUSE passthrough; with passthrough, closing the file long before the program
     // ends; through the worker from a partly cached file; and through the worker from a fully cached file, where every
@@ -58,15 +58,15 @@ fn a_chunk_fails_if_its_open_input_is_changed() {
         (&inputs[2], "dd if=s iflag=nocache count=0 status=none; exec 3<s", "cksum f s >&2 <&3; true", Cause::None),
     ];
     for (input, open, read, expected) in ways {
-        let script = format!("cd \"$ZG_INPUT_DIR\"; {open}; {}; {read}", waits(&said, &go));
+        let script = format!("cd \"$ZG_INPUT_DIR\"; {open}; {}; {read}", waits(&printed, &go));
         let job = JobId::now();
         assign(&mut mounted, job, 0, 1, &inputs, &script);
-        mounted.site.until("the file is open", |_| said.exists());
+        mounted.site.until("the file is open", |_| printed.exists());
         let path = if input.1.path == b"p" { part.clone() } else { stored(&mounted, input) };
         flip(&path, 10 * MIB as u64 % input.1.file_length + 5);
         fs::write(&go, "").expect("written");
         assert_eq!(cause(&mut mounted, job, 0), expected, "{read}");
-        let _ = (fs::remove_file(&said), fs::remove_file(&go));
+        let _ = (fs::remove_file(&printed), fs::remove_file(&go));
         assert_eq!(
             mounted.run(&inputs, sum),
             (Cause::None, right.clone(), String::new()),
@@ -84,12 +84,12 @@ fn a_changed_input_is_detected_even_if_its_modification_time_is_restored() {
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let (_, right, _) = mounted.run(&inputs, SUM);
-    let (said, go) = (mounted.site.path("said"), mounted.site.path("go"));
+    let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));
     let job = JobId::now();
     let is_right = format!("[ \"$(cksum <&3)\" = '{}' ] || exit 9", right.trim());
-    let script = format!("exec 3<\"$ZG_INPUT_DIR/f\"; {}; {is_right}", waits(&said, &go));
+    let script = format!("exec 3<\"$ZG_INPUT_DIR/f\"; {}; {is_right}", waits(&printed, &go));
     assign(&mut mounted, job, 0, 1, &inputs, &script);
-    mounted.site.until("the file is open", |_| said.exists());
+    mounted.site.until("the file is open", |_| printed.exists());
     let path = stored(&mounted, &inputs[0]);
     let modified = fs::metadata(&path).and_then(|it| it.modified()).expect("it has a time");
     flip(&path, 5 * MIB as u64);
@@ -107,13 +107,13 @@ fn chunks_that_lost_their_mount_fail_and_the_next_ones_succeed() {
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
     let (_, right, _) = mounted.run(&inputs, SUM);
-    let said = mounted.site.path("said");
+    let printed = mounted.site.path("printed");
     let read = "while cat \"$ZG_INPUT_DIR/f\" >/dev/null 2>&1; do :; done";
-    let script = format!("[ $ZG_CHUNK = 2 ] && exec {SUM}; echo >>'{}'; {read}; exit $ZG_CHUNK", said.display());
+    let script = format!("[ $ZG_CHUNK = 2 ] && exec {SUM}; echo >>'{}'; {read}; exit $ZG_CHUNK", printed.display());
     let job = JobId::now();
     // There are two slots: the third chunk starts when one of the others has ended.
     assign(&mut mounted, job, 0, 3, &inputs, &script);
-    mounted.site.until("both chunks read", |_| fs::read(&said).is_ok_and(|said| said.len() == 2));
+    mounted.site.until("both chunks read", |_| fs::read(&printed).is_ok_and(|printed| printed.len() == 2));
     signal(running.child.id(), Signal::STOP);
     wait_until("the mount is gone", Duration::from_secs(15), || mounted.listed().is_empty());
     std::thread::sleep(Duration::from_secs(1));
@@ -131,7 +131,7 @@ fn chunks_that_lost_their_mount_fail_and_the_next_ones_succeed() {
 fn a_failed_read_fails_only_the_chunk_that_read() {
     let Some(mut mounted) = Mounted::new() else { return };
     let mut running = mounted.site.start_in_cluster();
-    let (said, go) = (mounted.site.path("said"), mounted.site.path("go"));
+    let (printed, go) = (mounted.site.path("printed"), mounted.site.path("go"));
     // Too large to be fetched before it is read.
     let inputs = [mounted.input(&bytes(9 * MIB), b"f"), mounted.input(b"text", b"g")];
     let [reader, idle, later] = [
@@ -142,12 +142,12 @@ fn a_failed_read_fails_only_the_chunk_that_read() {
     let script = format!(
         "[ $ZG_CHUNK = 2 ] && {later}; echo >>'{}'; until [ -e '{}' ]; do sleep 0.01; done
          [ $ZG_CHUNK = 0 ] && {{ {reader}; }}; {idle}",
-        said.display(),
+        printed.display(),
         go.display()
     );
     let job = JobId::now();
     assign(&mut mounted, job, 0, 2, &inputs, &script);
-    mounted.site.until("both run", |_| fs::read(&said).is_ok_and(|said| said.len() == 2));
+    mounted.site.until("both run", |_| fs::read(&printed).is_ok_and(|printed| printed.len() == 2));
     mounted.site.store.evict(inputs[0].0).expect("it exists");
     fs::write(&go, "").expect("written");
     assert_eq!(cause(&mut mounted, job, 0), Cause::InputMissing);

@@ -46,11 +46,11 @@ fn a_chunk_beyond_its_memory_limit_fails_and_reports_its_usage() {
     let mut running = site.start_in_cluster();
     let (result, streams) = site.shell(&format!("echo begun >&2; {TAKE_200_MB}; exit 0"), with_memory(64 * MIB));
     assert_eq!((result.cause, result.exit_code, result.signal), (Cause::Oom, None, Some(9)));
-    let said = streams.stderr().lines().collect::<Vec<_>>();
-    let last = said[said.len() - 1];
-    assert_eq!(said[0], "begun");
-    assert!(last.starts_with("zg: killed: out of memory: 6"), "{said:?}");
-    assert!(last.ends_with(" bytes used (limit: 67108864 bytes)"), "{said:?}");
+    let output = streams.stderr().lines().collect::<Vec<_>>();
+    let last = output[output.len() - 1];
+    assert_eq!(output[0], "begun");
+    assert!(last.starts_with("zg: killed: out of memory: 6"), "{output:?}");
+    assert!(last.ends_with(" bytes used (limit: 67108864 bytes)"), "{output:?}");
 
     let (result, streams) = site.shell(TAKE_200_MB, with_memory(512 * MIB));
     assert_eq!((result.cause, streams.stdout()), (Cause::None, "200000000\n"));

@@ -114,10 +114,10 @@ trait OutputOf {
 
 impl OutputOf for Child {
     fn wait_with_output_of(&mut self) -> Vec<u8> {
-        let mut said = Vec::new();
-        std::io::Read::read_to_end(self.stdout.as_mut().expect("piped"), &mut said).expect("it prints a line");
+        let mut outcome = Vec::new();
+        std::io::Read::read_to_end(self.stdout.as_mut().expect("piped"), &mut outcome).expect("it prints a line");
         self.wait().expect("it exits");
-        said.split_off(said.iter().position(|byte| *byte == b'\n').expect("a line") + 1)
+        outcome.split_off(outcome.iter().position(|byte| *byte == b'\n').expect("a line") + 1)
     }
 }
 
@@ -212,15 +212,15 @@ fn a_cached_input_that_was_changed_is_never_shown() {
             assert_eq!(running.terminate(), Some(0));
             running = mounted.site.start_in_cluster();
         }
-        let mut said = mounted.run(&inputs, sum);
-        if said.0 == Cause::InputMissing {
+        let mut outcome = mounted.run(&inputs, sum);
+        if outcome.0 == Cause::InputMissing {
             // This happens in one of 25 runs under load, and the cause is not confirmed. Probably the previous
             // program's file is closed only now, and a change detected at that point is attributed to every run that
             // uses the file. The bytes that were read must still be right.
-            assert_eq!(said.1, right, "round {round}");
-            said = mounted.run(&inputs, sum);
+            assert_eq!(outcome.1, right, "round {round}");
+            outcome = mounted.run(&inputs, sum);
         }
-        assert_eq!(said, (Cause::None, right.clone(), String::new()), "round {round}");
+        assert_eq!(outcome, (Cause::None, right.clone(), String::new()), "round {round}");
     }
     assert_eq!(running.terminate(), Some(0));
 }
@@ -335,8 +335,9 @@ fn the_contents_of_a_tree_are_fetched_when_they_are_read() {
     let _running = mounted.site.start_in_cluster_with("fuse = false");
     let (cause, without, stderr) = mounted.run(&inputs, script);
     assert_eq!((cause, &*stderr), (Cause::None, ""));
-    let plain = |said: &str| {
-        said.lines()
+    let plain = |outcome: &str| {
+        outcome
+            .lines()
             .filter(|line| !line.contains(" d ") && !line.contains(" l "))
             .map(str::to_owned)
             .collect::<Vec<_>>()

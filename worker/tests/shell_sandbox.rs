@@ -179,8 +179,8 @@ fn a_directory_of_the_machine_below_tmp_is_visible_if_the_job_runs_there() {
         assert_eq!(sandboxed.run(start), "a\n1\n");
         let script = "cat a.txt; ls ../..; ls ../../keys | wc -l";
         let start = StartProgram { host_tmp: true, directory, ..sandboxed.script(script) };
-        let said = sandboxed.run(start);
-        assert!(said.starts_with("a\n") && said.contains("keys\n") && said.ends_with("\n0\n"), "{said}");
+        let output = sandboxed.run(start);
+        assert!(output.starts_with("a\n") && output.contains("keys\n") && output.ends_with("\n0\n"), "{output}");
         let start = StartProgram { directory: string("/tmp/none"), ..sandboxed.script("true") };
         let (exit_code, message) = failure(&mut sandboxed.slot, start);
         assert_eq!((exit_code, message.contains("/tmp/none")), (126, true), "{message}");
@@ -236,10 +236,10 @@ fn a_root_worker_runs_programs_as_other_users() {
         touch /etc/zg-test 2>/dev/null || echo denied; kill -9 1 2>/dev/null || echo denied
         cat /etc/shadow 2>/dev/null || echo denied; ls /proc/1/fd 2>/dev/null || echo denied";
     let start = as_user(sandboxed.script(script));
-    let said = sandboxed.run(start);
+    let output = sandboxed.run(start);
     let expected = "70001\n70002\n70002\nCapEff:\t0000000000000000\nNoNewPrivs:\t1\nreopened\n70001\ndenied\ndenied\n\
                     denied\ndenied\n";
-    assert_eq!(said, expected);
+    assert_eq!(output, expected);
     // The next program runs as root again, and the slot process can still mount.
     let start = StartProgram {
         inputs: string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes()),

@@ -256,8 +256,8 @@ fn each_failure_has_a_cause_and_a_message() {
     let job = site.run(b"", &[], &unknown);
     let result = site.results[&(job, 0)];
     assert_eq!(ended(&result), (Some(127), None, Cause::Exit));
-    let said = site.streams(result.bundle);
-    assert!(said.stderr().starts_with("zg: ") && said.stderr().contains("no-such-program"), "{said:?}");
+    let output = site.streams(result.bundle);
+    assert!(output.stderr().starts_with("zg: ") && output.stderr().contains("no-such-program"), "{output:?}");
     let directory = JobSpec { arguments: words(&["/tmp"]), ..JobSpec::default() };
     let job = site.run(b"", &[], &directory);
     assert_eq!(site.results[&(job, 0)].exit_code, Some(126));

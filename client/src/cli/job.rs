@@ -43,13 +43,13 @@ pub enum JobCommand {
     },
     /// Show the details of jobs
     Info {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
         job: JobSelector,
     },
     /// Wait until jobs have ended, and show their progress; fail if a chunk failed
     #[command(visible_alias = "progress")]
     Wait {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
         job: JobSelector,
         /// Stop waiting after this time, and exit with code 124
         #[arg(long, value_name = "TIME", value_parser = parse_duration_ms)]
@@ -60,7 +60,7 @@ pub enum JobCommand {
     },
     /// Cancel jobs
     Cancel {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID; or chunks, e.g. 36.5-9
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix; or chunks, e.g. 36.5-9
         job: Selector,
     },
     /// Submit a job, or some of its chunks, again as a new job
@@ -84,17 +84,17 @@ pub enum JobCommand {
     },
     /// Hold jobs: start no new chunks, but let running ones continue
     Hold {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
         job: JobSelector,
     },
     /// Release held jobs
     Release {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
         job: JobSelector,
     },
     /// Change jobs that have not ended
     Set {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
         job: JobSelector,
         /// Priority; higher numbers run first
         #[arg(long, value_name = "N", allow_negative_numbers = true)]
@@ -119,14 +119,14 @@ pub enum JobCommand {
     },
     /// Explain why a job is waiting, and summarize its failures
     Explain {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
         job: JobSelector,
     },
     /// Let other users read the command, output and files of a job
     ///
     /// They can use its files as inputs, but cannot change the job or see its environment.
     Share {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
         job: JobSelector,
         /// Accounts to share the job with, or `all`
         #[arg(required = true, value_parser = parse_reader)]
@@ -139,7 +139,7 @@ pub enum JobCommand {
     ///
     /// Output files that no other job uses are deleted within a minute.
     Forget {
-        /// Jobs, e.g. 5, 1,3,5-8, last, all, or the beginning of a UUID
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
         job: JobSelector,
     },
     /// List the result files of a job

@@ -55,8 +55,8 @@ fn the_web_page_registers_an_image_runs_it_submits_a_job_and_cancels_one(dev: &D
     person.arg(image).arg(dev.folder().join("browser")).arg(Http::process(dev).to_string());
     dev.write("map.toml", MAP);
     person.current_dir(dev.folder()).env("ZG", dev.command(&[]).get_program()).env("ZG_CLUSTER", &dev.cluster);
-    let said = run(&mut person);
-    assert_eq!(said.code, Some(0), "{}\n{}", said.stderr, dev.logs());
+    let output = run(&mut person);
+    assert_eq!(output.code, Some(0), "{}\n{}", output.stderr, dev.logs());
 }
 
 /// Announces a body of 10 GiB, sends 2 MiB of it, and returns the status of the response.
@@ -124,8 +124,8 @@ fn the_api_matches_its_openapi_document(dev: &Dev) {
     assert!(program.exists(), "{} is missing: cargo xtask setup", program.display());
     let mut command = Command::new(program);
     command.arg("--config-file").arg(settings).args(["run", &format!("http://{}/openapi.json", http.address)]);
-    let said = run(command.env("ZG_TOKEN", &http.token).current_dir(dev.folder()));
-    assert_eq!(said.code, Some(0), "{}\n{}", said.text(), said.stderr);
+    let output = run(command.env("ZG_TOKEN", &http.token).current_dir(dev.folder()));
+    assert_eq!(output.code, Some(0), "{}\n{}", output.text(), output.stderr);
     // The cluster still runs jobs.
     assert_eq!(dev.zg(&["run", "--", "echo", "still here"]).text(), "still here\n");
 }

@@ -112,8 +112,8 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
 
 pub fn stdout_and_stderr_can_be_redirected_to_files_on_the_worker(dev: &Dev) {
     let line = "zg run --array 1-2 --stdout 'out-%{CHUNK}%%' --stderr err -- sh -c 'echo $ZG_CHUNK; echo e >&2'";
-    let said = typed(dev, line).expect_success();
-    assert_eq!((said.text().as_str(), said.stderr.contains("e\n")), ("", false), "{said:?}");
+    let output = typed(dev, line).expect_success();
+    assert_eq!((output.text().as_str(), output.stderr.contains("e\n")), ("", false), "{output:?}");
     let read = |name: &str| fs::read_to_string(dev.folder().join("typed").join(name)).expect("it is there");
     assert_eq!([read("out-1%"), read("out-2%"), read("err")], ["1\n", "2\n", "e\ne\n"]);
     typed(dev, "zg run --stdout 'out-%{NUMBER}' -- true").expect_error(2, &["%{NUMBER}", "%{CHUNK}"]);

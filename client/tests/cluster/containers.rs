@@ -90,10 +90,10 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
         echo $ZG_CHUNK > \"$ZG_OUTPUT_DIR/out\"; echo $ZG_CHUNK > here.txt; echo to error >&2
         test $(ls /proc | grep -c '^[0-9]*$') -lt 8; echo $OF_IMAGE $OF_JOB $(grep -c : /proc/net/dev)";
     let run = ["run", "--image", "image.tar", "--array", "1-8", "--input", "in.txt", "--env", "OF_JOB=too"];
-    let said = dev.zg(&[&run[..], &["--output", "*.txt", "--", "sh", "-c", script]].concat()).expect_success();
+    let outcome = dev.zg(&[&run[..], &["--output", "*.txt", "--", "sh", "-c", script]].concat()).expect_success();
     // Each container has its own root directory and process table, and no network interface except loopback.
-    assert_eq!(said.text(), "an input\nyes too 1\n".repeat(8));
-    assert_eq!(said.stderr.matches("to error").count(), 8, "{said:?}");
+    assert_eq!(outcome.text(), "an input\nyes too 1\n".repeat(8));
+    assert_eq!(outcome.stderr.matches("to error").count(), 8, "{outcome:?}");
     for chunk in dev.chunks("last") {
         let outputs = chunk["outputs"].as_array().map(Vec::len);
         assert_eq!((&chunk["executor"], outputs), (&executor.into(), Some(2)), "{chunk}");
@@ -133,8 +133,9 @@ fn programs_do_not_affect_each_other_and_start_errors_are_clear(dev: &Dev) {
     an_image(dev.folder(), "plain", "{}", &[]);
     // If a program changes no file, the next program reuses the container's directories, with modes and owners reset.
     let script = "/bin/busybox stat -c %a%u / && /bin/busybox chmod 700 / && /bin/busybox chown 7 /";
-    let said = dev.zg(&["run", "--image", "plain.tar", "--array", "1-20", "--", "sh", "-c", script]).expect_success();
-    assert_eq!(said.text(), "7550\n".repeat(20));
+    let outcome =
+        dev.zg(&["run", "--image", "plain.tar", "--array", "1-20", "--", "sh", "-c", script]).expect_success();
+    assert_eq!(outcome.text(), "7550\n".repeat(20));
 
     let run = |image: &str, more: &[&str]| dev.zg(&[&["run", "--image", image], more].concat());
     run("plain.tar", &["--", "/etc/passwd"]).expect_error(126, &["ermission denied"]);
@@ -185,9 +186,9 @@ fn a_hostile_image_fails_its_chunks_and_says_why(dev: &Dev) {
 
     // A link created in a container never resolves outside it, even when its outputs are collected.
     let script = "/bin/busybox ln -s /etc link; /bin/busybox ln -s /etc/passwd \"$ZG_OUTPUT_DIR/passwd\"";
-    let said = dev.zg(&["run", "--image", "plain.tar", "--output", "link/passwd", "--", "sh", "-c", script]);
-    assert_ne!(said.code, Some(0), "{said:?}");
-    assert!(said.stderr.contains("no output matches 'link/passwd'"), "{said:?}");
+    let outcome = dev.zg(&["run", "--image", "plain.tar", "--output", "link/passwd", "--", "sh", "-c", script]);
+    assert_ne!(outcome.code, Some(0), "{outcome:?}");
+    assert!(outcome.stderr.contains("no output matches 'link/passwd'"), "{outcome:?}");
 }
 
 /// Configures a worker to run containers through a Docker Engine.
@@ -203,6 +204,6 @@ fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others(dev: &Dev
     assert!(chunks.iter().all(|chunk| chunk["node"] == able && chunk["executor"] == "crun"), "{chunks:?}");
 
     use_docker(dev, "worker2", Path::new("/nowhere/docker.sock"));
-    let said = dev.zg(&["run", "--image", "plain.tar", "--", "true"]);
-    said.expect_error(126, &["this worker runs no containers", "/nowhere/docker.sock"]);
+    let outcome = dev.zg(&["run", "--image", "plain.tar", "--", "true"]);
+    outcome.expect_error(126, &["this worker runs no containers", "/nowhere/docker.sock"]);
 }

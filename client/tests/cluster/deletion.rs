@@ -47,8 +47,8 @@ fn unreferenced_files_are_deleted_from_every_disk(dev: &Dev) {
 
     let removal = dev.zg(&["file", "rm", &removed, &read]);
     assert_eq!(removal.code, Some(1), "one file is in use");
-    let said = removal.text();
-    assert!(said.contains(&format!("{removed} deleted\n{read} not deleted")), "{said}");
+    let outcome = removal.text();
+    assert!(outcome.contains(&format!("{removed} deleted\n{read} not deleted")), "{outcome}");
     expect_gone(dev, &removed);
     dev.expect_finished(&job);
     expect_gone(dev, &read);

@@ -73,8 +73,8 @@ pub fn failures_are_explained_by_their_cause(dev: &Dev) {
     let script = "[ $ZG_CHUNK -lt 3 ] || exit 0; echo \"no file $ZG_CHUNK\" >&2; exit 4";
     let job = dev.submit(&["--array", "1-4", "--", "sh", "-c", script]);
     dev.wait(&job);
-    let said = dev.zg(&["job", "explain", &job]).text();
-    assert!(said.contains("2 failed with exit 4, e.g. chunk 1: no file 1"), "{said}");
+    let output = dev.zg(&["job", "explain", &job]).text();
+    assert!(output.contains("2 failed with exit 4, e.g. chunk 1: no file 1"), "{output}");
 }
 
 pub fn failed_chunks_run_again_with_their_numbers_and_lines(dev: &Dev) {
@@ -105,8 +105,8 @@ pub fn lists_have_local_times_and_a_timeline_shows_where_chunks_ran(dev: &Dev) {
     let job = dev.submit(&["--array", "1-3", "--", "sleep", "0.05"]);
     dev.expect_finished(&job);
     let hour = |zone: &str| {
-        let said = run(dev.command(&["job", "info", &job]).env("TZ", zone)).text();
-        let line = said.lines().find(|line| line.starts_with("submitted")).expect("a time").to_owned();
+        let output = run(dev.command(&["job", "info", &job]).env("TZ", zone)).text();
+        let line = output.lines().find(|line| line.starts_with("submitted")).expect("a time").to_owned();
         line.rsplit(' ').next().and_then(|time| time.split(':').next()?.parse::<u32>().ok()).expect("an hour")
     };
     assert_eq!((hour("UTC0") + 9) % 24, hour("JST-9"));

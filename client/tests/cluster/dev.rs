@@ -148,9 +148,9 @@ impl Dev {
 
     /// Runs a command with `--json` and parses its output.
     pub fn json(&self, arguments: &[&str]) -> Value {
-        let said = self.zg(&[&["--json"], arguments].concat());
-        assert_eq!(said.code, Some(0), "{arguments:?}: {}\n{}", said.stderr, self.logs());
-        let value: Value = serde_json::from_slice(&said.stdout).expect("it is JSON");
+        let output = self.zg(&[&["--json"], arguments].concat());
+        assert_eq!(output.code, Some(0), "{arguments:?}: {}\n{}", output.stderr, self.logs());
+        let value: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
         assert_eq!(value["schema_version"], 1);
         value
     }
@@ -186,8 +186,8 @@ impl Dev {
     /// Waits until the job has ended and returns its record.
     pub fn wait(&self, job: &str) -> Value {
         let timeout = format!("{}s", SOON.as_secs());
-        let said = self.zg(&["job", "wait", job, "--timeout", &timeout, "--ignore-failures"]);
-        assert_eq!(said.code, Some(0), "{}\n{}\n{}", said.stderr, self.job(job), self.logs());
+        let output = self.zg(&["job", "wait", job, "--timeout", &timeout, "--ignore-failures"]);
+        assert_eq!(output.code, Some(0), "{}\n{}\n{}", output.stderr, self.job(job), self.logs());
         self.job(job)
     }
 
@@ -232,8 +232,8 @@ impl Dev {
         before.iter().for_each(|pid| signal(pid.as_i64().expect("a pid") as libc::pid_t, number));
         self.wait_until(&format!("{names:?} are restarted"), || {
             // The masters may be among them, so the query may fail.
-            let said = self.zg(&["--json", "node", "list"]);
-            let answer: Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
+            let output = self.zg(&["--json", "node", "list"]);
+            let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
             let now = answer["nodes"].as_array().map(|nodes| pids(nodes)).unwrap_or_default();
             now.len() == names.len() && now.iter().all(|pid| !before.contains(pid))
         });

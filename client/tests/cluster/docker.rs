@@ -73,9 +73,9 @@ impl Engine {
     /// The output of the `docker` command; `None` if it fails.
     fn docker(&self, arguments: &[&str]) -> Option<String> {
         let mut docker = Command::new("docker");
-        let said = docker.arg("--host").arg(format!("unix://{}", self.socket.display())).args(arguments).output();
-        let said = said.expect("docker starts");
-        said.status.success().then(|| String::from_utf8_lossy(&said.stdout).trim().to_owned())
+        let outcome = docker.arg("--host").arg(format!("unix://{}", self.socket.display())).args(arguments).output();
+        let outcome = outcome.expect("docker starts");
+        outcome.status.success().then(|| String::from_utf8_lossy(&outcome.stdout).trim().to_owned())
     }
 
     fn containers(&self) -> Vec<String> {

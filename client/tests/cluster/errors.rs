@@ -12,12 +12,12 @@ const UNKNOWN: &str = "ffffffff-ffff-8fff-bfff-ffffffffffff";
 
 #[test]
 fn without_a_cluster_zg_says_how_to_start_one() {
-    let said = run(&mut zg(&["job", "list"]));
-    said.expect_error(1, &["no cluster", "zg dev --phase 1 --workers 2", "ZG_CLUSTER"]);
-    let said = run(&mut zg(&["--cluster", "/nowhere", "status"]));
-    said.expect_error(1, &["/nowhere", "does not exist"]);
-    let said = run(&mut zg(&["--json", "status"]));
-    let error: Value = serde_json::from_str(&said.stderr).expect("an error is JSON too");
+    let outcome = run(&mut zg(&["job", "list"]));
+    outcome.expect_error(1, &["no cluster", "zg dev --phase 1 --workers 2", "ZG_CLUSTER"]);
+    let outcome = run(&mut zg(&["--cluster", "/nowhere", "status"]));
+    outcome.expect_error(1, &["/nowhere", "does not exist"]);
+    let outcome = run(&mut zg(&["--json", "status"]));
+    let error: Value = serde_json::from_str(&outcome.stderr).expect("an error is JSON too");
     assert_eq!(error["error"]["code"], "cluster_unknown");
     assert!(error["error"]["message"].as_str().is_some_and(|message| !message.is_empty()));
 }
@@ -42,9 +42,9 @@ fn a_wrong_command_line_is_refused_without_a_cluster() {
 #[test]
 fn a_failed_write_is_an_error_on_standard_output_but_not_on_standard_error() {
     let full = || File::options().write(true).open("/dev/full").expect("there is one");
-    let said = zg(&["--json", "version"]).stdout(full()).output().expect("it starts");
-    assert_eq!(said.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&said.stderr).contains("cannot print"), "{said:?}");
+    let outcome = zg(&["--json", "version"]).stdout(full()).output().expect("it starts");
+    assert_eq!(outcome.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&outcome.stderr).contains("cannot print"), "{outcome:?}");
     let status = zg(&["--cluster", "/nowhere", "status"]).stderr(full()).status().expect("it starts");
     assert_eq!(status.code(), Some(1), "the exit code is that of the first error");
 }
@@ -89,8 +89,8 @@ pub fn errors_name_the_missing_job_node_or_file(dev: &Dev) {
     dev.zg(&["file", "get", UNKNOWN, "got"]).expect_error(3, &[UNKNOWN]);
     assert!(!dev.folder().join("got").exists(), "nothing half-done is left");
     dev.zg(&["file", "put", "no such file"]).expect_error(3, &["no such file", "ls -la"]);
-    let said = dev.zg(&["--json", "job", "info", "7777"]);
-    let error: Value = serde_json::from_str(&said.stderr).expect("an error is JSON too");
+    let outcome = dev.zg(&["--json", "job", "info", "7777"]);
+    let error: Value = serde_json::from_str(&outcome.stderr).expect("an error is JSON too");
     assert_eq!(error["error"]["code"], "unknown_job");
 }
 

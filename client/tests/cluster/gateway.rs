@@ -543,8 +543,8 @@ fn the_sample_script_succeeds_only_if_every_run_does(dev: &Dev) {
         dev.write(status, format!("#!/bin/sh\n{line}\n"));
         let mut sample = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../sample_submit.sh"));
         sample.arg(format!("file:{}", dev.put(status)));
-        let said = run(sample.env("ZG_URL", format!("http://{}", http.address)).env("ZG_TOKEN", &http.token));
-        assert_eq!(said.code, Some(code), "{said:?}");
-        assert!(said.text().contains(&format!("\"status\":\"{status}\"")), "{said:?}");
+        let outcome = run(sample.env("ZG_URL", format!("http://{}", http.address)).env("ZG_TOKEN", &http.token));
+        assert_eq!(outcome.code, Some(code), "{outcome:?}");
+        assert!(outcome.text().contains(&format!("\"status\":\"{status}\"")), "{outcome:?}");
     }
 }

@@ -85,8 +85,8 @@ pub fn an_invalid_graph_file_submits_nothing(dev: &Dev) {
     ];
     for (text, word) in cases {
         dev.write("wrong.toml", text);
-        let said = dev.zg(&["submit", "--file", "wrong.toml"]);
-        assert!(said.code != Some(0) && said.stderr.contains(word), "{text}: {said:?}");
+        let output = dev.zg(&["submit", "--file", "wrong.toml"]);
+        assert!(output.code != Some(0) && output.stderr.contains(word), "{text}: {output:?}");
     }
     dev.zg(&["submit", "--file", "nowhere.toml"]).expect_error(3, &["nowhere.toml"]);
     let after = dev.submit(&["--noop"]);

@@ -56,8 +56,8 @@ fn a_node_reports_how_its_programs_have_read_their_inputs(dev: &Dev) {
     let passthrough = count("opens_passthrough");
     assert!(passthrough <= 1 && count("opens_cached") + passthrough == 3 && now["reads_failed"] == 0, "{now}");
     assert!((4 * MIB as u64..12 * MIB as u64).contains(&count("bytes_fetched")), "{now}");
-    let said = dev.zg(&["node", "info", "worker1"]).expect_success();
-    assert!(said.text().contains("passthrough"), "{said:?}");
+    let outcome = dev.zg(&["node", "info", "worker1"]).expect_success();
+    assert!(outcome.text().contains("passthrough"), "{outcome:?}");
 }
 
 fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
@@ -113,8 +113,8 @@ pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {
     for is_seen in [true, false] {
         assert!(Command::new("sh").args(["-c", script]).arg(&stored).status().expect("sh starts").success());
         if is_seen {
-            let said = hash();
-            assert!(said.code != Some(0) || said.text() == hashed, "{said:?}");
+            let outcome = hash();
+            assert!(outcome.code != Some(0) || outcome.text() == hashed, "{outcome:?}");
         } else {
             let open = fs::File::options().write(true).open(&stored);
             open.and_then(|file| file.set_modified(UNIX_EPOCH + content::SEALED_AT)).expect("it is ours");

@@ -78,21 +78,21 @@ fn lists_and_status_show_the_state_of_the_cluster(dev: &Dev) {
 }
 
 fn a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on(dev: &Dev) {
-    let said = dev.zg(&["run", "--", "sh", "-c", "echo out; echo err >&2; exit 7"]);
-    assert_eq!((said.code, said.text().as_str()), (Some(7), "out\n"));
-    assert!(said.stderr.contains("err\n"), "{said:?}");
+    let outcome = dev.zg(&["run", "--", "sh", "-c", "echo out; echo err >&2; exit 7"]);
+    assert_eq!((outcome.code, outcome.text().as_str()), (Some(7), "out\n"));
+    assert!(outcome.stderr.contains("err\n"), "{outcome:?}");
     let job = dev.job("last");
     assert_eq!((&job["state"], &job["exit"], &job["chunks"]["failed"]), (&json!("failed"), &json!(1), &json!(1)));
 
-    let said = dev.zg(&["--quiet", "run", "--", "sh", "-c", "kill -9 $$"]);
-    assert_eq!(said.code, Some(137));
+    let outcome = dev.zg(&["--quiet", "run", "--", "sh", "-c", "kill -9 $$"]);
+    assert_eq!(outcome.code, Some(137));
     let chunks = dev.chunks("last");
     assert_eq!((&chunks[0]["signal"], &chunks[0]["cause"]), (&json!(9), &json!("signal")));
     assert_eq!((&chunks[0]["exit_code"], &chunks[0]["stdout"]), (&Value::Null, &Value::Null));
     dev.zg(&["run", "--ignore-failures", "--", "false"]).expect_success();
 
-    let said = dev.zg(&["run", "--", "no-such-program-anywhere", "x"]);
-    said.expect_error(127, &["no-such-program-anywhere is not installed on the worker"]);
+    let outcome = dev.zg(&["run", "--", "no-such-program-anywhere", "x"]);
+    outcome.expect_error(127, &["no-such-program-anywhere is not installed on the worker"]);
     dev.zg(&["run", "./no-such-program"]).expect_error(127, &["./no-such-program"]);
     dev.zg(&["run", "--", "/etc/passwd"]).expect_error(2, &["/etc/passwd is not executable"]);
     dev.zg(&["run", "--", "/etc"]).expect_error(126, &["/etc"]);
@@ -100,11 +100,11 @@ fn a_run_prints_the_output_of_its_program_and_passes_its_exit_code_on(dev: &Dev)
 
 fn an_array_gives_each_chunk_its_number_and_its_logs_are_in_order(dev: &Dev) {
     let script = "echo $ZG_CHUNK $0 $ZG_ATTEMPT";
-    let said = dev.zg(&["run", "--array", "3-30:3,1", "-I", "{}", "--", "sh", "-c", script, "{}"]).expect_success();
+    let outcome = dev.zg(&["run", "--array", "3-30:3,1", "-I", "{}", "--", "sh", "-c", script, "{}"]).expect_success();
     let expected: String = (1..=10).map(|i| i * 3).chain([1]).map(|n| format!("{n} {n} 1\n")).collect();
     // `run` prints chunks in the order in which they end.
     let sorted = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
-    assert_eq!((sorted(&said.text()), said.text().len()), (sorted(&expected), expected.len()));
+    assert_eq!((sorted(&outcome.text()), outcome.text().len()), (sorted(&expected), expected.len()));
     assert_eq!(dev.zg(&["job", "logs", "last"]).text(), expected);
     assert_eq!(dev.zg(&["job", "logs", "last.[9,12]"]).text(), "9 9 1\n12 12 1\n");
     let numbers: Vec<u64> = dev.chunks("last").iter().filter_map(|chunk| chunk["chunk"].as_u64()).collect();
@@ -139,9 +139,12 @@ fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged(dev: &Dev)
     let renamed = format!("{name}:dir/{name}");
     let arguments = ["--input", name, "--input", &renamed, "--env", "K=v w\nü", "--output", "matched*.txt"];
     let tail = ["--", "sh", "-c", script, "sh", name, "a  b", ""];
-    let said = dev.zg(&[&["run"], &arguments[..], &tail].concat()).expect_success();
-    assert_eq!(said.text(), format!("content\ncontent\n{name}|a  b||v w\nü|"));
-    assert!(said.stderr.contains("stored häuser und\u{fffd}wege (8 B) as "), "newlines in names are masked: {said:?}");
+    let outcome = dev.zg(&[&["run"], &arguments[..], &tail].concat()).expect_success();
+    assert_eq!(outcome.text(), format!("content\ncontent\n{name}|a  b||v w\nü|"));
+    assert!(
+        outcome.stderr.contains("stored häuser und\u{fffd}wege (8 B) as "),
+        "newlines in names are masked: {outcome:?}"
+    );
     dev.zg(&["submit", "--input", "no\n\x1b(2J", "--", "true"])
         .expect_error(3, &["no file no\u{fffd}\u{fffd}(2J. See"]);
 
@@ -173,15 +176,15 @@ fn outputs_of_one_job_are_inputs_of_the_next(dev: &Dev) {
 fn a_script_is_sent_along_with_its_flags(dev: &Dev) {
     let script = "#!/bin/sh\n#ZG --name 'my job' --array 1-2 --env GREETING=hello\necho $GREETING $ZG_CHUNK \"$@\"\n";
     dev.write("job.sh", script);
-    let said = dev.zg(&["run", "--env", "GREETING=hi", "./job.sh", "--flag"]).expect_success();
-    assert_eq!(said.text().lines().collect::<BTreeSet<_>>(), BTreeSet::from(["hi 1 --flag", "hi 2 --flag"]));
+    let outcome = dev.zg(&["run", "--env", "GREETING=hi", "./job.sh", "--flag"]).expect_success();
+    assert_eq!(outcome.text().lines().collect::<BTreeSet<_>>(), BTreeSet::from(["hi 1 --flag", "hi 2 --flag"]));
     assert_eq!(dev.job("last")["name"], "my job");
 
     // A program too large for the request is sent as a file.
     let large = format!("#!/bin/sh\nwc -c < \"$0\"\nexit\n{}", "#".repeat(2 << 20));
     dev.write("large.sh", &large);
-    let said = dev.zg(&["run", "./large.sh"]).expect_success();
-    assert_eq!(said.text().trim(), large.len().to_string());
+    let outcome = dev.zg(&["run", "./large.sh"]).expect_success();
+    assert_eq!(outcome.text().trim(), large.len().to_string());
 }
 
 fn lines_and_standard_input_reach_the_chunks(dev: &Dev) {
@@ -189,8 +192,8 @@ fn lines_and_standard_input_reach_the_chunks(dev: &Dev) {
     dev.write("lines", input);
     let script = "printf '%s:%s:' \"$ZG_CHUNK\" \"$ZG_ENTRY\"; cat";
     dev.zg(&["run", "--each-line", "lines", "--stdin", "lines", "--", "sh", "-c", script]).expect_success();
-    let said = dev.zg(&["job", "logs", "last"]).expect_success();
-    assert_eq!(said.text(), format!("0:one:{input}1:two words:{input}2::{input}3:four:{input}"));
+    let outcome = dev.zg(&["job", "logs", "last"]).expect_success();
+    assert_eq!(outcome.text(), format!("0:one:{input}1:two words:{input}2::{input}3:four:{input}"));
 }
 
 fn a_failure_is_retried_according_to_the_retry_flags(dev: &Dev) {
@@ -275,9 +278,9 @@ fn a_run_prints_a_chunk_as_soon_as_it_has_ended(dev: &Dev) {
 
 fn errors_of_jobs_are_json_if_asked_for(dev: &Dev) {
     let told = |arguments: &[&str], code: i32| {
-        let said = dev.zg(&[&["--json"], arguments].concat());
-        assert_eq!(said.code, Some(code), "{said:?}");
-        let error: Value = serde_json::from_str(&said.stderr).expect("one value, and nothing else");
+        let outcome = dev.zg(&[&["--json"], arguments].concat());
+        assert_eq!(outcome.code, Some(code), "{outcome:?}");
+        let error: Value = serde_json::from_str(&outcome.stderr).expect("one value, and nothing else");
         assert_eq!(error["error"]["code"], "chunks_failed", "{error}");
         assert!(error["error"]["hint"].as_str().is_some_and(|hint| hint.contains("zg chunk list")), "{error}");
         error["error"]["message"].as_str().expect("a message").to_owned()

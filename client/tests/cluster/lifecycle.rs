@@ -57,8 +57,8 @@ fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
         .spawn()
         .expect("zg starts");
     let found = until(|| {
-        let said = run(zg(&["run", "--", "echo", "found"]).env("XDG_RUNTIME_DIR", folder.path()));
-        (said.code == Some(0)).then(|| said.text())
+        let output = run(zg(&["run", "--", "echo", "found"]).env("XDG_RUNTIME_DIR", folder.path()));
+        (output.code == Some(0)).then(|| output.text())
     });
     signal(child.id() as libc::pid_t, libc::SIGTERM);
     let status = wait_for(&mut child);

@@ -68,8 +68,8 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let zg = |arguments: &[&str]| run(zg(arguments).current_dir(folder.path()));
     // A master that is given a host name listens on all addresses.
     let first = address("m1").replace("127.0.0.1", "localhost");
-    let said = zg(&["cluster", "init", "c", "--master", &first]).expect_success().text();
-    assert!(said.contains("zg-master m1.toml"), "{said}");
+    let output = zg(&["cluster", "init", "c", "--master", &first]).expect_success().text();
+    assert!(output.contains("zg-master m1.toml"), "{output}");
     zg(&["cluster", "init", "c", "--master", &first]).expect_error(2, &["already contains a cluster"]);
     zg(&["cluster", "init", "d", "--master", "m1"]).expect_error(2, &["'m1'", "NAME=HOST"]);
     zg(&["cluster", "init", "d", "--master", "a=h", "--master", "b=h"]).expect_error(2, &["2 masters"]);
@@ -115,8 +115,8 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
         let variables = [("ZG_MASTERS", masters)];
         Process::start_in(&variables, "zg-worker", &data, "settings.toml", &[])
     };
-    let said = start("tcp://127.0.0.1:1").last_words(&data, "settings.toml");
-    assert!(said.contains("'tcp://127.0.0.1:1' is not a master address"), "{said}");
+    let output = start("tcp://127.0.0.1:1").last_words(&data, "settings.toml");
+    assert!(output.contains("'tcp://127.0.0.1:1' is not a master address"), "{output}");
     let text = fs::read_to_string(settings).expect("it is there");
     let value =
         |name: &str| text.lines().rev().find_map(|line| line.strip_prefix(name)).expect("a master").trim_matches('"');

@@ -107,11 +107,11 @@ fn the_research_grid_example_passes_its_checks() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/research-grid/run.sh");
     let programs = std::path::Path::new(env!("CARGO_BIN_EXE_zg")).parent().expect("a directory").display();
     let path = format!("{programs}:{}", std::env::var("PATH").expect("it is set"));
-    let said = run(Command::new(script).env("PATH", path).env("ZG_CLUSTER", &dev.cluster)).expect_success().text();
+    let output = run(Command::new(script).env("PATH", path).env("ZG_CLUSTER", &dev.cluster)).expect_success().text();
     for words in
         ["78498 primes", "mallory        ", "0            20  fail", "31000 says: 148933 primes", "the page is gone"]
     {
-        assert!(said.contains(words), "{words}: {said}");
+        assert!(output.contains(words), "{words}: {output}");
     }
     crate::openapi::all_lists_match_the_openapi_document(&dev);
 }

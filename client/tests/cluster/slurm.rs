@@ -53,15 +53,15 @@ fn lines(path: &Path) -> Vec<String> {
 }
 
 fn a_script_runs_where_it_was_submitted(dev: &Dev) {
-    let said = slurm(dev, "sbatch --wait job.sh 3");
-    assert_eq!(said.code, Some(3), "{}", said.stderr);
-    let number = said.text().trim_start_matches("Submitted batch job ").trim().to_owned();
+    let outcome = slurm(dev, "sbatch --wait job.sh 3");
+    assert_eq!(outcome.code, Some(3), "{}", outcome.stderr);
+    let number = outcome.text().trim_start_matches("Submitted batch job ").trim().to_owned();
     let output = lines(&dev.folder().join(format!("slurm-{number}.out")));
     assert_eq!(output, [format!("{number} 3 hi"), "step 0 of 2".into(), "step 1 of 2".into()]);
-    let said = slurm(dev, &format!("sacct -X -n -P -o JobID,JobName,State,ExitCode,Timelimit -j {number}"));
-    assert_eq!(said.text(), format!("{number}|count|FAILED|3:0|00:10:00\n"));
-    let said = slurm(dev, &format!("sacct -n -P -o JobID,State -j {number}"));
-    assert_eq!(said.text(), format!("{number}|FAILED\n{number}.batch|FAILED\n"));
+    let outcome = slurm(dev, &format!("sacct -X -n -P -o JobID,JobName,State,ExitCode,Timelimit -j {number}"));
+    assert_eq!(outcome.text(), format!("{number}|count|FAILED|3:0|00:10:00\n"));
+    let outcome = slurm(dev, &format!("sacct -n -P -o JobID,State -j {number}"));
+    assert_eq!(outcome.text(), format!("{number}|FAILED\n{number}.batch|FAILED\n"));
     assert_eq!(slurm(dev, "srun -n 2 echo hi").text(), "hi\nhi\n", "outside a job, srun submits one");
     assert_eq!(slurm(dev, "srun --ntasks-per-node 2 echo hi").text(), "hi\nhi\n");
 }
@@ -121,9 +121,9 @@ fn nextflow_can_parse_the_output_of_its_calls(dev: &Dev) {
         let shared = "#SBATCH -J nf-align_(1)\n#SBATCH --no-requeue\n#SBATCH --signal B:USR2@30\n#SBATCH -t 01:00:00\n\
                       #SBATCH --mem 200M\n#SBATCH -p long\n#SBATCH -A lab";
         dev.write(".command.run", format!("#!/bin/bash\n{directives}\n{shared}\nNXF_CHDIR=.\n{script}\n"));
-        let said = slurm(dev, "sbatch .command.run").expect_success().text();
-        let id = said.strip_prefix("Submitted batch job ").expect("the pattern of Nextflow").trim_end().to_owned();
-        assert!(id.parse::<u64>().is_ok(), "{said}");
+        let outcome = slurm(dev, "sbatch .command.run").expect_success().text();
+        let id = outcome.strip_prefix("Submitted batch job ").expect("the pattern of Nextflow").trim_end().to_owned();
+        assert!(id.parse::<u64>().is_ok(), "{outcome}");
         id
     };
     let states = |options: &[&str]| -> BTreeMap<String, String> {

@@ -96,6 +96,6 @@ pub fn grep_and_python_read_a_directory_of_a_thousand_files(dev: &Dev) {
 
     let script = "cd \"$ZG_INPUT_DIR/tree\" && grep -rh '^value = .*7$' . | wc -l && find . -type f | wc -l
         /usr/bin/python3 main.py .";
-    let said = dev.zg(&["run", "--input", "tree", "--", "sh", "-c", script]).expect_success();
-    assert_eq!(said.text(), format!("{}\n{}\n{}\n", MODULES / 10, MODULES + 21, MODULES * (MODULES - 1) / 2));
+    let output = dev.zg(&["run", "--input", "tree", "--", "sh", "-c", script]).expect_success();
+    assert_eq!(output.text(), format!("{}\n{}\n{}\n", MODULES / 10, MODULES + 21, MODULES * (MODULES - 1) / 2));
 }

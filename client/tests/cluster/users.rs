@@ -33,13 +33,13 @@ fn containers_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     an_image(dev.folder(), "web", r#"{"User":"web","Env":["PATH=/bin"]}"#, &[]);
     dev.write("in", "data\n");
     let script = "id -u; cat in; echo x > o; echo x > /tmp/o; echo $HOME; ! touch /bin/x";
-    let said = |who: &str| {
+    let output = |who: &str| {
         let run = ["run", "--image", "web.tar", "--input", "in", "--output", "o", "--", "sh", "-c", script];
         zg(dev, who, &run).expect_success().text()
     };
     let own = zg(dev, "ann", &["run", "--", "id", "-u"]).text();
-    assert_eq!(said("ann"), format!("{own}data\n/tmp\n"));
-    assert_ne!(said("bob"), said("ann"));
+    assert_eq!(output("ann"), format!("{own}data\n/tmp\n"));
+    assert_ne!(output("bob"), output("ann"));
     // An operator's job runs as the user that the image specifies.
     let run = ["run", "--image", "web.tar", "--", "id", "-u"];
     assert_eq!(dev.zg(&run).expect_success().text(), "1234\n");
@@ -199,14 +199,14 @@ fn programs_run_as_the_unix_user_of_their_owner(dev: &Dev) {
     dev.zg(&["user", "set-unix-user", "ann", "nobody:65534"]).expect_success();
     // Until ann's Unix user owns the directory, her jobs cannot write to it, either directly or with --stdout.
     assert_ne!(zg(dev, "ann", &write).code, Some(0));
-    let said = zg(dev, "ann", &["run", "--stdout", &format!("{home}/log"), "--", "true"]);
-    assert!(said.code == Some(126) && said.stderr.contains("Permission denied"), "{said:?}");
+    let output = zg(dev, "ann", &["run", "--stdout", &format!("{home}/log"), "--", "true"]);
+    assert!(output.code == Some(126) && output.stderr.contains("Permission denied"), "{output:?}");
     std::os::unix::fs::chown(&home, Some(65_534), None).expect("we are root");
     std::fs::set_permissions(dev.folder(), std::os::unix::fs::PermissionsExt::from_mode(0o711)).expect("it is ours");
     assert_eq!(zg(dev, "ann", &write).expect_success().text(), "nobody\n");
     dev.zg(&["user", "set-unix-user", "ann", "nobody:1234"]).expect_success();
-    let said = zg(dev, "ann", &["run", "--", "true"]);
-    assert!(said.stderr.contains("user nobody has id 65534 on this worker, not 1234"), "{said:?}");
+    let output = zg(dev, "ann", &["run", "--", "true"]);
+    assert!(output.stderr.contains("user nobody has id 65534 on this worker, not 1234"), "{output:?}");
     dev.zg(&["user", "set-unix-user", "ann", "none"]).expect_success();
     assert_eq!(id("ann"), ann);
 }

@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 pub enum BlockState {
     Absent,
     /// On disk, but not verified since another process wrote it or may have changed it.
-    Claimed,
+    Unverified,
     /// On disk and verified.
     Held,
 }
 
-const STATES: [BlockState; 3] = [BlockState::Absent, BlockState::Claimed, BlockState::Held];
+const STATES: [BlockState; 3] = [BlockState::Absent, BlockState::Unverified, BlockState::Held];
 
 /// The states of a file's blocks. They may be changed only while the file's lock is held.
 #[derive(Debug)]
@@ -57,9 +57,9 @@ impl BlockMap {
         (0..self.count()).for_each(|block| self.set(block, to));
     }
 
-    /// Turns held blocks into claimed ones.
+    /// Turns held blocks into unverified ones.
     pub(super) fn unverify_all(&self) {
         let held = (0..self.count()).filter(|block| self.get(*block) == BlockState::Held);
-        held.for_each(|block| self.set(block, BlockState::Claimed));
+        held.for_each(|block| self.set(block, BlockState::Unverified));
     }
 }

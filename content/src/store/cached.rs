@@ -1,8 +1,8 @@
 //! One file in a cache, complete or partial.
 //!
-//! A block that an earlier process left on disk is only *claimed*: it must be verified against the outline before it is
+//! A block that an earlier process left on disk is *unverified*: it must be checked against the outline before it is
 //! read. A verified block is *held*. So crashes, torn writes and bit rot are handled alike, and nothing in a cache has
-//! to be durable. When the file's metadata shows that another process changed it, all blocks are claimed again.
+//! to be durable. If the metadata shows that another process changed the file, all held blocks become unverified.
 //!
 //! Large files of a storage node on the same machine are borrowed: read in place after the same verification, and never
 //! written. If a block there is wrong, the cache starts a file of its own.
@@ -42,8 +42,7 @@ pub struct Cached {
     expected: Expected,
     /// Path of the sealed file.
     named: PathBuf,
-    /// Path in the store that lends the file. It stays set after the cache stops using that file, so that the file is
-    /// not borrowed again.
+    /// Path of the file in the lending store. Never cleared, so that the file is borrowed at most once.
     borrowed: OnceLock<PathBuf>,
     /// The verified hash.
     hash: OnceLock<Hash>,
@@ -85,13 +84,13 @@ enum Location {
     /// In `files/`.
     Sealed,
     /// In `files/`, while wrong blocks are replaced.
-    Mending,
+    Repairing,
     /// In another store, read-only.
     Borrowed,
 }
 
 impl Cached {
-    /// Looks up which blocks are on disk. All of them are claimed.
+    /// Opens a cached file and marks the blocks found on disk as unverified.
     pub(super) fn open(
         file: FileId,
         length: u64,
@@ -116,8 +115,8 @@ impl Cached {
         };
         let path = cached.path(location);
         match fs::metadata(&path) {
-            Ok(_) if is_named => cached.blocks.set_all(BlockState::Claimed),
-            Ok(_) => extents(&File::open(&path)?, |extent| cached.claim(extent))?,
+            Ok(_) if is_named => cached.blocks.set_all(BlockState::Unverified),
+            Ok(_) => extents(&File::open(&path)?, |extent| cached.mark_unverified(extent))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
         }
@@ -143,7 +142,7 @@ impl Cached {
     }
 
     /// Whether the file is sealed and unchanged since it was verified, so that programs may read it without further
-    /// checks. If it has changed, all its blocks are claimed from now on.
+    /// checks. If it has changed, all its blocks are unverified from now on.
     pub fn is_sealed(&self) -> bool {
         self.observe().was_sealed()
     }
@@ -169,8 +168,8 @@ impl Cached {
         }
     }
 
-    /// Borrows the file from another store on this machine, if no block of it is here. All its blocks are claimed then.
-    /// Returns whether the file is borrowed.
+    /// Borrows the file from another store on this machine and marks all blocks as unverified, unless this cache
+    /// already has part of it. Returns whether the file is borrowed.
     pub fn borrow(&self) -> Result<bool, StoreError> {
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
@@ -188,7 +187,7 @@ impl Cached {
         }
         state.location = Location::Borrowed;
         self.detect_changes(&mut state)?;
-        self.blocks.set_all(BlockState::Claimed);
+        self.blocks.set_all(BlockState::Unverified);
         drop(state);
         let _ = self.set_outline(&outline);
         Ok(true)
@@ -206,7 +205,7 @@ impl Cached {
             Some(sealed) => self.fingerprint_now(observation).is_some_and(|now| now.has_content_of(sealed)),
             None => self.detect_changes(&mut lock(&self.state)).is_ok(),
         };
-        // Read last: a change that was repaired before the check above has been counted by now.
+        // Load the counter last, so that it includes any change that was repaired before the check above.
         !is_unchanged || self.modifications.load(Ordering::Acquire) != observation.modifications
     }
 
@@ -267,7 +266,7 @@ impl Cached {
             return Ok(file);
         }
         let state = lock(&self.state);
-        let is_written = matches!(state.location, Location::Partial | Location::Mending);
+        let is_written = matches!(state.location, Location::Partial | Location::Repairing);
         let file = OpenOptions::new().read(true).write(is_written).open(self.path(state.location))?;
         Ok(self.keep_open(file))
     }
@@ -298,14 +297,14 @@ impl Cached {
         Ok(())
     }
 
-    /// Verifies a claimed block and returns whether it is held. A wrong block becomes absent; one that another process
-    /// changed meanwhile stays claimed.
+    /// Verifies an unverified block and returns whether it is held. A wrong block becomes absent; one that another process
+    /// changed meanwhile stays unverified.
     pub fn recheck(&self, block: u64) -> Result<bool, StoreError> {
         let outline = self.outline.get().ok_or(StoreError::OutlineUnknown(self.file))?;
         let resets = {
             let mut state = lock(&self.state);
             self.detect_changes(&mut state)?;
-            if self.state(block) != BlockState::Claimed {
+            if self.state(block) != BlockState::Unverified {
                 return Ok(self.state(block) == BlockState::Held);
             }
             state.resets
@@ -316,7 +315,7 @@ impl Cached {
         let is_right = read.is_ok() && outline.holds(block, &bytes);
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
-        if state.resets != resets || self.state(block) != BlockState::Claimed {
+        if state.resets != resets || self.state(block) != BlockState::Unverified {
             return Ok(self.state(block) == BlockState::Held);
         }
         if is_right {
@@ -334,8 +333,8 @@ impl Cached {
         Ok(is_right)
     }
 
-    /// Verifies all claimed blocks and returns whether the file is sealed. Also sets the modification time that all
-    /// sealed files have, because programs see it through links.
+    /// Verifies all unverified blocks and returns whether the file is sealed. Also resets the modification time to the
+    /// fixed value for sealed files, because programs see it through links.
     pub fn check(&self) -> Result<bool, StoreError> {
         {
             let mut state = lock(&self.state);
@@ -358,8 +357,8 @@ impl Cached {
         Ok(self.is_sealed())
     }
 
-    /// Calls `place` to link or copy the sealed file. Returns `None` if the file has changed: the link or copy must
-    /// not be used then.
+    /// Calls `place` to link or copy the sealed file. Returns `None` if the file is not sealed or has changed; the
+    /// caller must then discard the link or copy.
     pub fn place(&self, place: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<Option<Observation>> {
         // Locked during the whole call, because a concurrent link would look like a change.
         let mut state = lock(&self.state);
@@ -448,8 +447,8 @@ impl Cached {
         Ok(false)
     }
 
-    /// Compares the file's metadata with the fingerprint taken after our last change. If it differs, all blocks are
-    /// claimed, or absent if the file is gone.
+    /// Compares the file's metadata with the fingerprint taken after our last change. If they differ, marks held blocks
+    /// as unverified. If the file is gone, marks all blocks as absent.
     fn detect_changes(&self, state: &mut CachedState) -> io::Result<()> {
         let found = match fs::symlink_metadata(self.path(state.location)) {
             Ok(metadata) => Some(Fingerprint::of(&metadata)),
@@ -459,7 +458,8 @@ impl Cached {
         if found == state.fingerprint {
             return Ok(());
         }
-        // Only sealed and borrowed files have links, whose changes are harmless.
+        // Adding or removing a link changes the metadata but not the content. Only sealed and borrowed files have
+        // links.
         let may_have_links = matches!(state.location, Location::Sealed | Location::Borrowed);
         let has_content_of = |known| found.is_some_and(|found| may_have_links && found.has_content_of(&known));
         if state.fingerprint.is_some_and(|known| !has_content_of(known)) {
@@ -493,7 +493,7 @@ impl Cached {
         }
         if state.location == Location::Sealed {
             fs::set_permissions(self.path(Location::Sealed), Permissions::from_mode(0o600))?;
-            state.location = Location::Mending;
+            state.location = Location::Repairing;
             self.close();
         }
         let CacheShared { disk, layout, .. } = &*self.shared;
@@ -534,10 +534,10 @@ impl Cached {
         Ok(())
     }
 
-    /// Claims the blocks that are completely within the range.
-    fn claim(&self, range: std::ops::Range<u64>) {
+    /// Marks the blocks that are completely within the range as unverified.
+    fn mark_unverified(&self, range: std::ops::Range<u64>) {
         let end = if range.end >= self.length { self.blocks.count() } else { range.end / BLOCK };
-        (range.start.div_ceil(BLOCK)..end).for_each(|block| self.blocks.set(block, BlockState::Claimed));
+        (range.start.div_ceil(BLOCK)..end).for_each(|block| self.blocks.set(block, BlockState::Unverified));
     }
 
     fn is_sealed_in(&self, state: &CachedState) -> bool {
@@ -547,7 +547,7 @@ impl Cached {
     fn path(&self, location: Location) -> PathBuf {
         match location {
             Location::Partial => self.shared.layout.part_of(self.file),
-            Location::Sealed | Location::Mending => self.named.clone(),
+            Location::Sealed | Location::Repairing => self.named.clone(),
             Location::Borrowed => self.borrowed.get().expect("set when the file was borrowed").clone(),
         }
     }

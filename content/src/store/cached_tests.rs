@@ -41,12 +41,12 @@ impl Remote {
         self.content.chunks(MIB).nth(block as usize).unwrap_or(&[])
     }
 
-    /// Verifies the claimed blocks, adds the missing ones, and seals the file.
+    /// Verifies the unverified blocks, adds the missing ones, and seals the file.
     fn complete(&self, store: &Store) -> Result<Arc<Cached>, StoreError> {
         let cached = self.in_cache(store);
         cached.take_outline(&self.outline).expect("valid");
         for block in 0..crate::blocks(cached.length) {
-            if cached.state(block) == BlockState::Claimed {
+            if cached.state(block) == BlockState::Unverified {
                 cached.recheck(block)?;
             }
             if cached.state(block) == BlockState::Absent {
@@ -144,7 +144,7 @@ fn a_file_of_one_block_needs_only_its_id() {
 }
 
 #[test]
-fn blocks_are_claimed_after_a_restart() {
+fn blocks_are_unverified_after_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let remote = Remote::new(5 * MIB);
     {
@@ -160,9 +160,9 @@ fn blocks_are_claimed_after_a_restart() {
     let store = open(dir.path());
     let cached = remote.in_cache(&store);
     let states: Vec<BlockState> = (0..5).map(|block| cached.state(block)).collect();
-    use BlockState::{Absent, Claimed, Held};
-    assert_eq!(states, [Absent, Claimed, Absent, Absent, Claimed]);
-    assert!(!cached.holds(MIB as u64, 1), "claimed blocks are not held");
+    use BlockState::{Absent, Held, Unverified};
+    assert_eq!(states, [Absent, Unverified, Absent, Absent, Unverified]);
+    assert!(!cached.holds(MIB as u64, 1), "unverified blocks are not held");
     assert!(cached.outline().is_some(), "the outline is stored");
     assert!(cached.recheck(1).expect("verified") && !cached.recheck(0).expect("absent"));
     assert_eq!(cached.state(1), Held);
@@ -190,7 +190,7 @@ fn damage_of_a_partial_file_is_detected_and_repaired() {
     assert!(cached.holds(0, 2 * MIB as u64));
     flip(&part(dir.path(), &remote), MIB as u64);
     assert!(!cached.is_sealed());
-    assert_eq!((cached.state(0), cached.state(1)), (BlockState::Claimed, BlockState::Claimed));
+    assert_eq!((cached.state(0), cached.state(1)), (BlockState::Unverified, BlockState::Unverified));
     assert!(cached.recheck(0).expect("verified") && !cached.recheck(1).expect("verified"));
     remote.complete(&store).expect("complete");
     assert!(cached.is_sealed() && remote.is_read_right(&cached));
@@ -249,7 +249,7 @@ fn blocks_with_extents_but_wrong_data_are_detected() {
     file.write_all_at(&remote.block(2)[..MIB / 2], 2 * MIB as u64).expect("written");
     let store = open(dir.path());
     let cached = remote.in_cache(&store);
-    assert_eq!((cached.state(1), cached.state(2)), (BlockState::Claimed, BlockState::Absent));
+    assert_eq!((cached.state(1), cached.state(2)), (BlockState::Unverified, BlockState::Absent));
     assert!(cached.recheck(0).expect("verified") && !cached.recheck(1).expect("verified"));
     remote.complete(&store).expect("complete");
     assert!(remote.is_read_right(&cached));
@@ -452,7 +452,7 @@ fn a_borrowed_file_is_verified_and_read_in_place() {
     assert!(!cached.borrow().expect("no lender"), "there are no lenders");
     store.borrow_from(&[lender.path().to_owned()]);
     assert!(cached.borrow().expect("found"));
-    assert_eq!(cached.state(3), BlockState::Claimed, "it is not verified yet");
+    assert_eq!(cached.state(3), BlockState::Unverified, "it is not verified yet");
     assert!(cached.outline().is_some(), "the lender has it");
     assert!(!cached.is_sealed() && store.borrowed(remote.file).is_none());
     let before = fs::metadata(&path).expect("found");
@@ -502,7 +502,7 @@ fn a_changed_or_deleted_borrowed_file_is_detected() {
     assert!(observation.was_sealed() && !cached.was_changed_since(&observation));
     flip(&path, 5 * MIB as u64);
     assert!(cached.was_changed_since(&observation) && !cached.is_sealed());
-    assert_eq!(cached.state(5), BlockState::Claimed);
+    assert_eq!(cached.state(5), BlockState::Unverified);
     fs::remove_file(&path).expect("removed");
     assert!(!cached.is_sealed() && cached.state(5) == BlockState::Absent);
     let cached = remote.complete(&store).expect("complete");

@@ -32,9 +32,9 @@ pub(super) enum BlockProgress {
     /// Neither in the cache nor requested.
     Absent,
     /// In the cache, but not verified.
-    Claimed,
-    /// Waiting to be requested, or to be verified if `is_claimed`.
-    Queued { priority: Priority, is_claimed: bool },
+    Unverified,
+    /// Waiting to be requested, or to be verified if `is_unverified`.
+    Queued { priority: Priority, is_unverified: bool },
     /// Requested from a holder.
     Requested,
     /// The driver is verifying it.
@@ -119,7 +119,7 @@ impl IncomingFile {
     pub(super) fn on_opened(&mut self, blocks: &[BlockState]) {
         let block = |block: &BlockState| match block {
             BlockState::Absent => BlockProgress::Absent,
-            BlockState::Claimed => BlockProgress::Claimed,
+            BlockState::Unverified => BlockProgress::Unverified,
             BlockState::Held => BlockProgress::Held,
         };
         self.blocks = blocks.iter().map(block).collect();
@@ -144,7 +144,7 @@ impl IncomingFile {
 
     /// Whether the cache has all blocks, verified or not.
     pub(super) fn is_all_in_cache(&self) -> bool {
-        self.blocks.iter().all(|block| matches!(block, BlockProgress::Claimed | BlockProgress::Held))
+        self.blocks.iter().all(|block| matches!(block, BlockProgress::Unverified | BlockProgress::Held))
     }
 
     /// Size of a block in bytes.
@@ -205,25 +205,25 @@ impl IncomingFile {
             return false;
         }
         let Some(slot) = self.blocks.get_mut(block as usize) else { return false };
-        let is_claimed = match *slot {
+        let is_unverified = match *slot {
             BlockProgress::Absent => false,
-            BlockProgress::Claimed => true,
-            BlockProgress::Queued { priority: Priority::Ahead, is_claimed } if priority == Priority::Demand => {
-                is_claimed
+            BlockProgress::Unverified => true,
+            BlockProgress::Queued { priority: Priority::Ahead, is_unverified } if priority == Priority::Demand => {
+                is_unverified
             }
             BlockProgress::Queued { .. }
             | BlockProgress::Requested
             | BlockProgress::Verifying
             | BlockProgress::Held => return false,
         };
-        *slot = BlockProgress::Queued { priority, is_claimed };
+        *slot = BlockProgress::Queued { priority, is_unverified };
         true
     }
 
     pub(super) fn dequeue_all(&mut self) {
         for block in &mut self.blocks {
-            if let BlockProgress::Queued { is_claimed, .. } = *block {
-                *block = if is_claimed { BlockProgress::Claimed } else { BlockProgress::Absent };
+            if let BlockProgress::Queued { is_unverified, .. } = *block {
+                *block = if is_unverified { BlockProgress::Unverified } else { BlockProgress::Absent };
             }
         }
     }
@@ -231,7 +231,7 @@ impl IncomingFile {
     /// Moves the cursor to the next block that has not been started, and returns it.
     pub(super) fn next_for_whole(&mut self) -> Option<u64> {
         let rest = &self.blocks[self.cursor as usize..];
-        let is_started = |block: &&BlockProgress| !matches!(block, BlockProgress::Absent | BlockProgress::Claimed);
+        let is_started = |block: &&BlockProgress| !matches!(block, BlockProgress::Absent | BlockProgress::Unverified);
         self.cursor += rest.iter().take_while(is_started).count() as u64;
         (self.cursor < self.blocks.len() as u64).then_some(self.cursor)
     }

@@ -67,8 +67,8 @@ impl Supply {
                     let expected = if *priority == Priority::Demand { [1, 0] } else { [0, 1] };
                     assert_eq!([0, 1].map(|at| is_queued(&self.block_queues[at])), expected);
                 }
-                BlockProgress::Absent | BlockProgress::Claimed if entry.stage != FileStage::Ready => {}
-                BlockProgress::Absent | BlockProgress::Claimed => {
+                BlockProgress::Absent | BlockProgress::Unverified if entry.stage != FileStage::Ready => {}
+                BlockProgress::Absent | BlockProgress::Unverified => {
                     assert!(!entry.is_demanded(block), "block {block} of {file} is demanded and not queued");
                     let is_in_whole = entry.length().is_some_and(|length| self.whole.contains(&(length, file)));
                     let will_be_fetched = entry.cursor <= block && is_in_whole;

@@ -136,7 +136,7 @@ impl Supply {
         let entry = self.files.get_mut(&file).expect("closing a file removes it from all queues");
         if matches!(
             entry.blocks[block as usize],
-            BlockProgress::Claimed | BlockProgress::Queued { is_claimed: true, .. }
+            BlockProgress::Unverified | BlockProgress::Queued { is_unverified: true, .. }
         ) {
             entry.set(block, BlockProgress::Verifying);
             self.start_task(file, SupplyTask::Check { block });

@@ -70,7 +70,7 @@ impl Supply {
                 // A file that is fetched whole needs every block. A muted file can use any block too: once one arrives,
                 // its reads no longer fail at once.
                 Some(BlockProgress::Absent) => entry.how == Fetching::Whole || entry.muted.is_some(),
-                Some(BlockProgress::Claimed | BlockProgress::Verifying | BlockProgress::Held) | None => false,
+                Some(BlockProgress::Unverified | BlockProgress::Verifying | BlockProgress::Held) | None => false,
             };
         if !is_needed || !offset.is_multiple_of(BLOCK) || payload_length != entry.size_of(block) {
             return;

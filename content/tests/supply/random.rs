@@ -222,7 +222,7 @@ impl World {
             Incident::Doubt { file } => {
                 for block in &mut self.files[file].blocks {
                     if *block == BlockState::Held {
-                        *block = BlockState::Claimed;
+                        *block = BlockState::Unverified;
                     }
                 }
                 self.step(SupplyEvent::Doubted { file: self.files[file].wanted.file });

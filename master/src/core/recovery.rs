@@ -1,4 +1,4 @@
-//! Snapshots as bytes, and the state and log that a master restores from its disk.
+//! Encodes snapshots, and restores a master's state and log from its disk.
 
 use raft::eraftpb::{Entry, HardState};
 use wire::compress::{compress, decompress};

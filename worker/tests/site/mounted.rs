@@ -62,7 +62,7 @@ impl Mounted {
         let files: Vec<FileId> = inputs.iter().map(|(file, _)| *file).collect();
         let job = JobId::now();
         self.site.assign(job, 0, 1, b"", &files, &spec);
-        self.site.until("the program runs", |_| fs::read(&path).is_ok_and(|said| said.contains(&b'\n')));
+        self.site.until("the program runs", |_| fs::read(&path).is_ok_and(|output| output.contains(&b'\n')));
         job
     }
 }

@@ -40,7 +40,7 @@ pub const TERMINAL: [ChunkState; 4] =
 pub struct AcceptedJob {
     pub job: JobId,
     pub number: u64,
-    /// Name of the account that submitted it; 0 = an operator.
+    /// Account that submitted the job, as an encoded `Name`; 0 = an operator.
     pub owner: u64,
     /// Accounts that may read its command, logs and files; 0 = all.
     pub shared_with: BTreeSet<u64>,
@@ -53,7 +53,8 @@ pub struct AcceptedJob {
     pub finished_at: WallTime,
     /// The `submit_job` message. After the job has ended, only the parts that are displayed.
     pub frame: Box<[u8]>,
-    /// Hash of the original `submit_job`, to recognize repeated requests after `frame` was reduced. Nil before that.
+    /// Hash of the original `submit_job`, to recognize repeated requests once `frame` is trimmed. Nil while the job is
+    /// live.
     submit_hash: Hash,
     /// True if `frame` is still the complete message as submitted.
     has_definition: bool,
@@ -66,7 +67,7 @@ pub struct AcceptedJob {
     ended: [ChunkSet; 4],
     /// Number of chunks in each set of `ended`.
     ended_counts: [u64; 4],
-    /// Failed chunks without a result, because their workers were lost too often.
+    /// Chunks that failed because their workers were lost too often. They have no result.
     pub lost: ChunkSet,
     pub tries: TryMap,
     pub results: ResultRuns,
@@ -82,14 +83,14 @@ pub struct AcceptedJob {
     /// Number of chunks that may run because the protocol's fund covers them. `None` = all.
     pub covered: Option<u32>,
     pub dependencies: Dependencies,
-    /// Number of the job whose end aborted chunks of this one; 0 = none.
+    /// Job number of the unmet dependency that aborted chunks of this job; 0 = none.
     pub unmet: u64,
     /// Files that are kept until the job is deleted: its outputs and its segments.
     pub files: BTreeSet<FileId>,
     pub remains: Remains,
     /// Copies that run in place of this job, and whose outputs are compared. See `copies.rs`.
     pub copies: BTreeSet<JobId>,
-    /// Digests of a copy's outputs that are not compared yet.
+    /// If this job is a copy: the output digests that await comparison.
     pub(super) digests: RangeMap<Hash>,
     /// True for a copy whose outputs are hidden until the original job has ended.
     pub is_hidden: bool,
@@ -118,7 +119,7 @@ pub struct JobPlacement {
 /// How a request changed the chunks of one job.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct JobChanges {
-    /// The worker on which the chunks failed, or that was lost. `None` for other requests.
+    /// The worker that reported the failures or was lost. `None` for other requests.
     pub holder: Option<ChunkHolder>,
     /// Chunks that this worker no longer holds. Some of them may not have ended.
     freed: Vec<ChunkRange>,
@@ -284,7 +285,8 @@ impl AcceptedJob {
         self.has_definition.then_some(&self.frame)
     }
 
-    /// Drops the program, environment and other parts of an ended job that are not displayed. They can take 1 MiB.
+    /// Drops the parts of an ended job that are not displayed, such as its program and environment. They can take 1
+    /// MiB.
     pub fn drop_definition(&mut self) {
         self.frame = self.displayed_frame();
         self.has_definition = false;
@@ -331,8 +333,8 @@ impl AcceptedJob {
         self.covered.map_or(self.counts().waiting, u64::from)
     }
 
-    /// Funds up to `count` chunks, of which `covered` are funded already. `left` is the CPU time in microseconds that
-    /// the fund can still pay for. Returns the remaining CPU time.
+    /// Raises the number of funded chunks from `covered` to at most `count`. `left` is the fund's balance in
+    /// microseconds of CPU time. Returns the new balance.
     pub fn cover(&mut self, covered: u64, count: u64, left: u64) -> u64 {
         let (open, each) = (self.counts().waiting, self.chunk_time_max().max(1));
         let more = (left / each).min(count.min(open).saturating_sub(covered));
@@ -408,8 +410,8 @@ impl AcceptedJob {
         result.cpu_us.min(used_max).min(self.chunk_time_max()).max(1)
     }
 
-    /// Applies failures of one attempt. Chunks at that attempt are retried or fail; others are unaffected. `memory_max`
-    /// is the memory of the largest worker, in bytes; retries never request more.
+    /// Applies failures of one attempt. Each chunk whose current attempt is `attempt` is retried or marked as failed;
+    /// others are unaffected. `memory_max` is the memory of the largest worker, in bytes; retries never request more.
     pub fn fail(&mut self, worker: NodeId, attempt: u32, runs: &[Run], memory_max: u64, stamp: WallTime) -> JobChanges {
         let mut changes = JobChanges::default();
         for run in runs {
@@ -473,8 +475,8 @@ impl AcceptedJob {
         changes
     }
 
-    /// Cancels all chunks of the range that have not ended. `running` lists where chunks ran; it is sorted and names
-    /// no chunk twice. Items of outdated attempts are ignored.
+    /// Cancels all chunks of the range that have not ended. `running` lists the running chunks and their workers,
+    /// sorted and without overlaps. Entries for outdated attempts are ignored.
     pub fn cancel(&mut self, range: ChunkRange, running: &[RunningRange], stamp: WallTime) -> JobChanges {
         let mut changes = JobChanges::default();
         for item in running {
@@ -530,7 +532,7 @@ impl AcceptedJob {
         self.results.keep(worker, attempt, range.first, &results);
     }
 
-    /// Moves the job's start time back to `at`, the start of a chunk, if that is known and earlier.
+    /// Records a chunk's start time `at`. The job keeps the earliest known start time.
     fn start_at(&mut self, at: Option<WallTime>) {
         let known = [at, Some(self.started_at)].into_iter().flatten().filter(|at| *at != WallTime(0));
         self.started_at = known.min().unwrap_or_default();
