@@ -152,6 +152,8 @@ macro_rules! inbound {
 
         impl<'a> $name<'a> {
             /// Decodes a frame. The body borrows from the frame. Neither allocates nor panics, whatever the input.
+            // Inlined, so that decoding takes one call instead of two.
+            #[inline(always)]
             pub fn decode(frame: &'a [u8]) -> Result<Self, $crate::DecodeError> {
                 let number = $crate::GenericMessage::peek(frame)?.message_type;
                 match Kind::from_number(number) {
