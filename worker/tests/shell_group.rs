@@ -78,7 +78,8 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
         start.memory = 24 * MIB;
         assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
     }
-    assert_eq!(children(slot.pid()), "");
+    // On a busy machine, killed processes may take longer to end than the slot process waits before it reports.
+    wait_until("all processes are reaped", TIMEOUT, || children(slot.pid()).is_empty());
     assert_eq!(slot.try_recv(), None);
 }
 
