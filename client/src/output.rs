@@ -4,8 +4,8 @@
 //! read from storage.
 //!
 //! If a worker is lost, the chunk runs again, and most programs write the same output again. The repeated part is
-//! compared with what was delivered, and only new bytes are delivered. A program may also overwrite its output, as
-//! `echo > /dev/stderr` does. If the output differs from what was delivered, the caller has to decide how to continue.
+//! compared with the delivered bytes, and only new bytes are delivered. A program may also overwrite its output, as
+//! `echo > /dev/stderr` does. If the output no longer matches, the caller decides how to continue.
 
 use std::io::{self, Write};
 
@@ -74,7 +74,7 @@ pub enum ReadOutcome {
     Ended(Box<ChunkRecord>),
     /// The chunk is running, but its worker did not answer, or is just reporting the result.
     NoAnswer,
-    /// The output differs from what was delivered. `rerun` is the attempt that wrote the different output, or `None` if
+    /// The output differs from the delivered bytes. `rerun` is the attempt that wrote the new output, or `None` if
     /// the program overwrote its output or only a part of it was stored. `OutputCursor::restart` starts over.
     Changed { rerun: Option<u32> },
 }

@@ -1,5 +1,4 @@
-//! Tests of a download into memory: what it requests and returns when the holders (the nodes that have the file) are
-//! honest, send wrong data, or lack the file.
+//! Tests of downloads into memory, from nodes that send correct data, send wrong data, or lack the file.
 
 use content::{Download, FetchError, OutlineHasher, hash_bytes};
 use node::Frame;

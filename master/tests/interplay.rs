@@ -16,6 +16,7 @@ use wire::{
 };
 
 use crate::apply::Replica;
+use crate::ledger::name;
 use crate::scenario::frames::*;
 
 /// Ledger accounts that sell the time of one worker each.
@@ -23,10 +24,6 @@ const SELLERS: [(&str, NodeId); 3] = [("bob", W1), ("carol", W2), ("dave", NodeI
 /// The key of the account "ann".
 const ANN: ClientKey = ClientKey([1; 32]);
 const CHUNKS: u32 = 3;
-
-fn name(text: &str) -> Name {
-    text.parse().expect("a valid name")
-}
 
 /// The secret key of a ledger account.
 fn secret(account: &str) -> [u8; 32] {

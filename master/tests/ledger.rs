@@ -26,7 +26,7 @@ const TIMES: [u64; 4] = [2, 786, 1282, 1401];
 /// Longer than the delay after which a shard with too many rows is archived.
 const LONG: Duration = Duration::from_secs(62);
 
-fn name(text: &str) -> Name {
+pub fn name(text: &str) -> Name {
     text.parse().expect("a valid name")
 }
 

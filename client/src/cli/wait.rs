@@ -140,8 +140,8 @@ fn summary(record: &JobRecord) -> String {
     format!("{word} {} {}; chunks: {} total, {parts}", record.number, record.state, counts.total())
 }
 
-/// Rewinds `cursor` and prints a note, because the chunk's output now differs from what was printed. `rerun` is the new
-/// attempt, if the chunk was restarted.
+/// Rewinds `cursor` and prints a note, because the chunk's output no longer matches the printed text. `rerun` is the
+/// new attempt, if the chunk was restarted.
 pub fn restart_output(cursor: &mut OutputCursor, chunk: u64, rerun: Option<u32>) {
     eprint(&match rerun {
         Some(attempt) => format!(

@@ -130,7 +130,7 @@ fn jobs_and_files_are_hidden_from_other_users(dev: &Dev) {
     }
     zg(dev, "bob", &["file", "rm", &file]).expect_error(3, &[]);
     zg(dev, "bob", &["run", "--input", &file, "--", "true"]).expect_error(3, &[]);
-    // Another user who has the same content can store it too, and then has access.
+    // Bob gains access by storing the same content.
     assert_eq!(zg(dev, "bob", &["--quiet", "file", "put", "secret"]).text().trim(), file);
     assert_eq!(zg(dev, "bob", &["file", "cat", &file]).expect_success().text(), "42");
     zg(dev, "ann", &["file", "rm", &file]).expect_success();

@@ -25,8 +25,8 @@ const SILENCE_MAX_US: u64 = 10_000_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ActiveWorkload {
     pub id: WorkloadId,
-    /// Uuid of the container's job. It is unpredictable until all farmers have signed, so nobody can submit another job
-    /// with this uuid first.
+    /// Uuid of the container's job. It is unpredictable until all farmers have signed, so no other job can take it
+    /// first.
     pub job: [u8; 16],
     pub category: Category,
     /// True if the workload has to be deleted.

@@ -309,7 +309,7 @@ impl<'a> LoadHistory<'a> {
                 continue;
             };
             if reply != [end.number, end.chunks as u64] {
-                errors.push(format!("the job differs from what was acknowledged: {end:?}, {submit:?}"));
+                errors.push(format!("the job differs from its acknowledgement: {end:?}, {submit:?}"));
             }
         }
         for (job, end) in &self.jobs {
