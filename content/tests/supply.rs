@@ -1,11 +1,8 @@
 //! Tests of `Supply`, which fetches files into a cache: which blocks it requests from which holder (a node that has the
 //! file), and when tickets (requests for data) are answered or fail.
 
-#[path = "supply/harness.rs"]
 mod harness;
-#[path = "supply/random.rs"]
 mod random;
-#[path = "supply/wrong_data.rs"]
 mod wrong_data;
 
 use content::{BlockState, Fetching, NeededData, Outcome};

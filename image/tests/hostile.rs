@@ -1,15 +1,13 @@
 //! Hostile archives: each is refused, or unpacked without touching anything outside its directory.
 
-mod support;
-
 use std::fs;
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
+use crate::support::{LIMITS, Layer, Site, config, image_of, saved};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use image::{ImageError, UnpackLimits};
-use support::{LIMITS, Layer, Site, config, image_of, saved};
 use tar::EntryType;
 
 #[test]

@@ -1,14 +1,12 @@
 //! Valid images, as the usual tools create them.
 
-mod support;
-
 use std::fs;
 use std::io::{Read, Seek, Write};
 use std::os::unix::fs::MetadataExt;
 
+use crate::support::{Layer, Site, config, digest, image_of, image_with};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use support::{Layer, Site, config, digest, image_of, image_with};
 use tar::EntryType;
 
 #[test]

@@ -1,9 +1,7 @@
 //! Accounts, grants and tokens: ledger spec §2.
 
-mod support;
-
+use crate::support::*;
 use ledger::{Admission, Kind, OPERATOR};
-use support::*;
 
 fn registration(account: &str, n: u8, roles: u16) -> Body {
     Body::default().name(account).raw(&public(n)).u16(roles).text("").text("").text("")

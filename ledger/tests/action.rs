@@ -1,11 +1,9 @@
 //! Conversion of arguments between JSON and the packed encoding.
 
-mod support;
-
+use crate::support::*;
 use ledger::action::{self, Type};
 use ledger::{Kind, Rejection};
 use serde_json::{Map, Value, json};
-use support::*;
 
 fn encode(kind: Kind, arguments: Value) -> Result<Vec<u8>, Rejection> {
     action::encode(kind, arguments.as_object().expect("arguments have names"))

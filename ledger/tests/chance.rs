@@ -1,10 +1,8 @@
 //! Random commands: money is conserved, replicas agree, and resending has no effect.
 
-mod support;
-
+use crate::support::*;
 use ledger::Kind;
 use proptest::prelude::*;
-use support::*;
 
 const PEOPLE: [&str; 4] = ["alice", "bob", "operator", "clusterjobs"];
 

@@ -1,13 +1,11 @@
 //! Simulates a market to show that cheating never pays. It includes workers that fake outputs, testers that collude
 //! with them, and accounts that come back under new names.
 
-mod support;
-
 use std::collections::BTreeMap;
 
+use crate::support::*;
 use ed25519_dalek::SigningKey;
 use ledger::{ComparedChunks, Kind, Name, majority};
-use support::*;
 
 const ROUNDS: u64 = 10_000;
 /// Length of an agreement in blocks, and the price per block.

@@ -1,11 +1,9 @@
 //! Moving long shards to files: ledger spec §3.6.
 
-mod support;
-
+use crate::support::*;
 use ledger::journal::{JournalError, LedgerInput, Record, Replay};
 use ledger::{Kind, Ledger, StoredShard};
 use sha2::{Digest, Sha256};
-use support::*;
 
 /// Maximum number of rows that a shard keeps in memory.
 const ROWS_MAX: usize = 4096;

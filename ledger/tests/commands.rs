@@ -1,11 +1,9 @@
 //! Signed commands, their nonces and replies: ledger spec §1.
 
-mod support;
-
+use crate::support::*;
 use ledger::action::text;
 use ledger::{Admission, Asset, Kind};
 use sha2::Digest;
-use support::*;
 
 /// newjob(alice, bob, 250) by clusterjobs with nonce 1.
 const C1: &str = "5a4743317766554433221100ffeeddccbbaa998800f0a1efaa8c754401000000000000000601180000000000000000855c340000000000000e3dfa00000000000000";

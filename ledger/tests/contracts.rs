@@ -1,9 +1,7 @@
 //! The jobs and the registry contract: ledger spec §3.
 
-mod support;
-
+use crate::support::*;
 use ledger::{ContributorRole, JobRow, Kind};
-use support::*;
 
 fn bob_for_alice() -> Body {
     Body::default().name("bob").name("alice")

@@ -1,12 +1,10 @@
 //! Letters between clients and workers: ledger spec §4.8.
 
-mod support;
-
+use crate::support::*;
 use ledger::mailbox::{self, Draft, Mailbox, PAYLOAD_MAX};
 use ledger::{Address, Ledger};
 use serde_json::{Value, json};
 use sha2::Digest;
-use support::*;
 
 const H9_PAYLOAD: &str = "57db4b359f23ae5e146e4e2512056704722506348c150c14753d0c933d04d421eb98d4ef5bd858271b11a0e704d26ba4afa1cc2b4cc81d31579f52c288cc51778774b1ff933413fbbdb67e526115aa041a22d5ed253892564084294c42af0a62c3e3abae162fc1aa962d2b1d3b74070e4fbe81ade65f885cd38a37c3bea9";
 const H9_SIGNED: &str = "5a474d317766554433221100ffeeddccbbaa99880000000000855c34ed4928c628d1c2c6eae90338905995612959273a5c63f93636c14614ac8737d1e703775d0ecd2094821d47f4859c7a92ec7b400964000000b7fad2ba71df74afec44d76ab2183fb760744417aeb3cb8474d8b5eaa2303738";

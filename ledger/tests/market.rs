@@ -1,9 +1,7 @@
 //! The market: ledger spec §4.
 
-mod support;
-
+use crate::support::*;
 use ledger::{Address, AgreementState, ComparedChunks, Kind, MarketRules};
-use support::*;
 
 /// A worker's offer, whose deposit covers the longest agreement.
 fn offer(price: u64, max_length: u64, is_tester: bool) -> Body {

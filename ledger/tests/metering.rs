@@ -1,10 +1,8 @@
 //! Recording the CPU time of chunks in the jobs contract: ledger spec §7, K-2 and K-3.
 
-mod support;
-
+use crate::support::*;
 use ledger::journal::{Record, Replay};
 use ledger::{ContributorRole, EventValue, Genesis, Kind, Ledger, LedgerEvent, MeteredWork};
-use support::*;
 
 const BOB: [u8; 16] = [3; 16];
 const LB1: [u8; 16] = [4; 16];

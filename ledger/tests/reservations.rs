@@ -1,10 +1,8 @@
 //! Reservations: ledger spec §5.
 
-mod support;
-
+use crate::support::*;
 use ed25519_dalek::Signer;
 use ledger::{Category, EventValue, Genesis, Kind, NextAction, node_id, parse_gwid};
-use support::*;
 
 fn a_world() -> World {
     World::with_tids_to_44(&genesis())

@@ -1,13 +1,11 @@
 //! Compares the encodings with a second implementation, in Python, that was written from contracts.md alone.
 
-mod support;
-
 use std::process::Command;
 
+use crate::support::*;
 use ledger::Kind;
 use ledger::action::{self, text};
 use serde_json::{Map, Value, json};
-use support::*;
 
 /// The vectors K(n), C-1 to C-5 (§1.6) and H-1 to H-3 (§1.7).
 const VECTORS: [&str; 19] = [

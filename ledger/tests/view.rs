@@ -1,13 +1,11 @@
 //! Views: the answers of ledger spec §1.8, §2.3, §3.7, §4.9 and §5.6.
 
-mod support;
-
+use crate::support::*;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use ed25519_dalek::Signer;
 use ledger::{Kind, View};
 use serde_json::{Value, json};
-use support::*;
 
 fn view(world: &World, path: &str) -> View {
     world.ledger.view(path).unwrap_or_else(|rejection| panic!("{path}: {rejection:?}"))

@@ -1,7 +1,5 @@
 //! A Python client that implements only the original protocol (message kinds 1 to 4) fetches files from a storage node.
 
-mod process;
-
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -10,7 +8,7 @@ use content::Source;
 use wire::FileId;
 use wire::limit::MIB;
 
-use process::{Running, Site, bytes};
+use crate::process::{Running, Site, bytes};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

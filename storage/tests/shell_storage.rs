@@ -1,9 +1,6 @@
 //! A `zg-storage` process with real sockets: uploads, downloads, damaged files, and restarts in the middle of a
 //! transfer.
 
-mod process;
-mod slow_link;
-
 use std::time::Duration;
 
 use content::{Download, FetchError, Holder, HolderAddress, PutError, Source, SourcePart, hash_bytes};
@@ -12,7 +9,8 @@ use wire::limit::MIB;
 use wire::record::StoredFile;
 use wire::{BootNonce, ErrorCode, FileAddress, FileId, FileRequest, FixedPart, Message, NodeId, PeerId, Role};
 
-use process::{Running, Site, bytes, fetch};
+use crate::process::{Running, Site, bytes, fetch};
+use crate::slow_link;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const ANY_PORT: &str = "tcp://127.0.0.1:*";

@@ -1,8 +1,6 @@
 //! Commands from load balancers: sequence numbers, epochs, duplicates, retracts and kills.
 
-mod scenario;
-
-use scenario::{BOOT, LB1, LB2, MASTER, Scenario, a_worker, job};
+use crate::scenario::{BOOT, LB1, LB2, MASTER, Scenario, a_worker, job};
 use wire::{BootNonce, Duration, ErrorCode, FixedPart, NodeId, PeerId, WorkerRequest};
 use worker::core::RunEnd;
 

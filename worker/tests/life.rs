@@ -1,9 +1,7 @@
 //! The life of a chunk on a worker: inputs, slots, time limits and outputs. Also covers seed jobs, which are sent by
 //! peers that implement only the original protocol (the "seed").
 
-mod scenario;
-
-use scenario::{LB1, MASTER, Scenario, a_worker, job};
+use crate::scenario::{self, LB1, MASTER, Scenario, a_worker, job};
 use wire::job::{Input, JobBody, JobSpec, Service};
 use wire::{Duration, FileId, FixedPart, NodeId, PeerId, ReadOutput, WallTime, WorkerRequest};
 use worker::core::{Event, RunEnd};

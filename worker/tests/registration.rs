@@ -1,9 +1,7 @@
 //! Registration with the masters, and the connections to load balancers. Finding the leader is tested in
 //! `wire/tests/master_link.rs`.
 
-mod scenario;
-
-use scenario::{LB1, LB2, MASTER, MASTER2, a_node, a_worker, job};
+use crate::scenario::{self, LB1, LB2, MASTER, MASTER2, a_node, a_worker, job};
 use wire::{Duration, FixedPart, LeaderHeartbeat, PeerId, Role};
 use worker::core::{Event, RunEnd};
 

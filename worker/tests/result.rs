@@ -1,8 +1,6 @@
 //! Results are kept, sent in batches, and repeated until they are confirmed.
 
-mod scenario;
-
-use scenario::{LB1, MASTER, MASTER2, a_bundle, a_file, a_worker, job};
+use crate::scenario::{self, LB1, MASTER, MASTER2, a_bundle, a_file, a_worker, job};
 use wire::record::InputCounts;
 use wire::{Duration, ErrorCode, Message, PeerId};
 use worker::core::{Event, Parcel, RunEnd};

@@ -1,8 +1,6 @@
 //! The outputs of running programs are saved, so that they survive the loss of the worker.
 
-mod scenario;
-
-use scenario::{MASTER, MASTER2, a_bundle, a_file, a_worker, job};
+use crate::scenario::{self, MASTER, MASTER2, a_bundle, a_file, a_worker, job};
 use wire::{Duration, ErrorCode, WallTime};
 use worker::core::{Event, LeftRun, Parcel, RunEnd};
 

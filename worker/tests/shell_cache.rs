@@ -1,10 +1,8 @@
 //! A cache that is too small for all inputs.
 
-mod site;
-
 use std::fs;
 
-use site::mounted::{MIB, Mounted, bytes, stored};
+use crate::site::mounted::{MIB, Mounted, bytes, stored};
 use wire::Cause;
 
 #[test]

@@ -1,12 +1,10 @@
 //! Control groups limit memory and processes, and leave no process behind.
 
-mod site;
-
 use std::fs;
 use std::process::Command as Program;
 
-use site::slot_dir::{EXECUTABLE, SlotDir, no_sandbox, report, run, started, string};
-use site::{TIMEOUT, children, groups_of, is_alive, wait_until};
+use crate::site::slot_dir::{EXECUTABLE, SlotDir, no_sandbox, report, run, started, string};
+use crate::site::{TIMEOUT, children, groups_of, is_alive, wait_until};
 use wire::NodeId;
 use worker::core::RunEnd;
 use worker::slot::{Groups, SlotEvent, SlotLink, SlotReport, SlotSettings, StartError};

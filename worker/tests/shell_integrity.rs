@@ -2,15 +2,13 @@
 //!
 //! Tests that need a mount are skipped on machines that cannot mount file systems.
 
-mod site;
-
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::site::mounted::{MIB, Mounted, bytes, flip, script_over, signal, stored};
+use crate::site::wait_until;
 use rustix::process::Signal;
-use site::mounted::{MIB, Mounted, bytes, flip, script_over, signal, stored};
-use site::wait_until;
 use wire::job::{Input, JobSpec};
 use wire::{ArraySpec, Cause, FileId, JobId};
 

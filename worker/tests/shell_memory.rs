@@ -1,12 +1,10 @@
 //! A worker limits the memory of its runs, and leaves no control group behind.
 
-mod site;
-
 use std::fs;
 use std::path::Path;
 use std::process::{Command, ExitStatus};
 
-use site::{Running, Site, children, groups_of, is_alive, words};
+use crate::site::{Running, Site, children, groups_of, is_alive, words};
 use wire::Cause;
 use wire::job::JobSpec;
 

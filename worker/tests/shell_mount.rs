@@ -2,17 +2,15 @@
 //!
 //! Tests that need a mount are skipped on machines that cannot mount file systems.
 
-mod site;
-
 use std::fs;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use crate::site::Running;
+use crate::site::mounted::{MIB, Mounted, bytes, signal, stored};
+use crate::site::wait_until;
 use node::Clock;
 use rustix::process::Signal;
-use site::Running;
-use site::mounted::{MIB, Mounted, bytes, signal, stored};
-use site::wait_until;
 use wire::job::Input;
 use wire::{Cause, JobId};
 

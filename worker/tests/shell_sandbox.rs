@@ -1,13 +1,11 @@
 //! Programs are isolated in a sandbox, whether the worker runs as root or as an ordinary user.
 
-mod site;
-
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-use site::slot_dir::{EXECUTABLE, SlotDir, end, failure, run, started, string};
-use site::{Site, children, words};
+use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, run, started, string};
+use crate::site::{Site, children, words};
 use wire::job::{Input, JobSpec};
 use wire::{ArraySpec, Cause, SandboxLevel};
 use worker::core::RunEnd;

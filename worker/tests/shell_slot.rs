@@ -1,7 +1,5 @@
 //! A slot process runs real programs, reports how they ended and what they used, and leaves no process behind.
 
-mod site;
-
 use std::fs;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
@@ -9,8 +7,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command as Program, Stdio};
 
-use site::slot_dir::{EXECUTABLE, SlotDir, a_slot, end, failure, no_sandbox, report, run, started, string};
-use site::{children, is_alive};
+use crate::site::slot_dir::{EXECUTABLE, SlotDir, a_slot, end, failure, no_sandbox, report, run, started, string};
+use crate::site::{children, is_alive};
 use worker::core::RunEnd;
 use worker::slot::{SlotCommand, SlotEvent, SlotReport};
 

@@ -1,13 +1,11 @@
 //! Inputs that are damaged in storage: the chunk fails soon, and succeeds once the file is repaired.
 
-mod site;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
+use crate::site::Site;
+use crate::site::mounted::{MIB, bytes, flip, script_over};
 use node::Clock;
-use site::Site;
-use site::mounted::{MIB, bytes, flip, script_over};
 use wire::job::Input;
 use wire::{Cause, Duration, FileId};
 

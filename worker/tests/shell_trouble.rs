@@ -1,11 +1,9 @@
 //! A worker survives anything that programs do to its directories and slot processes.
 
-mod site;
-
 use std::fs;
 
+use crate::site::{Site, TIMEOUT, wait_until, words};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-use site::{Site, TIMEOUT, wait_until, words};
 use wire::job::JobSpec;
 use wire::{Cause, JobId};
 

@@ -1,13 +1,11 @@
 //! A real worker runs real programs, both for a simulated cluster and for a peer that implements only the original
 //! protocol (the "seed").
 
-mod site;
-
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use site::{Site, TIMEOUT, is_alive, wait_until, words};
+use crate::site::{Site, TIMEOUT, is_alive, wait_until, words};
 use wire::job::{Input, JobSpec};
 use wire::result::ChunkResult;
 use wire::{ArraySpec, Cause, FixedPart, JobId, PeerId, WorkerRequest};

@@ -31,6 +31,9 @@ pub(crate) fn tidy() -> Result {
         source::check_file(path, &text, &mut violations);
         cores::check_file(path, &text, &mut violations);
         type_names.check_file(path, &text, &mut violations);
+        if path.ends_with("/tests/main.rs") {
+            source::check_test_files(path, &text, &paths, &mut violations);
+        }
     }
     for path in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
         documents::check_paths(path, &read(path)?, &|named| root().join(named).exists(), &mut violations);

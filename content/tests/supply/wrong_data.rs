@@ -4,7 +4,7 @@
 use content::{BlockState, Fetching, NeededData, Outcome};
 use wire::{Duration, ErrorCode};
 
-use crate::harness::{A, B, BLOCK, a_supply};
+use super::harness::{A, B, BLOCK, a_supply};
 
 const S: fn(u64) -> Duration = Duration::from_secs;
 

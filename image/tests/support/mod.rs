@@ -1,7 +1,5 @@
 //! Builds archives of images, valid and hostile.
 
-#![allow(dead_code, reason = "each test file uses a part of the vocabulary")]
-
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;

@@ -1,7 +1,5 @@
 //! A ledger with the accounts and keys of the specification, and builders for commands.
 
-#![allow(dead_code, reason = "each test file uses some of these")]
-
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 

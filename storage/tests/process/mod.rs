@@ -1,7 +1,5 @@
 //! Starts a `zg-storage` process in a temporary directory, with keys for its clients.
 
-#![allow(dead_code, reason = "each test program uses a part of this module")]
-
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -1,7 +1,5 @@
 //! Runs the core of a worker and describes its actions as text.
 
-#![allow(unused, reason = "each test file uses a part of it")]
-
 use std::collections::BTreeMap;
 
 use wire::job::{JobBody, JobSpec};
@@ -10,11 +8,11 @@ use wire::result::Bundle;
 use wire::run::{ResultBody, decode_batch};
 use wire::running::decode_running;
 use wire::{
-    Answer, ArraySpec, BootNonce, ChunkRange, ClientKey, Duration, ErrorCode, FileId, FixedPart, Hash, Instant,
-    InventoryRequest, JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message, NodeId, NodeState, NodeWelcome,
-    PeerId, ResultConfirmed, Retract, Role, SandboxLevel, StatusState, U32, U64, WallTime, WorkerRequest, Writer,
+    Answer, ArraySpec, BootNonce, ClientKey, Duration, ErrorCode, FileId, FixedPart, Hash, Instant, InventoryRequest,
+    JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message, NodeId, NodeWelcome, PeerId, ResultConfirmed, Retract,
+    Role, StatusState, WallTime, WorkerRequest, Writer,
 };
-use worker::core::{Action, CoreConfig, Event, LeftRun, Parcel, RunEnd, ServerAddress, Take, Usage, Worker};
+use worker::core::{Action, CoreConfig, Event, LeftRun, Parcel, RunEnd, ServerAddress, Usage, Worker};
 
 pub const ME: NodeId = NodeId([0xee; 16]);
 pub const BOOT: u64 = 7 << 32;

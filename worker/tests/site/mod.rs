@@ -1,8 +1,6 @@
 //! Runs a real `zg-worker` in a directory of its own, with a load balancer, a master and a storage node simulated by
 //! the test.
 
-#![allow(dead_code, reason = "each test file uses a part of the vocabulary")]
-
 pub mod mounted;
 pub mod slot_dir;
 

@@ -1,0 +1,8 @@
+//! The tests of the load balancer, one file for each subject.
+
+mod dispatch;
+mod link;
+mod protocol;
+mod scenario;
+mod shell_loadbalancer;
+mod watch;

@@ -1,0 +1,14 @@
+//! The tests of the simulated cluster, one file for each subject.
+
+mod boots;
+mod deletion;
+mod disks;
+mod masters;
+mod needless_reruns;
+mod results;
+mod retracts;
+mod seeds;
+mod segments;
+mod storages;
+mod take_over;
+mod two_load_balancers;
