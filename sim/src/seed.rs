@@ -114,7 +114,7 @@ fn live(world: &mut World) {
     // A delayed request may still drain a node, so wait for all late messages before undraining.
     world.run_until(world.now + Duration::from_micros(LinkQuality::BAD.late_max_us));
     undrain_all(world);
-    while world.now < end && !(is_settled(world) && world.now >= LIFE_MIN) {
+    while world.now < end && (world.now < LIFE_MIN || !is_settled(world)) {
         world.run_until(world.now + Duration::from_millis(500));
     }
     world.check_end();
@@ -160,9 +160,10 @@ pub fn is_settled(world: &World) -> bool {
     };
     world.leader().is_some()
         && world.checker.history.state.jobs_live.is_empty()
+        && world.machines.iter().all(|machine| machine.process.as_ref().is_some_and(is_quiet))
+        // Last, because these visit every file.
         && world.checker.history.short_of_copies(&world.machines).next().is_none()
         && world.checker.history.untidy(&world.machines).is_empty()
-        && world.machines.iter().all(|machine| machine.process.as_ref().is_some_and(is_quiet))
 }
 
 fn text_of(panic: &(dyn std::any::Any + Send)) -> String {

@@ -160,7 +160,8 @@ impl StorageDisk {
             }
             DiskOrder::Compare { group: _, after, last, files } => {
                 let here = self.list().filter(|file| *file > after && *file <= last);
-                let unlisted = here.filter(|file| !files.contains(file)).collect();
+                let listed: BTreeSet<&FileId> = files.iter().collect();
+                let unlisted = here.filter(|file| !listed.contains(file)).collect();
                 DiskOutput::Compared { missing: files.into_iter().filter(|file| !self.has(*file)).collect(), unlisted }
             }
             DiskOrder::Discard { files } => {
