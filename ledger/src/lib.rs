@@ -25,6 +25,7 @@
 //! | tables of each contract | `table/` |
 //! | values and encodings | `name`, `asset`, `rate`, `repository`, `reply`, `arguments`, `packed`, `text`, `word`, `json`, `crypto` |
 
+#![forbid(unsafe_code)]
 #![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 pub mod action;

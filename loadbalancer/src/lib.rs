@@ -4,6 +4,8 @@
 //! log names it as primary, it assigns ranges of chunks to workers. It keeps no state that cannot be requested again,
 //! never handles the bytes of users' files, and counts a chunk as ended only when the log records its end.
 
+#![forbid(unsafe_code)]
+
 pub mod config;
 pub mod core;
 pub mod shell;

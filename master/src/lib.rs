@@ -4,6 +4,8 @@
 //! load balancer is primary. They receive requests from all other roles, and send events to watchers. They never store
 //! users' files and never choose a worker.
 
+#![forbid(unsafe_code)]
+
 pub mod config;
 pub mod core;
 pub mod shell;

@@ -3,6 +3,8 @@
 //! Nothing here reads a clock or opens a socket, and all randomness comes from one seed, so every run can be repeated
 //! exactly. `checker` checks the guarantees after every event.
 
+#![forbid(unsafe_code)]
+
 pub mod checker;
 pub mod client;
 pub mod context;

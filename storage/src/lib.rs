@@ -2,6 +2,8 @@
 //!
 //! It knows nothing of jobs, and it deletes a file only when the masters agree.
 
+#![forbid(unsafe_code)]
+
 pub mod config;
 pub mod core;
 pub mod shell;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::{ErrorCode, GenericMessage, HEADER_SIZE, KINDS, Kind, Role, StatusState, limit};
+use crate::{ErrorCode, HEADER_SIZE, KINDS, Kind, Role, StatusState, limit};
 
 /// One field of a fixed part.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +40,6 @@ pub fn markdown() -> String {
     let _ = writeln!(text, "## generic_message, {HEADER_SIZE} bytes\n\n| offset | bytes | field |\n|---|---|---|");
     let _ =
         writeln!(text, "| 0 | 1 | message_type |\n| 1 | 16 | node_uuid: the sender |\n| 17 | 8 | header_length |\n");
-    debug_assert_eq!(size_of::<GenericMessage>(), 25);
     kinds(&mut text);
     text.push_str(BODIES);
     numbers(&mut text);

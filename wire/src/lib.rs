@@ -7,6 +7,8 @@
 //! The protocol extends an original one, called "the seed" in names such as `seed_frame`. The original header and the
 //! four original messages (kinds 1 to 4) keep their layout, so peers that implement only those still work.
 
+#![forbid(unsafe_code)]
+
 pub mod array_results;
 mod bits;
 mod chunk;

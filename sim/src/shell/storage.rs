@@ -83,7 +83,7 @@ impl StorageShell {
             return self.continue_copies(context);
         }
         let StorageWork { ticket, result, content } = self.disk.perform(number);
-        debug_assert!(content.is_empty() || matches!(result, Ok(DiskOutput::Read { .. })), "only reads return content");
+        assert!(content.is_empty() || matches!(result, Ok(DiskOutput::Read { .. })), "only reads return content");
         self.step(Event::Performed { ticket, result }, &content, context);
     }
 
