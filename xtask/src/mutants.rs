@@ -103,7 +103,7 @@ fn build() -> Result<PathBuf> {
             for path in paths {
                 let mut text = changed.get(&*path).map_or_else(|| read(&path), |text| Ok(text.clone()))?;
                 if path == format!("{member}/src/lib.rs") {
-                    text += SWITCH;
+                    text = without_shell(&text) + SWITCH;
                 } else if path == format!("{member}/Cargo.toml") {
                     text = text.replace("\nversion.workspace = true", "\nversion = \"0.0.0\"");
                 }
@@ -122,6 +122,19 @@ fn build() -> Result<PathBuf> {
     let build = "build --profile test --workspace --bin sim --example wire_doc --manifest-path";
     execute(cargo(build).arg(copy.join("Cargo.toml")).arg("--target-dir").arg(&target))?;
     Ok(target.join("debug/sim"))
+}
+
+/// Removes the modules that the simulator does not use from a role's `lib.rs`. They are half of a role's build time.
+fn without_shell(library: &str) -> String {
+    if !library.contains("pub mod core;") {
+        return library.to_owned();
+    }
+    let is_shell = |line: &str| {
+        let module = line.trim_start_matches("pub ").strip_prefix("mod ");
+        module.is_some_and(|module| !["config;", "core;"].contains(&module))
+    };
+    let kept = library.lines().filter(|line| !is_shell(line));
+    ["#![allow(unused)]"].into_iter().chain(kept).collect::<Vec<_>>().join("\n")
 }
 
 /// Applies the edits of all mutants in memory. Returns the new text of each changed file, by path.
