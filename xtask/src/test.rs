@@ -16,9 +16,15 @@ pub(crate) fn test() -> Result {
     // Build the tests now, because the build of the mutants will hold cargo's lock later.
     let list = target()?.join("tests.json").to_string_lossy().into_owned();
     together(run_nemesis, || build_tests(&list))?;
-    // Tests of clusters often leave the CPUs idle, so the mutants run beside them at the lowest priority.
-    let mutants = || execute(command("nice", &["-n", "19"]).arg(own_path()?).arg("mutants"));
-    together(mutants, || run("cargo", &["nextest", "run", "--binaries-metadata", &list]))
+    // Tests of real processes often leave the CPUs idle, and suffer if they have to wait for one. The simulator has its
+    // own clock, so it runs beside them at the lowest priority.
+    let nextest = |filter| ["nextest", "run", "--binaries-metadata", &list, "--filterset", filter];
+    let idle = || command("nice", &["-n", "19"]);
+    let simulator = || {
+        let mutants = || execute(idle().arg(own_path()?).arg("mutants"));
+        together(mutants, || execute(idle().arg("cargo").args(nextest("package(sim)"))))
+    };
+    together(simulator, || run("cargo", &nextest("not package(sim)")))
 }
 
 fn run_nemesis() -> Result {
