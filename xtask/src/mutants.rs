@@ -6,7 +6,7 @@
 
 mod table;
 
-use crate::{Result, cargo, execute, read, root, target, tidy};
+use crate::{Result, cargo, execute, read, root, setup, target, tidy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -93,6 +93,7 @@ fn find(simulator: &Path, number: usize, mutant: &Mutant) -> Result<(u64, String
 /// Only the changed crates are copied, and they get a different version number. Cargo therefore compiles only these,
 /// and reuses everything else from the workspace's build.
 fn build() -> Result<PathBuf> {
+    setup::components()?;
     let changed = apply(MUTANTS, |path| read(path))?;
     let copied: BTreeSet<&str> = changed.keys().filter_map(|path| path.split('/').next()).collect();
     let (target, copy) = (target()?, target()?.join("mutants"));

@@ -33,19 +33,25 @@ const PACKAGES: &[&str] = &[
 /// Pins schemathesis, which tests the REST API against its OpenAPI description, and all its dependencies.
 const SCHEMATHESIS: &str = "client/tests/cluster/requirements.txt";
 
-/// Installs the Debian and Python packages. Clippy and tidy need none of them.
+/// Installs the Debian and Python packages. The build needs only `LIBZMQ`.
 pub(crate) fn packages() -> Result {
     install(&[PACKAGES, BROWSER].concat())?;
     python_packages("schemathesis", SCHEMATHESIS).map(drop)
 }
 
-/// Installs clippy, rustfmt and nextest.
-pub(crate) fn toolchain() -> Result {
+/// Installs clippy and rustfmt.
+pub(crate) fn components() -> Result {
     for (command, component) in [("clippy", "clippy"), ("fmt", "rustfmt")] {
         if output("cargo", &[command, "--version"]).is_err() {
             run("rustup", &["component", "add", component])?;
         }
     }
+    Ok(())
+}
+
+/// Installs clippy, rustfmt and nextest.
+pub(crate) fn toolchain() -> Result {
+    components()?;
     if output("cargo", &["nextest", "--version"]).is_err() {
         run("cargo", &["install", "cargo-nextest", "--locked"])?;
     }

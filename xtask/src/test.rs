@@ -7,12 +7,9 @@ use crate::{
 
 pub(crate) fn test() -> Result {
     setup::toolchain()?;
-    together(setup::packages, || {
-        tidy::tidy()?;
-        // All steps use the same profile, so that nothing is built twice.
-        execute(&mut cargo("clippy --locked --workspace --all-targets --profile test -- -D warnings"))
-    })?;
-    build()?;
+    tidy::tidy()?;
+    setup::install(&[setup::LIBZMQ])?;
+    together(setup::packages, build)?;
     // Build the tests now, because the build of the mutants will hold cargo's lock later.
     let list = target()?.join("tests.json").to_string_lossy().into_owned();
     together(run_nemesis, || build_tests(&list))?;
@@ -35,8 +32,9 @@ fn run_nemesis() -> Result {
     nemesis::nemesis(&["--seconds", "60", "--programs", &target()?.join("debug").to_string_lossy()])
 }
 
-/// Builds the test programs, and lists them in the file `list`.
+/// Builds the test programs and benchmarks, and lists the test programs in the file `list`.
 fn build_tests(list: &str) -> Result {
+    execute(&mut cargo("build --locked --workspace --all-targets --profile test"))?;
     let file = std::fs::File::create(list).map_err(|error| format!("cannot write {list}: {error}"))?;
     execute(cargo("nextest list --locked --workspace --list-type binaries-only --message-format json").stdout(file))
 }
@@ -64,6 +62,7 @@ pub(crate) fn tools() -> Result {
     if !is_root()? {
         return Err("`cargo xtask tools` needs root, because it runs the tools as another user".into());
     }
+    setup::components()?;
     // Snakemake needs git, and openapi-generator needs Java.
     setup::install(&["git"])?;
     if output("java", &["-version"]).is_err() {
