@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use crate::site::{Site, TIMEOUT, wait_until, words};
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use crate::site::{Site, TIMEOUT, children, is_alive, wait_until, words};
+use rustix::process::{Pid, Resource, Rlimit, Signal, WaitOptions, kill_process, prlimit, waitpid};
 use wire::job::JobSpec;
 use wire::{Cause, JobId};
 
@@ -105,6 +105,72 @@ fn the_death_of_slot_processes_does_not_stop_the_worker() {
     let (result, _) = site.shell("true", JobSpec { time_limit_ms: 10_000, ..JobSpec::default() });
     assert_eq!(result.cause, Cause::None);
     assert_eq!(running.terminate(), Some(0));
+}
+
+/// Returns the descendants of a process at this depth. Below a worker are the processes outside the sandboxes (1), the
+/// slot processes (2), and the programs (3).
+fn descendants(pid: u32, depth: u32) -> Vec<u32> {
+    if depth == 0 {
+        return vec![pid];
+    }
+    children(pid).split_whitespace().flat_map(|child| descendants(child.parse().expect("an id"), depth - 1)).collect()
+}
+
+/// Kills a slot process. Its sandbox cannot end until the test reaps `traced`, which is a process in the sandbox.
+fn kill_slowly(slot: u32, traced: u32) -> Pid {
+    // SAFETY: this request takes no pointers.
+    assert_eq!(unsafe { libc::ptrace(libc::PTRACE_SEIZE, traced, 0_usize, 0_usize) }, 0);
+    let pid = |pid: u32| Pid::from_raw(pid as i32).expect("not zero");
+    kill_process(pid(slot), Signal::KILL).expect("it runs");
+    wait_until("the traced process is killed", TIMEOUT, || !is_alive(traced));
+    pid(traced)
+}
+
+#[test]
+fn other_slots_work_while_the_processes_of_a_dead_slot_are_ending() {
+    let mut site = Site::new();
+    let mut running = site.start_in_cluster_with("sandbox = true");
+    let (worker, job) = (running.child.id(), JobId::now());
+    site.assign(job, 0, 1, b"", &[], &JobSpec { arguments: words(&["sleep", "100"]), ..JobSpec::default() });
+    site.until("the program runs", |_| !descendants(worker, 3).is_empty());
+    let traced = kill_slowly(descendants(worker, 2)[0], descendants(worker, 3)[0]);
+
+    assert_eq!(site.shell("true", JobSpec::default()).0.cause, Cause::None);
+    assert!(!site.results.contains_key(&(job, 0)), "the worker has waited for the dead slot");
+    waitpid(Some(traced), WaitOptions::empty()).expect("this thread traces it");
+    site.until("the result", |site| site.results.contains_key(&(job, 0)));
+    assert_eq!(site.results[&(job, 0)].cause, Cause::Signal);
+    assert_eq!(running.terminate(), Some(0));
+}
+
+#[test]
+fn a_chunk_waits_until_its_dead_slot_is_replaced() {
+    let mut site = Site::new();
+    let running = site.start_in_cluster_with("sandbox = true");
+    let (worker, job) = (running.child.id(), JobId::now());
+    let slot = descendants(worker, 2)[0];
+    let traced = kill_slowly(slot, slot);
+    let threads = || fs::read_dir(format!("/proc/{worker}/task")).expect("it runs").flatten();
+    let is_killer =
+        |thread: fs::DirEntry| fs::read(thread.path().join("comm")).is_ok_and(|name| name == b"slot-killer\n");
+    site.until("the worker has noticed the death", |_| threads().any(is_killer));
+
+    site.assign(
+        job,
+        0,
+        2,
+        b"",
+        &[],
+        &JobSpec {
+            arguments: words(&["true"]),
+            array: wire::ArraySpec::parse("0-1").expect("an array"),
+            ..JobSpec::default()
+        },
+    );
+    site.until("the result from the other slot", |site| site.results.contains_key(&(job, 1)));
+    waitpid(Some(traced), WaitOptions::empty()).expect("this thread traces it");
+    site.until("the result", |site| site.results.contains_key(&(job, 0)));
+    assert_eq!(site.results[&(job, 0)].cause, Cause::None);
 }
 
 #[test]

@@ -45,7 +45,7 @@ const DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
 /// One slot.
 #[derive(Debug)]
 pub(super) struct Slot {
-    /// `None` if its process has died or could not be started yet.
+    /// `None` if its process has been reaped or could not be started yet.
     link: Option<SlotLink>,
     pub(super) path: PathBuf,
     pub(super) current: Option<CurrentRun>,
@@ -190,6 +190,9 @@ impl SlotPool {
         sweeper: &mut Sweeper,
     ) -> io::Result<()> {
         let slot = self.at(index);
+        if slot.link.as_ref().is_some_and(SlotLink::is_dying) {
+            return Err(io::Error::other("its process has died, and is still being cleaned up"));
+        }
         slot.remove_leftover_container().map_err(io::Error::other)?;
         if !slot.is_clean {
             slot.clean(sweeper)?;
@@ -272,6 +275,12 @@ impl SlotPool {
                     }
                 }
                 events.push((index, event));
+            }
+            if let Some(link) = slot.link.as_ref().filter(|link| link.is_dying()) {
+                match epoll::add(&self.epoll, link, data, epoll::EventFlags::IN) {
+                    Ok(()) | Err(Errno::EXIST) => {}
+                    Err(errno) => return Err(errno.into()),
+                }
             }
             if flags.contains(epoll::EventFlags::OUT) {
                 self.update_epoll(index)?;

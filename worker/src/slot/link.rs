@@ -1,8 +1,9 @@
 //! The worker's end of the link to a slot process: starts the process, sends commands, and receives reports.
 //!
-//! Sending and receiving do not block, except in `recv` and `wait_until_ready` and while the process is cleaned up
-//! after its death or when the link is dropped. An event loop waits for [`SlotLink::as_fd`] to be readable (and
-//! writable while [`SlotLink::wants_write`]), then calls [`SlotLink::try_recv`] until it returns `None`.
+//! Sending and receiving do not block, except in `recv` and `wait_until_ready`. An event loop waits for
+//! [`SlotLink::as_fd`] to be readable (and writable while [`SlotLink::wants_write`]), then calls
+//! [`SlotLink::try_recv`] until it returns `None`.
+//! The descriptor is replaced once, when [`SlotLink::is_dying`] becomes true.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ffi::OsStr;
@@ -15,9 +16,9 @@ use std::path::Path;
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
 
-use libc::pid_t;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::io::Errno;
+use rustix::io::{Errno, retry_on_intr};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use wire::SandboxLevel;
 
 use super::clock::now;
@@ -86,6 +87,9 @@ enum LinkState {
     Open,
     /// The slot process has closed the link. Earlier reports may still be unread.
     Closed,
+    /// A thread kills the remaining processes, and closes the other end of `socket` when it is done. This can take
+    /// longer than the worker's heartbeat timeout, for example if a process frees much memory.
+    Dying,
     /// `Died` was returned and the process was reaped.
     Reaped,
 }
@@ -138,7 +142,8 @@ impl SlotLink {
                 wait_for(&self.socket, PollFlags::IN, None)?;
             }
         }
-        Ok(self.is_ready)
+        self.wait_while_dying()?;
+        Ok(self.is_ready && self.state != LinkState::Reaped)
     }
 
     /// Returns true if a run would start immediately.
@@ -191,12 +196,17 @@ impl SlotLink {
 
     /// Disk space on `device` used by deleted files that the run still has open, in bytes.
     pub fn deleted_open_bytes(&self, device: u64) -> u64 {
-        tree::deleted_open_bytes(pid_t::try_from(self.pid()).expect("a process id is a positive pid_t"), device)
+        tree::deleted_open_bytes(self.child_pid().as_raw_pid(), device)
     }
 
     /// Returns true if commands are queued until the link is writable. `try_recv` sends them.
     pub fn wants_write(&self) -> bool {
         self.state == LinkState::Open && !self.outgoing.is_empty()
+    }
+
+    /// True if the slot process has closed the link, and `Died` will follow when its processes have ended.
+    pub fn is_dying(&self) -> bool {
+        self.state == LinkState::Dying
     }
 
     /// Returns the next event, if there is one.
@@ -228,8 +238,25 @@ impl SlotLink {
         match self.state {
             LinkState::Open | LinkState::Reaped => None,
             LinkState::Closed => {
+                self.state = LinkState::Dying;
+                match self.start_killer() {
+                    Ok(socket) => self.socket = socket,
+                    // No thread is available, so block and do its work here.
+                    Err(_) => {
+                        kill_rest(self.child_pid(), self.level, self.group.as_ref());
+                        let _ = self.socket.shutdown(Shutdown::Both);
+                    }
+                }
+                self.try_recv()
+            }
+            LinkState::Dying
+                if self.socket.read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock) =>
+            {
+                None
+            }
+            LinkState::Dying => {
                 self.state = LinkState::Reaped;
-                let status = self.kill_rest();
+                let status = self.child.wait().expect("only this link reaps the child");
                 let unfinished = std::mem::take(&mut self.unfinished).into_iter().collect();
                 let is_out_of_memory = self.memory.as_mut().is_some_and(Memory::has_killed);
                 Some(SlotEvent::Died { unfinished, status, died_before_ready: !self.is_ready, is_out_of_memory })
@@ -313,26 +340,44 @@ impl SlotLink {
         self.incoming.drain(..taken);
     }
 
-    /// Kills the slot process and any processes that it has left behind.
-    fn kill_rest(&mut self) -> ExitStatus {
-        if self.level != SandboxLevel::None {
-            // The kernel kills everything in the sandbox before the slot process can end.
-            let deadline = now() + LEAVE_TIME_MAX;
-            while let Ok(None) = self.child.try_wait()
-                && now() < deadline
-            {
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        }
-        // Fails only if the process is already dead. Its id cannot be reused by a process or session until it is
-        // reaped.
-        let _ = self.child.kill();
-        match &self.group {
-            Some(group) => group.kill(),
-            None => tree::kill_session(pid_t::try_from(self.child.id()).expect("a process id is a positive pid_t")),
-        }
-        self.child.wait().expect("only this link reaps the child")
+    fn wait_while_dying(&mut self) -> io::Result<()> {
+        if self.is_dying() { self.recv().map(drop) } else { Ok(()) }
     }
+
+    fn child_pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
+    /// Runs `kill_rest` in a thread. Returns a socket that becomes readable when it is done.
+    fn start_killer(&self) -> io::Result<UnixStream> {
+        let (socket, other) = UnixStream::pair()?;
+        socket.set_nonblocking(true)?;
+        let (pid, level, group) = (self.child_pid(), self.level, self.group.clone());
+        std::thread::Builder::new().name("slot-killer".into()).spawn(move || {
+            kill_rest(pid, level, group.as_ref());
+            drop(other);
+        })?;
+        Ok(socket)
+    }
+}
+
+/// Kills a slot process and any processes that it has left behind, and waits for it to end. It is not reaped, so its id
+/// cannot be reused by a process or session meanwhile.
+fn kill_rest(pid: Pid, level: SandboxLevel, group: Option<&Group>) {
+    let wait = |options| waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | options);
+    if level != SandboxLevel::None {
+        // The kernel kills everything in the sandbox before the slot process can end.
+        let deadline = now() + LEAVE_TIME_MAX;
+        while matches!(wait(WaitIdOptions::NOHANG), Ok(None)) && now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+    let _ = kill_process(pid, Signal::KILL);
+    match group {
+        Some(group) => group.kill(),
+        None => tree::kill_session(pid.as_raw_pid()),
+    }
+    let _ = retry_on_intr(|| wait(WaitIdOptions::empty()));
 }
 
 impl AsFd for SlotLink {
@@ -343,6 +388,7 @@ impl AsFd for SlotLink {
 
 impl Drop for SlotLink {
     fn drop(&mut self) {
+        let _ = self.wait_while_dying();
         if self.state == LinkState::Reaped {
             return;
         }
@@ -357,10 +403,9 @@ impl Drop for SlotLink {
             self.read();
         }
         if self.state == LinkState::Open {
-            self.kill_rest();
-        } else {
-            let _ = self.child.wait();
+            kill_rest(self.child_pid(), self.level, self.group.as_ref());
         }
+        let _ = self.child.wait();
     }
 }
 
