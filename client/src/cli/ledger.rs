@@ -242,27 +242,29 @@ pub fn attach(
 
 /// Waits until a job that runs on an agreement has ended. Fails if the agreement ends first.
 pub fn wait_served(connection: &mut Connection, agreement: &str, submitted: Submitted) -> Result<JobRecord, Failure> {
-    let path = format!("market/agreements/{}", escaped(agreement));
     loop {
         let soon = connection.clock().now() + SERVED_INTERVAL;
         match connection.wait_job(submitted.job, Some(soon), |_| {}) {
-            Err(ClientError::TimedOut { .. }) => {}
+            Err(ClientError::TimedOut { .. }) => check_served(connection, agreement, submitted)?,
             ended => return Ok(ended?),
         }
-        if connection.view(&path)?.body["state"] == "SETTLED" {
-            // The last results may have ended both the job and the agreement.
-            let (number, job) = (submitted.number, connection.job(&submitted.job.to_string())?);
-            if job.state.is_terminal() {
-                return Ok(job);
-            }
-            let message = format!("the agreement ended before job {number} did; the job is now held");
-            let hint = format!(
-                "Buy time again, then: zg market attach ADDRESS {number}. Or run it without an agreement: \
-                 zg job release {number}"
-            );
-            return Err(Failure::new("agreement_ended", message).hint(hint));
-        }
     }
+}
+
+/// Fails if the agreement has ended before its job.
+pub fn check_served(connection: &mut Connection, agreement: &str, submitted: Submitted) -> Result<(), Failure> {
+    let has_ended = connection.view(&format!("market/agreements/{}", escaped(agreement)))?.body["state"] == "SETTLED";
+    // The last results may have ended both the job and the agreement.
+    if !has_ended || connection.job(&submitted.job.to_string())?.state.is_terminal() {
+        return Ok(());
+    }
+    let number = submitted.number;
+    let message = format!("the agreement ended before job {number} did; the job is now held");
+    let hint = format!(
+        "Buy time again, then: zg market attach ADDRESS {number}. Or run it without an agreement: \
+         zg job release {number}"
+    );
+    Err(Failure::new("agreement_ended", message).hint(hint))
 }
 
 fn show(context: &Context, path: &str, arguments: &Map<String, Value>) -> CommandResult {

@@ -72,6 +72,11 @@ impl<'a> Printer<'a> {
 
     /// Prints the output of all chunks. Returns when all have ended.
     pub fn print_all(&mut self) -> Result<(), ReadError> {
+        self.print_while(|_| true)
+    }
+
+    /// Like `print_all`, but calls `goes_on` every few seconds, and returns early if it returns false.
+    pub fn print_while(&mut self, mut goes_on: impl FnMut(&mut Connection) -> bool) -> Result<(), ReadError> {
         // If its dependencies have already ended, a job can end in the same log entry that accepts it.
         let mut after = self.submitted.index - 1;
         let mut checked_at = self.connection.clock().now();
@@ -93,6 +98,9 @@ impl<'a> Printer<'a> {
             }
             if change.job_ended || now >= check_at {
                 self.print_missed()?;
+                if !goes_on(self.connection) {
+                    break;
+                }
                 (checked_at, check_at) = (now, now + STATE_INTERVAL);
             }
             if live_at.is_some() && !self.unprinted.is_empty() {

@@ -144,11 +144,17 @@ impl SubmitCommand {
         }
         wait::survive_restarts(&mut connection, &context.output, submitted.number);
         if self.follow {
-            let printed = Printer::new(&mut connection, submitted, draft, &context.output, self.label)?.print_all();
+            let mut printer = Printer::new(&mut connection, submitted, draft, &context.output, self.label)?;
+            let mut served = Ok(());
+            let printed = printer.print_while(|connection| {
+                served = agreement.as_ref().map_or(Ok(()), |it| ledger::check_served(connection, it, submitted));
+                served.is_ok()
+            });
             printed.map_err(|error| match error {
                 client::ReadError::Client(error) => wait::wait_failure(error, submitted.number),
                 client::ReadError::Output(_) => error.into(),
             })?;
+            served?;
         }
         let ended = match agreement {
             Some(agreement) => ledger::wait_served(&mut connection, &agreement, submitted)?,

@@ -19,6 +19,7 @@ fn on_a_cluster_with_a_market() {
         the_remaining_workers_decide_and_are_paid_when_a_bought_worker_is_gone,
         a_worker_that_lies_is_not_paid_and_loses_its_deposit,
         the_majority_of_three_copies_decides_and_the_differing_copy_is_kept,
+        following_a_job_ends_with_its_agreement,
         a_waiting_worker_exchanges_endpoints_with_its_buyer,
         crate::openapi::all_lists_match_the_openapi_document,
     ];
@@ -143,6 +144,14 @@ pub fn the_majority_of_three_copies_decides_and_the_differing_copy_is_kept(dev: 
     assert!(dev.zg(&["job", "logs", &differing[0]]).text().contains('4'));
     dev.zg(&["submit", "--redundancy", "5", "--", "true"])
         .expect_error(2, &["5 different owners", "the maximum here is 4"]);
+}
+
+fn following_a_job_ends_with_its_agreement(dev: &Dev) {
+    let bought = dev.json(&["market", "buy", "8", "400", "--workers", "bob", "--as", "alice"]);
+    let agreement = bought["result"]["address"].as_str().expect("an address");
+    let followed = dev.zg(&["submit", "--agreement", agreement, "--follow", "--", "sleep", "1000"]);
+    followed.expect_error(1, &["the agreement ended before job", "zg market attach"]);
+    dev.zg(&["job", "cancel", "last"]).expect_success();
 }
 
 /// Returns the senders of the letters in an account's mailbox.
