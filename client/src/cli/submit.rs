@@ -215,11 +215,12 @@ fn run_draft(
     }
     // Data may have arrived in the pipe after the first check.
     note_unread();
-    let Printer { unfinished, chunk_count, mut exit, reason, .. } = printer;
+    let Printer { unfinished, chunk_count, exit, reason, .. } = printer;
+    let mut missing = 0;
     if let Some(directory) =
         get.filter(|_| u64::from(unfinished) < u64::from(chunk_count) || u64::from(chunk_count) == 1)
     {
-        exit = exit.max(results::get_all(&mut connection, &context.output, number, &directory)?);
+        missing = results::get_all(&mut connection, &context.output, number, &directory)?;
     }
     if unfinished > 0 {
         let message = format!("{unfinished} of {chunk_count} chunks did not finish");
@@ -232,5 +233,5 @@ fn run_draft(
             context.output.note(&format!("zg: {message}. {hint}"));
         }
     }
-    Ok(if ignore_failures { 0 } else { exit })
+    Ok(if ignore_failures { missing } else { exit.max(missing) })
 }

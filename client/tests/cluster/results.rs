@@ -22,6 +22,7 @@ fn on_one_cluster() {
         links_are_followed_inside_the_results,
         a_chunk_can_read_the_same_numbered_chunk_of_another_job,
         results_with_holes_are_inputs_too,
+        a_result_that_cannot_be_copied_is_not_an_ignored_failure,
         a_job_without_files_is_not_an_error,
         a_path_that_is_too_long_hides_no_other_file,
         the_next_attempt_finds_the_files_of_the_previous_one,
@@ -179,6 +180,12 @@ fn results_with_holes_are_inputs_too(dev: &Dev) {
     dev.zg(&["run", "--", "sh", "-c", script]).expect_success();
     let ran = dev.zg(&["run", "--input", "job:last:made", "--", "sh", "-c", "tail -c 3 made/db; wc -c < made/db"]);
     assert_eq!(ran.expect_success().text(), "end3145731\n");
+}
+
+fn a_result_that_cannot_be_copied_is_not_an_ignored_failure(dev: &Dev) {
+    fs::create_dir_all(dev.folder().join("taken/a/b")).expect("created");
+    let ran = dev.zg(&["run", "--ignore-failures", "--get", "taken", "--", "sh", "-c", "echo a > a"]);
+    ran.expect_error(1, &["a: cannot write"]);
 }
 
 fn a_job_without_files_is_not_an_error(dev: &Dev) {
