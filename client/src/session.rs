@@ -108,7 +108,7 @@ impl Connection {
         session.input.drain(..taken as usize);
         session.taken += taken;
         session.received[position(stream)] += output.len() as u64;
-        // If the command could not start, the other stream has the reason.
+        // If the command could not start, keep sending it: the request for standard error is answered with the reason.
         session.has_started |= read.ended == 0;
         let state = match read.ended {
             0 => SessionState::Running,

@@ -91,7 +91,8 @@ impl Shell {
         }
         if is_new && let Err(why) = self.open_session(slot, run, request, command) {
             self.sessions.by_number.remove(&request.session);
-            let is_error = request.stream == OutputStream::Error as u8;
+            // A terminal has only one stream.
+            let is_error = request.stream == OutputStream::Error as u8 || request.rows != 0;
             let text = if is_error { format!("zg-worker: {why}\n").into_bytes() } else { Vec::new() };
             return OutputRead { length: text.len() as u64, ended: 126 + 1, ..answer }.frame(node, &text);
         }
