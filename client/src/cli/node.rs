@@ -218,10 +218,7 @@ fn undrain(context: &Context, name: &str) -> CommandResult {
 fn forget(context: &Context, name: &str, is_forced: bool) -> CommandResult {
     let mut connection = context.connect()?;
     let node = select(&mut connection, name)?;
-    connection.forget_node(node.node, is_forced).map_err(|error| {
-        Failure::from(error)
-            .hint("Restart the node if possible. If its files are lost for good: zg node forget --force")
-    })?;
+    connection.forget_node(node.node, is_forced).map_err(|error| Failure::from(error).hint("See: zg node list"))?;
     let value = json!({"id": node.node.to_string(), "name": node.name});
     context.output.value("node", value, || format!("{} was removed\n", node.name));
     Ok(0)

@@ -125,6 +125,7 @@ fn a_drained_worker_finishes_its_chunks_and_a_drained_primary_hands_over(dev: &D
     }
     assert_eq!(dev.node("worker1")["state"], "up");
     dev.zg(&["node", "drain", "master1"]).expect_error(2, &["master1 is a master"]);
+    dev.zg(&["node", "forget", "master1"]).expect_error(2, &["zg node remove-master"]);
     dev.zg(&["node", "forget", "worker1"]).expect_error(2, &["worker1 is running", "stop it first"]);
 }
 

@@ -104,12 +104,18 @@ impl State {
         let NodeChange { node, step } = change;
         let rule = |detail| Err(RequestError::Rule(detail));
         match (self.nodes.get(&node), step) {
+            (Some(record), NodeStep::Forget { .. }) if record.role == Role::Master => {
+                rule(format!("{} is a master: remove it with `zg node remove-master`", record.name))
+            }
             (Some(record), _) if record.role == Role::Master => {
                 rule(format!("{} is a master: it can be stopped at any time", record.name))
             }
             (Some(record), NodeStep::Forget { are_lost: false }) => match self.files.count_only_at(node) {
                 0 => Ok(()),
-                files => rule(format!("{} has {files} files that no other node has", record.name)),
+                files => rule(format!(
+                    "{} has {files} files that no other node has: restart it, or give them up with --force",
+                    record.name
+                )),
             },
             (Some(record), NodeStep::Leave) if record.role != Role::Worker => {
                 rule(format!("{} is not a worker", record.name))
