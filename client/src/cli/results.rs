@@ -358,7 +358,7 @@ fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) 
     }
     let in_one = "To put them in one directory, end the option with :DIR/";
     if groups.len() > INPUTS_MAX {
-        let message = format!("{option}: {} results exceed the limit of {INPUTS_MAX} inputs", groups.len());
+        let message = format!("{option} would add {} inputs, but the limit is {INPUTS_MAX}", groups.len());
         return Err(Failure::usage(message).hint(in_one));
     }
     let is_directory = |group: &&Vec<ResultEntry>| group.iter().any(|result| !result.path.is_empty());

@@ -32,8 +32,8 @@ pub(super) struct Snapshots {
     pub log_bytes: usize,
     /// True if the members have changed since the newest snapshot.
     pub has_new_members: bool,
-    /// Index of the newest durable snapshot. Only its content is certain to survive a crash: a master cannot tell from
-    /// its own log which later entries were committed.
+    /// Index of the newest durable snapshot. After a crash, only entries up to here are known to be committed: the log
+    /// does not record which later ones were.
     pub durable_index: u64,
     saving: Option<SavingSnapshot>,
     fetch: Option<SnapshotFetch>,

@@ -81,8 +81,8 @@ impl Mount {
         self.server.check_open_files();
     }
 
-    /// Returns the processes and jobs that missed an input or may have read wrong data since the last call. They are
-    /// recorded here before the program receives the error.
+    /// Returns the processes and jobs that could not read an input, or may have read wrong data, since the last call.
+    /// Each is recorded before its program receives the error.
     pub fn take_missed(&self) -> BTreeSet<Missed> {
         std::mem::take(&mut lock(&self.server.missed))
     }

@@ -88,7 +88,7 @@ pub(super) struct Injection<'a> {
     pub(super) ended: u64,
 }
 
-/// The longest delays, in microseconds, between the start of a fault and the start of the next one.
+/// The longest delays during one fault, in microseconds. A fault counts until the next one starts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stall {
     pub(super) fault: Fault,
@@ -115,7 +115,7 @@ pub(super) struct LoadHistory<'a> {
     pub(super) files: BTreeSet<&'a str>,
     /// Each read of a file: the file's id, and either `right` or the error.
     pub(super) reads: Vec<(&'a str, &'a str)>,
-    /// For each guest, `right` or what went wrong.
+    /// For each guest (a user who is invited, runs a job and is removed): the word `right`, or the error.
     pub(super) guests: Vec<&'a str>,
 }
 
@@ -230,7 +230,8 @@ impl<'a> LoadHistory<'a> {
         errors
     }
 
-    /// Terms and indices never decrease between an answer and the requests sent after it, and each change has a new entry.
+    /// If a request was sent after an answer arrived, its own answer has no smaller term or index. If it changed the
+    /// state, its index is larger.
     fn check_order(&self, errors: &mut Vec<String>) {
         let mut begun: Vec<&LoadAnswer> = self.answers.iter().collect();
         let mut ended = begun.clone();

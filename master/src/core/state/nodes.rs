@@ -14,7 +14,7 @@ fn is_listed(role: Role) -> bool {
 }
 
 impl State {
-    /// Registers a node. Returns 0 if it is registered already.
+    /// Registers a node. Returns the number of changed records: 0 if the record is not new, or if the node was removed.
     pub(super) fn register(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) -> u64 {
         if self.removed.contains_key(&record.node) {
             return 0;
@@ -56,7 +56,7 @@ impl State {
     }
 
     /// Sets the number of copies that each file should have, limited by the number of storage nodes that are not
-    /// drained. This is a setting, so it must be set again for each new `State`.
+    /// drained. The number comes from the configuration, so set it again after loading a snapshot.
     pub fn set_copies(&mut self, copies: u32) {
         self.copies = copies;
         self.count_storage();
