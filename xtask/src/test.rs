@@ -14,12 +14,13 @@ pub(crate) fn test() -> Result {
     let list = target()?.join("tests.json").to_string_lossy().into_owned();
     together(run_nemesis, || build_tests(&list))?;
     // Tests of real processes often leave the CPUs idle, and suffer if they have to wait for one. The simulator has its
-    // own clock, so it runs beside them at the lowest priority.
+    // own clock, so it runs beside them at a low priority.
     let nextest = |filter| ["nextest", "run", "--binaries-metadata", &list, "--filterset", filter];
-    let idle = || command("nice", &["-n", "19"]);
+    let nice = |niceness| command("nice", &["-n", niceness]);
     let simulator = || {
-        let mutants = || execute(idle().arg(own_path()?).arg("mutants"));
-        together(mutants, || execute(idle().arg("cargo").args(nextest("package(sim)"))))
+        // The mutants go first: their build cannot always use all CPUs, so it should not be the last step.
+        let mutants = || execute(nice("12").arg(own_path()?).arg("mutants"));
+        together(mutants, || execute(nice("19").arg("cargo").args(nextest("package(sim)"))))
     };
     together(simulator, || run("cargo", &nextest("not package(sim)")))
 }
