@@ -125,7 +125,7 @@ fn build() -> Result<PathBuf> {
     Ok(target.join("debug/sim"))
 }
 
-/// Removes the modules that the simulator does not use from a role's `lib.rs`. They are half of a role's build time.
+/// Removes the modules that the simulator does not use from a role's `lib.rs`. This shortens the build.
 fn without_shell(library: &str) -> String {
     if !library.contains("pub mod core;") {
         return library.to_owned();

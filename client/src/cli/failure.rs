@@ -177,9 +177,10 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
         "farm_unknown" => (3, "See: zg reservation farms"),
         "registry_unknown" | "package_unknown" | "volume_unknown" => (3, ""),
         "sender_unknown" => (1, "Register it: zg account new NAME"),
-        "signature_invalid" => {
-            (1, "The key in the cluster directory's accounts/ may not be the registered one. See: zg account info")
-        }
+        "signature_invalid" => (
+            1,
+            "The account's key file in the cluster directory may differ from its registered key. See: zg account info",
+        ),
         "not_authorized" | "funder_mismatch" => (1, "Sign as an authorized account: --as ACCOUNT"),
         "grant_missing" => (1, "Allow the spending: zg account grant SPENDER --as PAYER"),
         "balance_insufficient" | "balance_row_missing" => (1, "See: zg account balances"),

@@ -115,7 +115,7 @@ pub(super) struct LoadHistory<'a> {
     pub(super) files: BTreeSet<&'a str>,
     /// Each read of a file: the file's id, and either `right` or the error.
     pub(super) reads: Vec<(&'a str, &'a str)>,
-    /// For each guest (a user who is invited, runs a job and is removed): the word `right`, or the error.
+    /// The outcome of each guest: the word `right`, or an error. A guest is a temporary user that runs one job.
     pub(super) guests: Vec<&'a str>,
 }
 
