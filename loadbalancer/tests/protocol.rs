@@ -30,6 +30,14 @@ fn a_processed_assignment_that_an_inventory_does_not_list_is_given_to_another_wo
 }
 
 #[test]
+fn an_inventory_with_an_impossible_sequence_number_is_refused() {
+    let (mut balancer, mut one, _) = two_workers(4);
+    one.seen = u64::MAX;
+    let sent = balancer.inventory(&one, &[]);
+    assert!(sent.len() == 1 && sent[0].contains("invalid_request"), "{sent:?}");
+}
+
+#[test]
 fn unanswered_commands_are_resent_in_order_with_growing_pauses() {
     let (mut balancer, mut one, _) = two_workers(4);
     let both = ["w1: assign #1 j1 0+1 attempt 1 with body", "w1: assign #2 j2 0+1 attempt 1 with body"];

@@ -18,6 +18,8 @@ use super::{LoadBalancer, Timer};
 
 /// Maximum number of running ranges that are kept per worker.
 const RUNNING_ITEMS_MAX: usize = 1024;
+/// No worker gets so many commands, and as many again can follow without an overflow.
+const SEQUENCE_MAX: u64 = u64::MAX / 4;
 
 impl LoadBalancer {
     pub(super) fn on_worker_status(&mut self, from: PeerId, node: NodeId, status: &WorkerStatus, body: &[u8]) {
@@ -96,6 +98,10 @@ impl LoadBalancer {
         if inventory.boot == BootNonce::NONE {
             let detail = "an inventory needs a boot";
             return self.refuse(from, Kind::Inventory, ErrorCode::InvalidRequest, detail);
+        }
+        if inventory.seen_sequence > SEQUENCE_MAX {
+            let detail = format!("seen_sequence {} is beyond any that was sent", { inventory.seen_sequence });
+            return self.refuse(from, Kind::Inventory, ErrorCode::InvalidRequest, &detail);
         }
         let is_stopped = inventory.flags & wire::INVENTORY_STOPPED != 0;
         if is_stopped

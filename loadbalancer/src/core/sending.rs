@@ -22,11 +22,11 @@ impl LoadBalancer {
         let sealer = self.sealer(node);
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
         let to = worker.peer.expect("the chosen worker is connected");
-        assert!(u64::from(range.count) <= worker.room(), "{node} has no room for {range:?}");
+        let view = self.log.jobs.get(&job).expect("the chosen job has not ended");
+        assert!(u64::from(range.count) <= worker.room_for(view), "{node} has no room for {range:?}");
         let sequence = worker.number(NumberedCommand::Assign { job, range, attempt });
         worker.held.set(job, range, HeldState { claim: Claim::Assigned { sequence }, attempt, is_started: false });
         worker.bodies.entry(job).or_insert(sequence);
-        let view = self.log.jobs.get(&job).expect("the chosen job has not ended");
         let frame = request_frame(sealer, worker, epoch, sequence, (job, range, attempt), Some(view));
         self.actions.push(Action::Send { to, frame });
         self.schedule_resend(node);
