@@ -27,6 +27,7 @@ fn on_a_cluster_with_slurm_commands() {
         a_signal_precedes_the_time_limit,
         nextflow_can_parse_the_output_of_its_calls,
         unsupported_requests_are_refused_by_name,
+        scancel_cancels_nothing_that_it_was_not_asked_to,
     ];
     run_cases(dev, cases);
 }
@@ -167,4 +168,21 @@ fn unsupported_requests_are_refused_by_name(dev: &Dev) {
         slurm(dev, line).expect_error(2, &[words]);
     }
     assert_eq!(slurm(dev, "scancel 999999").code, Some(1));
+}
+
+fn scancel_cancels_nothing_that_it_was_not_asked_to(dev: &Dev) {
+    let job = dev.submit(&["--hold", "--", "true"]);
+    for line in [
+        "--me -p debug".into(),
+        "--me -A other".into(),
+        format!("-b -s INT {job}"),
+        format!("-s TERM {job}"),
+        format!("{job}.0"),
+        "--me -u ann".into(),
+        "--me ,".into(),
+    ] {
+        let output = slurm(dev, &format!("scancel {line}"));
+        assert!(output.code != Some(0) && output.stderr.contains("not supported"), "{output:?}");
+    }
+    assert_eq!(dev.job(&job)["state"], "waiting");
 }

@@ -14,7 +14,7 @@ use super::super::output::print;
 use super::format::{Column, FormatPiece, line, of_letters, of_names};
 use super::id::{SlurmId, parse_list};
 use super::row::{PENDING, RUNNING, Row, RowFilter, STATES, Style, parse_states, read};
-use super::{PARTITION, user_name};
+use super::{CLUSTER, PARTITION, user_name};
 
 /// How long `squeue` still lists a job after its end. This is Slurm's `MinJobAge`.
 const ENDED_AGE_MAX_US: u64 = 300 * 1_000_000;
@@ -77,11 +77,11 @@ pub struct Choice {
     #[arg(short = 't', long = "states", alias = "state", value_name = "LIST")]
     pub states: Option<String>,
     #[arg(short = 'p', long = "partition", value_name = "LIST")]
-    _partition: Option<String>,
+    partition: Option<String>,
     #[arg(short = 'M', long = "clusters", value_name = "LIST")]
-    _clusters: Option<String>,
+    clusters: Option<String>,
     #[arg(short = 'A', long = "account", alias = "accounts", value_name = "LIST")]
-    _account: Option<String>,
+    account: Option<String>,
 }
 
 impl Choice {
@@ -89,6 +89,31 @@ impl Choice {
         let lists = self.jobs.iter().chain(further).map(|list| parse_list(list));
         let lists = lists.collect::<Result<Vec<_>, _>>().map_err(|error| Failure::usage(error.to_string()))?;
         Ok(lists.concat())
+    }
+
+    /// Fails if there is a filter that cannot be applied, for example because jobs do not record what it compares.
+    pub fn check_exact(&self, ids: &[String]) -> Result<(), Failure> {
+        // An empty value is usually an unset variable, and must not widen the selection.
+        let mut values = ids.iter().chain(&self.jobs).chain(&self.user).chain(&self.name).chain(&self.states);
+        if values.any(|value| value.trim_matches([' ', ',']).is_empty()) {
+            return Err(Failure::usage("an empty job id or filter is not supported, so nothing was canceled"));
+        }
+        if let Some(step) = ids.iter().chain(&self.jobs).find(|id| id.contains('.')) {
+            let message = format!("{step}: canceling a step is not supported, so nothing was canceled");
+            return Err(Failure::usage(message).hint("To cancel the whole job, give only its id"));
+        }
+        let is_other = |clusters: &&String| !clusters.split(',').any(|name| name == "all" || name == CLUSTER);
+        let filters = [
+            ("--me with --user", self.user.as_ref().filter(|_| self.me)),
+            ("--partition", self.partition.as_ref()),
+            ("--account", self.account.as_ref()),
+            ("--clusters", self.clusters.as_ref().filter(is_other)),
+        ];
+        let Some((option, value)) = filters.into_iter().find_map(|(option, value)| Some((option, value?))) else {
+            return Ok(());
+        };
+        let message = format!("{option} {value}: this filter is not supported, so nothing was canceled");
+        Err(Failure::usage(message).hint("Select the jobs by their ids, or with --name, --user or --state"))
     }
 
     /// True if the options filter jobs by user or name.

@@ -18,8 +18,8 @@ use super::queue::{Choice, parsed};
 use super::row::{PENDING, RUNNING, Row, RowFilter, STATES, Style, parse_states, read};
 use super::{CLUSTER, PARTITION, user_name};
 
-/// Signals that cancel a job. Other signals are not supported.
-const ENDING_SIGNALS: [&str; 6] = ["KILL", "TERM", "INT", "9", "15", "2"];
+/// The only signal with which Slurm cancels a job. It sends all others, and the job may go on.
+const CANCELING_SIGNAL: [&str; 2] = ["KILL", "9"];
 
 #[derive(Parser)]
 #[command(name = "scancel", no_binary_name = true, disable_help_flag = true, infer_long_args = true)]
@@ -41,11 +41,12 @@ pub fn scancel(context: &Context, words: Vec<OsString>) -> CommandResult {
     let command = parsed::<ScancelCommand>(super::queue::with_name(words))?;
     if let Some(signal) = &command.signal {
         let name = signal.to_uppercase();
-        if !ENDING_SIGNALS.contains(&name.trim_start_matches("SIG")) {
-            let message = format!("--signal {signal}: only KILL, TERM and INT are supported");
-            return Err(Failure::usage(message).hint("Use scancel without --signal"));
+        if !CANCELING_SIGNAL.contains(&name.trim_start_matches("SIG")) {
+            let message = format!("--signal {signal}: sending signals is not supported, so nothing was done");
+            return Err(Failure::usage(message).hint("To cancel the job, use scancel without --signal"));
         }
     }
+    command.choice.check_exact(&command.ids)?;
     let ids = command.choice.ids(&command.ids)?;
     let states = command.choice.states.as_deref().map(parse_states).transpose()?;
     if ids.is_empty() && !command.choice.is_narrow() && states.is_none() {
