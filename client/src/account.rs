@@ -11,8 +11,8 @@ use node::settings::file::masters_line;
 use node::{Certificate, Invitation};
 use wire::record::{AccountRecord, EventRecord};
 use wire::{
-    ACCESS_INVITE, ACCESS_REMOVE, ACCESS_REVOKE, ACCESS_TOKEN, ACCESS_UNIX_USER, ChangeAccess, ClientKey, Duration,
-    FixedPart, JobId, MasterAddress, NodeId, Role, Scope, ShareJob, Subject,
+    ACCESS_INVITE, ACCESS_REMOVE, ACCESS_REVOKE, ACCESS_REVOKE_JOINED, ACCESS_TOKEN, ACCESS_UNIX_USER, ChangeAccess,
+    ClientKey, Duration, FixedPart, JobId, MasterAddress, NodeId, Role, Scope, ShareJob, Subject,
 };
 
 use crate::query::Question;
@@ -151,8 +151,9 @@ impl Connection {
     }
 
     /// Revokes a key of an account. Returns false if it was already revoked.
-    pub fn revoke_key(&mut self, key: ClientKey) -> Result<bool, ClientError> {
-        self.change_access(ChangeAccess { change: ACCESS_REVOKE, public_key: key, ..ChangeAccess::DEFAULT }, "")
+    pub fn revoke_key(&mut self, key: ClientKey, with_joined: bool) -> Result<bool, ClientError> {
+        let change = if with_joined { ACCESS_REVOKE_JOINED } else { ACCESS_REVOKE };
+        self.change_access(ChangeAccess { change, public_key: key, ..ChangeAccess::DEFAULT }, "")
     }
 
     fn change_access(&mut self, fixed: ChangeAccess, name: &str) -> Result<bool, ClientError> {

@@ -125,8 +125,8 @@ impl Cluster {
         replaced
     }
 
-    /// Finds the cluster directory: `given`, else `ZG_CLUSTER`, else that of the running `zg dev`, else
-    /// `~/.config/ziggurat`.
+    /// Finds the cluster directory: `given`, else `ZG_CLUSTER`, else that of `zg login`, else that of the running `zg
+    /// dev`. A cluster that the person has chosen wins over one that happens to run.
     pub fn find(given: Option<&Path>) -> Result<PathBuf, ClientError> {
         if let Some(dir) = given {
             return Ok(dir.to_owned());
@@ -134,10 +134,12 @@ impl Cluster {
         if let Some(dir) = std::env::var_os(CLUSTER_VARIABLE).filter(|dir| !dir.is_empty()) {
             return Ok(dir.into());
         }
-        if let Some(dir) = running_dir(&notes_dir()) {
-            return Ok(dir);
-        }
-        Self::home().filter(|dir| dir.join("cluster.toml").exists()).ok_or(ClientError::NoCluster)
+        Self::of_login().or_else(|| running_dir(&notes_dir())).ok_or(ClientError::NoCluster)
+    }
+
+    /// The cluster directory that `zg login` has written, if there is one.
+    pub fn of_login() -> Option<PathBuf> {
+        Self::home().filter(|dir| dir.join("cluster.toml").exists())
     }
 
     /// The cluster directory in the user's home directory.

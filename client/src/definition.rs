@@ -189,6 +189,7 @@ pub fn definition(draft: &JobDraft, number_of: impl Fn(JobId) -> String) -> Valu
         ("max_fails", spec.max_fails.map(Value::from)),
         ("redundancy", (spec.redundancy != 0).then(|| spec.redundancy.into())),
         ("save_every", (spec.save_every_ms != 0).then(|| duration(spec.save_every_ms).into())),
+        ("grace", (spec.grace_ms != standard.grace_ms).then(|| duration(spec.grace_ms).into())),
         ("keep", (spec.keep != Keep::All).then(|| spec.keep.word().into())),
         ("researcher", (spec.researcher != 0).then(|| ledger::Name(spec.researcher).to_string().into())),
         ("protocol", (spec.payer != 0).then(|| ledger::Name(spec.payer).to_string().into())),

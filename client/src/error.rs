@@ -93,7 +93,8 @@ impl ClientError {
         matches!(self, Self::Interrupted | Self::NoMaster { .. })
     }
 
-    pub(crate) fn local(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Self {
+    /// An error of this machine: `what` could not be read or written.
+    pub fn local(what: impl std::fmt::Display, why: impl std::fmt::Display) -> Self {
         Self::Local { what: what.to_string(), why: why.to_string() }
     }
 }

@@ -180,7 +180,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
 fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], status: &StatusRecord) -> WaitReason {
     let primary = status.primary;
     let workers: Vec<&NodeRecord> = nodes.iter().filter(|node| node.role == Role::Worker).collect();
-    let serves = |node: &&&NodeRecord| node.account == 0 || node.account == job.owner;
+    let serves = |node: &&&NodeRecord| node.serves(job.owner);
     let up: Vec<&&NodeRecord> = workers.iter().filter(|node| node.state == NodeState::Up).filter(serves).collect();
     let names = |nodes: &[&&NodeRecord]| nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>().join(", ");
     let is_lost = |node: &NodeRecord| node.state == NodeState::Lost;
@@ -191,6 +191,9 @@ fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], 
     if up.is_empty() {
         let draining: Vec<&&NodeRecord> = workers.iter().filter(|node| node.state == NodeState::Draining).collect();
         let text = match draining.is_empty() {
+            true if workers.iter().any(|node| node.state == NodeState::Up) => {
+                "no connected worker serves this account. See: zg node list".to_owned()
+            }
             true => "no worker is connected. See: zg node list".to_owned(),
             false => format!("all workers are draining ({}); to use one again: zg node undrain NAME", names(&draining)),
         };

@@ -5,21 +5,19 @@
 //! the directory is composed from the records of the chunks, and from the index of each chunk's outputs.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{self, File, FileTimes, Permissions};
-use std::io::{self, ErrorKind, Seek, Write};
+use std::fs::{File, FileTimes, Permissions};
+use std::io::{self, ErrorKind, Read, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::str::{FromStr, Utf8Chunk};
 use std::thread;
 
-use content::{Hasher, hash_bytes};
+use content::{DirectoryEntry, DirectoryHandle, Hasher, hash_bytes};
 use glob::{MatchOptions, Pattern};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
-use wire::tree::EntryTime;
 use wire::{ChunkState, EntryKind, ErrorCode, FileAddress, Hash};
 
 use crate::{ChunkSelector, ClientError, Connection, ParseError, ReadError};
@@ -55,10 +53,10 @@ impl FromStr for ResultSelector {
     }
 }
 
-/// Returns the default name of the directory for a job's results.
+/// Returns the default name of the directory for a job's results. It is never a hidden one, such as `.ssh`.
 pub fn directory_name(job: &JobRecord) -> Vec<u8> {
     match &job.name[..] {
-        b"" | b"." | b".." => format!("job-{}", job.number).into_bytes(),
+        [] | [b'.', ..] => format!("job-{}", job.number).into_bytes(),
         // A name may contain anything.
         name => name.iter().map(|byte| if matches!(byte, b'/' | 0) { b'_' } else { *byte }).collect(),
     }
@@ -296,71 +294,66 @@ impl Connection {
         if result.entry.holes.is_empty() { check(result, &writer.hasher.finish()) } else { Ok(()) }
     }
 
-    /// Writes results to files below `root`. Large files that exist from an earlier call are not fetched again.
+    /// Writes results to files below `root`, without following any link there. Large files that exist from an earlier
+    /// call are not fetched again.
     pub fn fetch_results(
         &mut self,
         results: &[ResultEntry],
-        root: &Path,
+        root: &DirectoryHandle,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
-        let failed = |path: &Path, error: io::Error| ReadError::from(ClientError::local(path.display(), error));
-        let mut directories = BTreeSet::new();
-        let (mut small, mut large) = (Vec::new(), Vec::new());
-        for result in results {
-            let path = root.join(OsStr::from_bytes(&result.path));
-            let parent = if result.entry.kind == EntryKind::Directory { &path } else { path.parent().unwrap_or(root) };
-            make_directories(root, parent, &mut directories).map_err(|error| failed(parent, error))?;
-            if result.entry.kind == EntryKind::File {
-                let is_small = result.entry.length <= SMALL_SIZE_MAX && result.entry.holes.is_empty();
-                if is_small { &mut small } else { &mut large }.push((result, path));
-            }
-        }
-        self.fetch_small(&mut small, fetched)?;
-        for (result, path) in &large {
-            match self.fetch_large(result, path) {
+        let of_kind = |kind| results.iter().filter(move |result| result.entry.kind == kind);
+        let is_small = |result: &&ResultEntry| result.entry.length <= SMALL_SIZE_MAX && result.entry.holes.is_empty();
+        let (mut small, large): (Vec<_>, Vec<_>) = of_kind(EntryKind::File).partition(is_small);
+        self.fetch_small(&mut small, root, fetched)?;
+        for result in large {
+            let to = root.entry(&result.path).map_err(ReadError::Output);
+            match to.and_then(|to| self.fetch_large(result, &to)) {
                 Ok(()) => fetched.add(result),
                 Err(error) => fetched.fail(result, error)?,
             }
         }
-        // Links are last, so that no file is written through one.
-        for result in results.iter().filter(|result| result.entry.kind == EntryKind::Symlink) {
-            let path = root.join(OsStr::from_bytes(&result.path));
-            let target = Path::new(OsStr::from_bytes(&result.entry.target));
-            match std::os::unix::fs::symlink(target, &path) {
-                Err(error) if fs::read_link(&path).ok().as_deref() != Some(target) => {
-                    fetched.fail(result, ReadError::Output(error))?;
-                }
-                _ => fetched.files += 1,
+        for result in of_kind(EntryKind::Symlink) {
+            match root.entry(&result.path).and_then(|to| write_link(result, &to)) {
+                Ok(()) => fetched.files += 1,
+                Err(error) => fetched.fail(result, ReadError::Output(error))?,
             }
         }
-        for result in results.iter().rev().filter(|result| result.entry.kind == EntryKind::Directory) {
-            let path = root.join(OsStr::from_bytes(&result.path));
-            let mode = Permissions::from_mode(result.entry.mode | 0o700);
-            let set = File::open(&path).and_then(|file| file.set_permissions(mode).and(file.set_times(times(result))));
-            set.map_err(|error| failed(&path, error))?;
+        // Directories are last, because creating files changes their times.
+        for result in of_kind(EntryKind::Directory).rev() {
+            let mode = Permissions::from_mode(result.entry.mode & 0o777 | 0o700);
+            let directory = root.entry(&result.path).and_then(|to| to.create_directory()?.as_file());
+            if let Err(error) = directory.and_then(|it| it.set_permissions(mode).and(it.set_times(times(result)))) {
+                fetched.fail(result, ReadError::Output(error))?;
+            }
         }
         Ok(())
     }
 
     /// Fetches small files. Those that are close together in storage are read in one piece.
-    fn fetch_small(&mut self, small: &mut [(&ResultEntry, PathBuf)], fetched: &mut Fetched) -> Result<(), ReadError> {
+    fn fetch_small(
+        &mut self,
+        small: &mut [&ResultEntry],
+        root: &DirectoryHandle,
+        fetched: &mut Fetched,
+    ) -> Result<(), ReadError> {
         let piece = |result: &ResultEntry| {
             let place = result.place?;
             let (offset, length) = place.piece?;
             Some((place.file, offset, offset + length))
         };
-        small.sort_by_key(|(result, _)| piece(result));
+        small.sort_by_key(|result| piece(result));
         let mut rest = &small[..];
-        while let Some((first, _)) = rest.first() {
+        while let Some(first) = rest.first() {
             let begin = piece(first);
-            let is_near = |(result, _): &&(&ResultEntry, PathBuf)| match (begin, piece(result)) {
+            let is_near = |result: &&&ResultEntry| match (begin, piece(result)) {
                 (Some((file, offset, _)), Some((other, _, end))) => file == other && end - offset <= READ_SIZE_MAX,
                 (None, None) => true,
                 (Some(_), None) | (None, Some(_)) => false,
             };
             let (near, after) = rest.split_at(rest.iter().take_while(is_near).count().max(1));
             rest = after;
-            let end = near.iter().filter_map(|(result, _)| piece(result)).map(|(_, _, end)| end).max();
+            let end = near.iter().filter_map(|result| piece(result)).map(|(_, _, end)| end).max();
             let together = match begin.zip(end) {
                 // If this read fails, each file is read separately to find the one at fault.
                 Some(((file, offset, _), end)) => {
@@ -370,7 +363,7 @@ impl Connection {
                 None => Some((0, Vec::new())),
             };
             let mut files = Vec::with_capacity(near.len());
-            for (result, path) in near {
+            for result in near {
                 let range = |offset: u64| {
                     piece(result).map_or(0..0, |(_, from, to)| (from - offset) as usize..(to - offset) as usize)
                 };
@@ -385,11 +378,11 @@ impl Connection {
                     }
                 };
                 match read {
-                    Ok(bytes) => files.push((*result, path.as_path(), bytes)),
+                    Ok(bytes) => files.push((*result, bytes)),
                     Err(error) => fetched.fail(result, error)?,
                 }
             }
-            for ((result, ..), written) in files.iter().zip(write_all(&files)) {
+            for ((result, ..), written) in files.iter().zip(write_all(&files, root)) {
                 match written {
                     Ok(()) => fetched.add(result),
                     Err(error) => fetched.fail(result, ReadError::Output(error))?,
@@ -399,29 +392,27 @@ impl Connection {
         Ok(())
     }
 
-    fn fetch_large(&mut self, result: &ResultEntry, path: &Path) -> Result<(), ReadError> {
-        if let Ok(there) = fs::symlink_metadata(path) {
-            let is_complete = there.is_file() && there.len() == result.entry.length;
-            return match is_complete && there.modified().is_ok_and(|at| at == modified(result)) {
-                true => Ok(()),
-                false => {
-                    Err(ReadError::Output(io::Error::new(ErrorKind::AlreadyExists, "a different file already exists")))
-                }
-            };
+    fn fetch_large(&mut self, result: &ResultEntry, to: &DirectoryEntry) -> Result<(), ReadError> {
+        if to.stat().map_err(ReadError::Output)?.is_some() {
+            let there = to.open().and_then(|file| file.metadata()).ok().filter(|there| there.is_file());
+            let is_complete = there.is_some_and(|there| {
+                there.len() == result.entry.length && there.modified().is_ok_and(|at| at == modified(result))
+            });
+            return if is_complete { Ok(()) } else { Err(ReadError::Output(different_file())) };
         }
-        // The file appears under its name only when it is complete.
-        let mut part = path.as_os_str().to_owned();
-        part.push(".zg-part");
-        let mut file = File::create(&part).map_err(ReadError::Output)?;
+        // The file appears under its name only when it is complete. An interrupted call may have left a part.
+        let part_name = format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8]));
+        let part = to.sibling(part_name.as_bytes()).map_err(ReadError::Output)?;
+        let mut file = part.remove().and_then(|()| part.create_file(0o600)).map_err(ReadError::Output)?;
         let seek = |file: &mut &mut File, length: u64| file.seek_relative(length as i64);
         let read = self.read_parts(result, &mut PartWriter::new(result, &mut file, seek));
         let read = read.and_then(|()| file.set_len(result.entry.length).map_err(ReadError::Output));
         if let Err(error) = read {
             // The first error is the one to report.
-            let _ = fs::remove_file(&part);
+            let _ = part.remove();
             return Err(error);
         }
-        let finished = finish(&file, result).and_then(|()| fs::rename(&part, path));
+        let finished = finish(&file, result).and_then(|()| part.rename_to(to));
         finished.map_err(ReadError::Output)
     }
 }
@@ -496,30 +487,10 @@ fn check(result: &ResultEntry, hash: &Hash) -> Result<(), ReadError> {
     Err(ClientError::Refused { code: ErrorCode::HashMismatch, detail }.into())
 }
 
-/// Creates the directories from `root` to `path`. Existing symlinks are not followed.
-fn make_directories(root: &Path, path: &Path, made: &mut BTreeSet<PathBuf>) -> io::Result<()> {
-    if made.contains(path) {
-        return Ok(());
-    }
-    if path != root
-        && let Some(parent) = path.parent()
-    {
-        make_directories(root, parent, made)?;
-    }
-    match fs::create_dir(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => fs::create_dir_all(path)?,
-        Err(_) if path == root && path.is_dir() => {}
-        Err(error) if !fs::symlink_metadata(path).is_ok_and(|there| there.is_dir()) => return Err(error),
-        Err(_) | Ok(()) => {}
-    }
-    made.insert(path.to_owned());
-    Ok(())
-}
-
 /// Writes small files on several threads, since creating a file takes longer than writing it.
-fn write_all(files: &[(&ResultEntry, &Path, Cow<'_, [u8]>)]) -> Vec<io::Result<()>> {
-    let write = |files: &[(&ResultEntry, &Path, Cow<'_, [u8]>)]| -> Vec<io::Result<()>> {
-        files.iter().map(|(result, path, bytes)| write_small(result, bytes, path)).collect()
+fn write_all(files: &[(&ResultEntry, Cow<'_, [u8]>)], root: &DirectoryHandle) -> Vec<io::Result<()>> {
+    let write = |files: &[(&ResultEntry, Cow<'_, [u8]>)]| -> Vec<io::Result<()>> {
+        files.iter().map(|(result, bytes)| write_small(result, bytes, &root.entry(&result.path)?)).collect()
     };
     let threads = thread::available_parallelism().map_or(1, usize::from).min(WRITERS_MAX);
     if files.len() < FILES_PER_WRITER_MIN * threads {
@@ -533,24 +504,39 @@ fn write_all(files: &[(&ResultEntry, &Path, Cow<'_, [u8]>)]) -> Vec<io::Result<(
 }
 
 /// Writes a small file. An existing file must hold the same content, or a prefix of it from an interrupted write.
-fn write_small(result: &ResultEntry, bytes: &[u8], path: &Path) -> io::Result<()> {
-    let mut file = match File::options().write(true).create_new(true).mode(0o600).open(path) {
-        Ok(file) => file,
-        Err(error) if error.kind() == ErrorKind::AlreadyExists && fs::symlink_metadata(path)?.is_file() => {
-            if !bytes.starts_with(&fs::read(path)?) {
-                return Err(io::Error::new(ErrorKind::AlreadyExists, "a different file already exists"));
+fn write_small(result: &ResultEntry, bytes: &[u8], to: &DirectoryEntry) -> io::Result<()> {
+    let mut file = match to.create_file(0o600) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            let there = to.open().ok().filter(|file| file.metadata().is_ok_and(|there| there.is_file()));
+            let mut known = Vec::new();
+            there.ok_or_else(different_file)?.take(SMALL_SIZE_MAX + 1).read_to_end(&mut known)?;
+            if !bytes.starts_with(&known) {
+                return Err(different_file());
             }
-            File::options().write(true).open(path)?
+            to.remove()?;
+            to.create_file(0o600)?
         }
-        Err(error) => return Err(error),
+        created => created?,
     };
     file.write_all(bytes)?;
     finish(&file, result)
 }
 
+fn write_link(result: &ResultEntry, to: &DirectoryEntry) -> io::Result<()> {
+    let target = &result.entry.target;
+    if to.link_target().is_ok_and(|there| there == *target) {
+        Ok(())
+    } else {
+        to.create_link(target, result.entry.modified())
+    }
+}
+
+fn different_file() -> io::Error {
+    io::Error::new(ErrorKind::AlreadyExists, "a different file already exists")
+}
+
 fn modified(result: &ResultEntry) -> std::time::SystemTime {
-    let ns = result.entry.modified_ns;
-    content::entry_time(EntryTime { s: (ns / 1_000_000_000) as i64, ns: (ns % 1_000_000_000) as u32 })
+    content::entry_time(result.entry.modified())
 }
 
 fn times(result: &ResultEntry) -> FileTimes {
@@ -558,6 +544,6 @@ fn times(result: &ResultEntry) -> FileTimes {
 }
 
 fn finish(file: &File, result: &ResultEntry) -> io::Result<()> {
-    file.set_permissions(Permissions::from_mode(result.entry.mode))?;
+    file.set_permissions(Permissions::from_mode(result.entry.mode & 0o777))?;
     file.set_times(times(result))
 }

@@ -202,9 +202,18 @@ pub fn node(node: &NodeRecord) -> Value {
         "silent_s": node.health.silent_ms as f64 / 1000.0,
         "entries_behind": node.health.entries_behind,
         "chunks_running": node.health.chunks_running,
-        "account": (node.account != 0).then(|| Name(node.account).to_string()),
+        "account": served_account(node),
         "sandbox": (node.role == Role::Worker).then(|| node.sandbox.word()),
     })
+}
+
+/// The only account whose jobs a worker runs, or `operator`. `None` = all accounts.
+pub fn served_account(node: &NodeRecord) -> Option<String> {
+    match node.account {
+        0 => None,
+        wire::record::OPERATORS_ONLY => Some(ledger::OPERATOR_ACCOUNT.into()),
+        account => Some(Name(account).to_string()),
+    }
 }
 
 /// The state of the cluster.

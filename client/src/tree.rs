@@ -14,7 +14,10 @@ use std::path::{Path, PathBuf};
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
-use content::{Hasher, Source, SourcePart, WriteTree, entry_path, finish_entry, hash_bytes, write_entry, write_tree};
+use content::{
+    DirectoryEntry, DirectoryHandle, Hasher, Source, SourcePart, WriteTree, entry_path, finish_entry, hash_bytes,
+    write_entry, write_tree,
+};
 use wire::tree::{
     DEPTH_MAX, ENTRIES_MAX, Entry, EntryKind, EntryTime, PACK_SIZE_MAX, PACKED_SIZE_MAX, SIZE_MAX, Tree, TreeFile,
     TreeWriter,
@@ -348,8 +351,10 @@ impl Connection {
     /// Writes a stored tree as the new directory `root`. After an error, an incomplete directory may be left.
     pub fn get_tree(&mut self, tree: &Tree<Vec<u8>>, root: &Path) -> Result<(), ReadError> {
         let total = tree.files().iter().map(|file| file.length.get()).sum();
+        let created = std::fs::create_dir(root).and_then(|()| DirectoryHandle::open(root));
+        let directory = created.map_err(|error| ClientError::local(root.display(), error))?;
         self.begin_transfer(total);
-        let written = write_tree(tree, root, &mut EntryFetcher { connection: self });
+        let written = write_tree(tree, &directory, root, &mut EntryFetcher { connection: self });
         self.end_transfer();
         written
     }
@@ -377,9 +382,14 @@ impl WriteTree for EntryFetcher<'_> {
         Ok(bytes)
     }
 
-    fn write_large(&mut self, file: &TreeFile, entry: &Entry, path: &Path) -> Result<(), ReadError> {
-        write_entry(b"", entry, path).map_err(|error| self.failed(path, error))?;
-        let mut to = File::options().write(true).open(path).map_err(|error| self.failed(path, error))?;
+    fn write_large(
+        &mut self,
+        file: &TreeFile,
+        entry: &Entry,
+        to: &DirectoryEntry,
+        path: &Path,
+    ) -> Result<(), ReadError> {
+        let mut to = to.create_file(0o600).map_err(|error| self.failed(path, error))?;
         if entry.length() == file.length.get() {
             self.fetch(file, &mut to)?;
         } else {
@@ -390,8 +400,8 @@ impl WriteTree for EntryFetcher<'_> {
         finish_entry(&to, entry).map_err(|error| self.failed(path, error))
     }
 
-    fn write_piece(&mut self, bytes: &[u8], entry: &Entry, path: &Path) -> Result<(), ReadError> {
-        write_entry(bytes, entry, path).map_err(|error| self.failed(path, error))
+    fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
+        write_entry(bytes, entry, to)
     }
 
     fn failed(&self, path: &Path, error: io::Error) -> ReadError {

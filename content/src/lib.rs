@@ -2,6 +2,7 @@
 //!
 //! Files are immutable and named by the hash of their content, so a copy from any source can be verified.
 
+mod beneath;
 mod compose;
 mod download;
 mod hash;
@@ -15,6 +16,7 @@ mod store;
 mod supply;
 mod tree;
 
+pub use beneath::{DirectoryEntry, DirectoryHandle};
 pub use compose::{ComposeTree, PlacedResult, compose_tree};
 pub use download::{Download, take_payload};
 pub use hash::{Expected, Hasher, hash_bytes, hash_file};
@@ -32,4 +34,4 @@ pub use supply::{
     FetchError, Fetching, NeededData, Outcome, Supply, SupplyAction, SupplyEvent, SupplySettings, SupplyTask,
     SupplyTaskId, SupplyTicket, Wanted,
 };
-pub use tree::{WriteTree, entry_path, finish_entry, set_link_time, time as entry_time, write_entry, write_tree};
+pub use tree::{WriteTree, entry_path, finish_entry, time as entry_time, write_entry, write_tree};

@@ -64,6 +64,10 @@ impl Quota {
         entry.pins += 1;
     }
 
+    pub fn is_pinned(&self, file: FileId) -> bool {
+        self.files.get(&file).is_some_and(|entry| entry.pins > 0)
+    }
+
     pub fn unpin(&mut self, file: FileId) {
         let entry = self.files.get_mut(&file).filter(|entry| entry.pins > 0).expect("only pinned files are unpinned");
         entry.pins -= 1;

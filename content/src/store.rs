@@ -112,6 +112,7 @@ impl Store {
                 disk,
                 layout: layout.clone(),
                 lenders: OnceLock::new(),
+                preallocated_size_max: u64::MAX.into(),
                 open: Mutex::default(),
             }),
             layout,

@@ -162,6 +162,7 @@ impl Supply {
                     self.restart(file);
                 }
             }
+            SupplyEvent::Dropped { file, block } => self.on_dropped(file, block),
             SupplyEvent::Received { from, message, payload_length } => {
                 self.on_received(from, message, payload_length);
             }

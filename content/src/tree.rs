@@ -3,17 +3,16 @@
 //! Directories and links are created first, then the files, pack by pack so that each pack is read once. The
 //! directories' times are set last, because creating files changes them.
 
-use std::fs::{DirBuilder, File, FileTimes, Permissions};
+use std::fs::{File, FileTimes, Permissions};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use wire::tree::{Entry, EntryKind, EntryTime, PACK_SIZE_MAX, Tree, TreeFile};
 
-use crate::hash_bytes;
+use crate::{DirectoryEntry, DirectoryHandle, hash_bytes};
 
 /// Reads and writes the files of a tree for [`write_tree`].
 pub trait WriteTree {
@@ -22,76 +21,82 @@ pub trait WriteTree {
     /// Returns the verified content of a pack.
     fn read_pack(&mut self, pack: &TreeFile) -> Result<Vec<u8>, Self::Error>;
 
-    /// Writes an entry to `path`, with its mode and times. Used if the entry's content is all of `file`, or if `file`
-    /// is too large to be read as a pack.
-    fn write_large(&mut self, file: &TreeFile, entry: &Entry, path: &Path) -> Result<(), Self::Error>;
+    /// Writes an entry to `to`, with its mode and times. Used if the entry's content is all of `file`, or if `file`
+    /// is too large to be read as a pack. `path` is for error messages.
+    fn write_large(
+        &mut self,
+        file: &TreeFile,
+        entry: &Entry,
+        to: &DirectoryEntry,
+        path: &Path,
+    ) -> Result<(), Self::Error>;
 
-    /// Writes an entry with the content `bytes` to `path`, with its mode and times.
-    fn write_piece(&mut self, bytes: &[u8], entry: &Entry, path: &Path) -> Result<(), Self::Error>;
+    /// Writes an entry with the content `bytes` to `to`, with its mode and times.
+    fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()>;
 
     /// Converts an I/O error at `path`.
     fn failed(&self, path: &Path, error: io::Error) -> Self::Error;
 }
 
-/// Writes `tree` to the new directory `root`.
-pub fn write_tree<B: AsRef<[u8]>, W: WriteTree>(tree: &Tree<B>, root: &Path, to: &mut W) -> Result<(), W::Error> {
+/// Writes `tree` into the empty directory `root`, whose path for error messages is `shown`.
+pub fn write_tree<B: AsRef<[u8]>, W: WriteTree>(
+    tree: &Tree<B>,
+    root: &DirectoryHandle,
+    shown: &Path,
+    to: &mut W,
+) -> Result<(), W::Error> {
     let entries = tree.entries();
     let parents = parents(tree);
-    let path = |at: usize| entry_path(root, &parents, |entry| tree.name(&entries[entry]), at);
+    let path_from = |start: &Path, at: usize| entry_path(start, &parents, |entry| tree.name(&entries[entry]), at);
+    let path = |at: usize| path_from(shown, at);
+    let place = |at: usize| root.entry(path_from(Path::new(""), at).as_os_str().as_bytes());
     let mut files: Vec<(u32, usize)> = Vec::new();
-    for (at, entry) in entries.iter().enumerate() {
-        match entry.kind() {
-            EntryKind::Directory => {
-                let path = path(at);
-                DirBuilder::new().mode(0o777).create(&path).map_err(|error| to.failed(&path, error))?;
+    for (at, entry) in entries.iter().enumerate().skip(1) {
+        let written = match (entry.kind(), entry.place()) {
+            (EntryKind::Directory, _) => place(at).and_then(|place| place.create_directory()).map(drop),
+            (EntryKind::Symlink, _) => place(at).and_then(|it| it.create_link(tree.target(entry), entry.modified())),
+            (EntryKind::File, None) => place(at).and_then(|place| to.write_piece(&[], entry, &place)),
+            (EntryKind::File, Some((stored, _))) => {
+                files.push((stored, at));
+                Ok(())
             }
-            EntryKind::Symlink => {
-                let path = path(at);
-                let target = std::ffi::OsStr::from_bytes(tree.target(entry));
-                std::os::unix::fs::symlink(target, &path)
-                    .and_then(|()| set_link_time(&path, entry.modified()))
-                    .map_err(|error| to.failed(&path, error))?;
-            }
-            EntryKind::File => match entry.place() {
-                Some((stored, _)) => files.push((stored, at)),
-                None => to.write_piece(&[], entry, &path(at))?,
-            },
-        }
+        };
+        written.map_err(|error| to.failed(&path(at), error))?;
     }
     files.sort_unstable();
     let mut pack: (u32, Vec<u8>) = (u32::MAX, Vec::new());
     for (stored, at) in files {
         let (entry, file) = (&entries[at], &tree.files()[stored as usize]);
+        let place = place(at).map_err(|error| to.failed(&path(at), error))?;
         if entry.length() == file.length.get() || file.length.get() > PACK_SIZE_MAX {
-            to.write_large(file, entry, &path(at))?;
+            to.write_large(file, entry, &place, &path(at))?;
             continue;
         }
         if pack.0 != stored {
             pack = (stored, to.read_pack(file)?);
         }
-        let path = path(at);
         let begin = entry.place().map_or(0, |(_, begin)| begin) as usize;
         let bytes =
             pack.1.get(begin..begin + entry.length() as usize).filter(|bytes| hash_bytes(bytes) == entry.hash());
         let wrong = || io::Error::new(io::ErrorKind::InvalidData, "the content does not match the hash in the tree");
-        let bytes = bytes.ok_or_else(|| to.failed(&path, wrong()))?;
-        to.write_piece(bytes, entry, &path)?;
+        let written = bytes.ok_or_else(wrong).and_then(|bytes| to.write_piece(bytes, entry, &place));
+        written.map_err(|error| to.failed(&path(at), error))?;
     }
     for (at, entry) in entries.iter().enumerate().rev().filter(|(_, entry)| entry.kind() == EntryKind::Directory) {
-        let path = path(at);
         let times = FileTimes::new().set_modified(time(entry.modified()));
         // Its owner must be able to read it and to delete what it contains.
         let mode = Permissions::from_mode(entry.mode() | 0o700);
-        File::open(&path)
+        let directory = if at == 0 { root.as_file() } else { place(at).and_then(|place| place.open()) };
+        directory
             .and_then(|file| file.set_permissions(mode).and_then(|()| file.set_times(times)))
-            .map_err(|error| to.failed(&path, error))?;
+            .map_err(|error| to.failed(&path(at), error))?;
     }
     Ok(())
 }
 
 /// Writes a new file with the entry's mode and time.
-pub fn write_entry(bytes: &[u8], entry: &Entry, path: &Path) -> io::Result<()> {
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+pub fn write_entry(bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
+    let mut file = to.create_file(0o600)?;
     file.write_all(bytes)?;
     finish_entry(&file, entry)
 }
@@ -131,12 +136,6 @@ pub fn time(at: EntryTime) -> SystemTime {
     seconds.and_then(|seconds| seconds.checked_add(Duration::from_nanos(at.ns.into()))).unwrap_or(UNIX_EPOCH)
 }
 
-/// Sets the modification time of a symlink.
-pub fn set_link_time(path: &Path, at: EntryTime) -> io::Result<()> {
-    let time = Timespec { tv_sec: at.s, tv_nsec: at.ns.into() };
-    Ok(utimensat(CWD, path, &Timestamps { last_access: time, last_modification: time }, AtFlags::SYMLINK_NOFOLLOW)?)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -144,6 +143,11 @@ mod tests {
     use std::os::unix::fs::MetadataExt;
     use wire::Hash;
     use wire::tree::TreeWriter;
+
+    fn write_new<W: WriteTree>(tree: &Tree<Vec<u8>>, root: &Path, to: &mut W) -> Result<(), W::Error> {
+        let created = std::fs::create_dir(root).and_then(|()| DirectoryHandle::open(root));
+        write_tree(tree, &created.map_err(|error| to.failed(root, error))?, root, to)
+    }
 
     /// Stored files by position.
     struct Contents(Vec<Vec<u8>>, Vec<Hash>);
@@ -163,12 +167,18 @@ mod tests {
             Ok(self.bytes(pack).to_vec())
         }
 
-        fn write_large(&mut self, file: &TreeFile, entry: &Entry, path: &Path) -> Result<(), String> {
-            write_entry(self.bytes(file), entry, path).map_err(|error| self.failed(path, error))
+        fn write_large(
+            &mut self,
+            file: &TreeFile,
+            entry: &Entry,
+            to: &DirectoryEntry,
+            path: &Path,
+        ) -> Result<(), String> {
+            write_entry(self.bytes(file), entry, to).map_err(|error| self.failed(path, error))
         }
 
-        fn write_piece(&mut self, bytes: &[u8], entry: &Entry, path: &Path) -> Result<(), String> {
-            write_entry(bytes, entry, path).map_err(|error| self.failed(path, error))
+        fn write_piece(&mut self, bytes: &[u8], entry: &Entry, to: &DirectoryEntry) -> io::Result<()> {
+            write_entry(bytes, entry, to)
         }
 
         fn failed(&self, path: &Path, error: io::Error) -> String {
@@ -211,7 +221,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path().join("tree");
         let (tree, mut contents) = a_tree(b"two");
-        write_tree(&tree, &root, &mut contents).expect("written");
+        write_new(&tree, &root, &mut contents).expect("written");
         assert_eq!(contents.0.len(), 5, "each pack is read once");
         let sub = root.join(std::ffi::OsStr::from_bytes(b"a \n\xff"));
         let read = |name: &str| fs::read(sub.join(name)).expect("found");
@@ -224,14 +234,14 @@ mod tests {
         let mode = |path: &Path| path.metadata().expect("found").mode() & 0o777;
         assert_eq!([&root.join("tool"), &sub.join("1"), &sub].map(|path| mode(path)), [0o755, 0o444, 0o750]);
         assert_eq!(root.join("tool").metadata().expect("found").mtime_nsec(), 5);
-        assert!(write_tree(&tree, &root, &mut contents).is_err_and(|why| why.contains("File exists")));
+        assert!(write_new(&tree, &root, &mut contents).is_err_and(|why| why.contains("File exists")));
     }
 
     #[test]
     fn wrong_content_is_an_error_with_the_path() {
         let dir = tempfile::tempdir().expect("a directory");
         let (tree, mut contents) = a_tree(b"TWO");
-        let why = write_tree(&tree, &dir.path().join("tree"), &mut contents).expect_err("wrong content");
+        let why = write_new(&tree, &dir.path().join("tree"), &mut contents).expect_err("wrong content");
         assert!(why.contains("/2: the content does not match"), "{why}");
     }
 }

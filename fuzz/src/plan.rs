@@ -3,7 +3,7 @@
 use wire::{HEADER_SIZE, KINDS};
 
 /// Limits of integer types and their neighbours.
-const EDGES: [u64; 12] = [
+const EDGES: [u64; 13] = [
     0,
     1,
     2,
@@ -14,9 +14,12 @@ const EDGES: [u64; 12] = [
     u32::MAX as u64 - 1,
     u32::MAX as u64,
     u32::MAX as u64 + 1,
+    1 << 63,
     u64::MAX - 1,
     u64::MAX,
 ];
+/// The numbers that a hostile peer puts into messages that are otherwise valid.
+const EXTREMES: [u64; 5] = [0, 1, u32::MAX as u64, 1 << 63, u64::MAX];
 /// Maximum number of mutations of one message.
 const DAMAGES_MAX: u8 = 3;
 
@@ -24,18 +27,33 @@ const DAMAGES_MAX: u8 = 3;
 #[derive(Clone, Copy, Debug)]
 pub struct Plan<'a> {
     rest: &'a [u8],
+    /// Messages that come first, undamaged. Meanwhile all choices are fixed.
+    opening: &'static [Vec<u8>],
+    is_opening: bool,
 }
 
 impl<'a> Plan<'a> {
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
+        Self { rest: bytes, opening: &[], is_opening: false }
     }
 
-    pub fn is_over(&self) -> bool {
-        self.rest.is_empty()
+    /// Begins with these messages, which bring a core into a busy state, unless the plan chooses a new core. Until the
+    /// next call of `is_over` after the last one, `byte` is 15 and `pick` takes the last item.
+    pub fn open_with(&mut self, opening: &'static [Vec<u8>]) {
+        if !self.one_in(4) {
+            self.opening = opening;
+        }
+    }
+
+    pub fn is_over(&mut self) -> bool {
+        self.is_opening = !self.opening.is_empty();
+        self.rest.is_empty() && !self.is_opening
     }
 
     pub fn byte(&mut self) -> u8 {
+        if self.is_opening {
+            return 15;
+        }
         let Some((first, rest)) = self.rest.split_first() else { return 0 };
         self.rest = rest;
         *first
@@ -54,7 +72,7 @@ impl<'a> Plan<'a> {
     }
 
     pub fn pick<'b, T>(&mut self, list: &'b [T]) -> &'b T {
-        &list[self.below(list.len())]
+        &list[if self.is_opening { list.len() - 1 } else { self.below(list.len()) }]
     }
 
     /// One of `EDGES`, or a small number.
@@ -63,13 +81,47 @@ impl<'a> Plan<'a> {
         EDGES.get(usize::from(byte)).copied().unwrap_or(u64::from(byte))
     }
 
-    /// One of the samples, half of the time damaged.
+    /// One of the samples: unchanged, damaged, or with extreme numbers.
     pub fn frame(&mut self, samples: &[Vec<u8>]) -> Vec<u8> {
+        if let Some((first, rest)) = self.opening.split_first() {
+            self.opening = rest;
+            return first.clone();
+        }
         let mut frame = self.pick(samples).clone();
-        if self.one_in(2) {
-            self.damage(&mut frame, samples);
+        match self.byte() % 5 {
+            0 => self.damage(&mut frame, samples),
+            1 | 2 => (0..=self.byte() % DAMAGES_MAX).for_each(|_| self.make_extreme(&mut frame)),
+            _ => {}
         }
         frame
+    }
+
+    /// Sets a number of the message to one of `EXTREMES`, if the message stays valid.
+    fn make_extreme(&mut self, frame: &mut Vec<u8>) {
+        let Some(row) = KINDS.iter().find(|row| frame.first() == Some(&(row.kind as u8))) else { return };
+        let numbers: Vec<_> = row.fields.iter().filter(|field| field.size <= 8).collect();
+        let (number, mut changed) = (*self.pick(&EXTREMES), frame.clone());
+        let body = row.fields.last().map_or(HEADER_SIZE, |last| last.offset + last.size);
+        let (at, size) = match self.byte() % 4 {
+            // A body has varints, and records of 32-bit numbers.
+            0 if body < frame.len() => (body + self.below(frame.len() - body), 0),
+            1 if body < frame.len() => (body + self.below(frame.len() - body), 4),
+            _ if numbers.is_empty() => return,
+            _ => {
+                let field = self.pick(&numbers);
+                (field.offset, field.size)
+            }
+        };
+        if size == 0 {
+            let mut varint = wire::Writer::new();
+            varint.varint(number);
+            changed.splice(at..=at, varint.bytes);
+        } else if let Some(bytes) = changed.get_mut(at..at + size) {
+            bytes.copy_from_slice(&number.min(u64::MAX >> (64 - 8 * size)).to_le_bytes()[..size]);
+        }
+        if wire::Message::decode(&changed).is_ok() {
+            *frame = changed;
+        }
     }
 
     /// Damages valid bytes.

@@ -3,7 +3,7 @@
 //! They share a small set of nodes, jobs and numbers, so that one message often refers to the subject of another.
 
 use wire::event::{JobOwner, LogEvent};
-use wire::job::{Dependency, Input, JobBody, JobControl, JobSpec};
+use wire::job::{Dependency, Input, JobBody, JobControl, JobSpec, Service};
 use wire::record::{ChunkItem, NodeRecord, RunningItem, StoredFile, holding, records_bytes};
 use wire::result::{Bundle, ChunkResult};
 use wire::run::Run;
@@ -20,6 +20,8 @@ pub const MASTER: NodeId = NodeId([0xA1; 16]);
 /// Keys of an operator, an invitation and an account.
 pub const KEYS: [ClientKey; 3] = [ClientKey([0; 32]), ClientKey([11; 32]), ClientKey([12; 32])];
 pub const JOBS: [JobId; 2] = [J1, J2];
+/// The job of a reserved container.
+pub const RESERVED: JobId = JobId([30; 16]);
 /// The boot of every node.
 pub const BOOT: BootNonce = BootNonce(1 << 32 | 0xABCD);
 pub const EPOCH: u64 = 1;
@@ -205,6 +207,8 @@ pub fn requests() -> Vec<Vec<u8>> {
             (ACCESS_JOIN, KEYS[2]),
             (ACCESS_REMOVE, KEYS[1]),
             (ACCESS_REVOKE, KEYS[2]),
+            (ACCESS_REVOKE_JOINED, KEYS[1]),
+            (ACCESS_TOKEN, KEYS[2]),
             (ACCESS_UNIX_USER, KEYS[1]),
         ] {
             let fixed = ChangeAccess {
@@ -407,11 +411,15 @@ fn master_messages() -> Vec<Vec<u8>> {
 /// Queries and watches.
 fn queries() -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
-    for subject in 1..=9 {
+    for subject in 1..=24 {
         let query = Query { request: subject.into(), subject, ..Query::DEFAULT };
         frames.push(query.frame(CLIENT, b"last"));
         let query = Query { uuid: JOBS[0].0, flags: QUERY_ALL, after: 1, limit: 3, ..query };
         frames.push(query.frame(CLIENT, b""));
+    }
+    for (flags, session) in [(0, 0), (READ_REQUEUE, 0), (0, 1)] {
+        let read = ReadOutput { job_uuid: JOBS[0], attempt: 1, stream: 1, flags, session, ..ReadOutput::DEFAULT };
+        frames.push(read.frame(CLIENT, b""));
     }
     for flags in [0, WATCH_FRESH] {
         let watch = Watch { request: 7, flags, ..Watch::DEFAULT };
@@ -475,6 +483,71 @@ pub fn steps(to: NodeId, from: NodeId) -> Vec<Vec<u8>> {
         fixed.frame(from, &body.bytes)
     };
     (0..10).map(step).collect()
+}
+
+fn of_kinds(frames: Vec<Vec<u8>>, kinds: &[Kind]) -> Vec<Vec<u8>> {
+    let of_kind = |kind: &Kind| frames.iter().filter(|frame| frame[0] == *kind as u8).cloned().collect::<Vec<_>>();
+    kinds.iter().flat_map(of_kind).collect()
+}
+
+/// Gives a master nodes, a primary load balancer, an account, and jobs of which one has copies.
+pub fn master_opening() -> Vec<Vec<u8>> {
+    let mut frames = of_kinds(requests(), &[Kind::NodeHello, Kind::RecordFile]);
+    frames.extend(of_kinds(worker_statuses(), &[Kind::WorkerStatus]));
+    frames.extend([balancer_heartbeat(BOOT, 0, &[]), submit(1, JOBS[0], &plain_spec())]);
+    frames.push(submit(2, JOBS[1], &JobSpec { redundancy: 2, ..plain_spec() }));
+    frames.extend(commands());
+    frames
+}
+
+/// Makes a load balancer the primary. One worker is full of chunks, and then gets a reserved container; the other has a
+/// job that was placed on it, as copies are.
+pub fn balancer_opening() -> Vec<Vec<u8>> {
+    let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(u64::MAX), volumes: Vec::new() };
+    let reserved = JobSpec { service: Some(service), priority: i32::MAX, ..a_spec(1) };
+    let submits =
+        [submit(1, JOBS[0], &plain_spec()), submit(2, JOBS[1], &plain_spec()), submit(3, RESERVED, &reserved)];
+    let accepted = |number: usize| LogEvent::JobAccepted {
+        number: number as u64 + 1,
+        submitted_at: WallTime(WALL),
+        owner: JobOwner::default(),
+        frame: (&submits[number][..]).into(),
+    };
+    let batch = |events: &[LogEvent<'_>], flags| {
+        let mut body = Writer::new();
+        events.iter().for_each(|event| event.encode(&mut body));
+        let num_events = events.len() as u32;
+        WatchBatch { term: 1, num_events, flags, ..WatchBatch::DEFAULT }.frame(MASTER, &body.bytes)
+    };
+    let mut events: Vec<_> = nodes().into_iter().map(|node| LogEvent::NodeRegistered { node }).collect();
+    events.extend([
+        LogEvent::EpochGranted { load_balancer: BALANCER, boot: BOOT, epoch: EPOCH },
+        accepted(0),
+        accepted(1),
+    ]);
+    events.push(LogEvent::JobPlaced { job: JOBS[1], nodes: vec![OTHER_WORKER], is_exclusive: false });
+    let mut frames = of_kinds(master_messages(), &[Kind::NodeWelcome]);
+    frames.push(batch(&events, BATCH_SNAPSHOT));
+    let idle =
+        Inventory { boot: BOOT, epoch: EPOCH, credit: 3, cpus_milli: 2_000, memory: 1 << 30, ..Inventory::DEFAULT };
+    frames.extend([WORKER, OTHER_WORKER].map(|worker| idle.frame(worker, b"")));
+    frames.push(batch(
+        &[accepted(2), LogEvent::JobPlaced { job: RESERVED, nodes: vec![WORKER], is_exclusive: false }],
+        0,
+    ));
+    frames
+}
+
+/// Registers a worker, and gives it chunks of two jobs.
+pub fn worker_opening() -> Vec<Vec<u8>> {
+    let mut frames = of_kinds(master_messages(), &[Kind::NodeWelcome]);
+    frames.extend(of_kinds(balancer_messages(), &[Kind::InventoryRequest, Kind::WorkerRequest]));
+    frames
+}
+
+/// Registers a storage node that has another one to copy to, and begins uploads.
+pub fn storage_opening() -> Vec<Vec<u8>> {
+    [of_kinds(master_messages(), &[Kind::NodeWelcome]), of_kinds(transfers(), &[Kind::PutBegin])].concat()
 }
 
 /// Messages of every kind.

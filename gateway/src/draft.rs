@@ -50,6 +50,7 @@ objects! {
             job:JOB/PATH:NAME, and those of the chunk with the same number: job:JOB.%{CHUNK}";
         "output"?: TEXTS, "Patterns of output files to keep";
         "save_every"?: Text, "Interval at which $ZG_OUTPUT_DIR is saved while the program runs, such as 10m";
+        "grace"?: Text, "Time from SIGTERM to SIGKILL, such as 10s; 30s by default";
         "keep"?: Text, "Outputs to keep from failed and canceled chunks: all, streams or none";
         "prefetch"?: Flag, "Fetch all inputs completely, instead of only the parts that are read";
         "noop"?: Flag, "Run nothing: each chunk succeeds as soon as it could start";
@@ -139,6 +140,9 @@ pub fn read(connection: &mut Connection, fields: &JsonBody) -> Result<JobDraft, 
     spec.signal = fields.text("signal")?.map(|signal| parse_signal(&signal).map_err(wrong("signal"))).transpose()?;
     if let Some(interval) = fields.text("save_every")? {
         spec.save_every_ms = parse_duration_ms(&interval).map_err(wrong("save_every"))?;
+    }
+    if let Some(time) = fields.text("grace")? {
+        spec.grace_ms = parse_duration_ms(&time).map_err(wrong("grace"))?;
     }
     if let Some(word) = fields.text("keep")? {
         let unknown = || Problem::field("keep", format!("'{word}' is not all, streams or none"));

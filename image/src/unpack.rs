@@ -38,6 +38,8 @@ pub struct Image {
     /// May be empty.
     pub working_directory: String,
     pub user: User,
+    /// The contents of `/etc/passwd` and `/etc/group`; empty if the image has none.
+    pub user_files: [String; 2],
 }
 
 /// Only this many bytes of `/etc/passwd` and `/etc/group` are read.
@@ -191,13 +193,15 @@ impl Unpacking {
 
     fn image(&self, settings: ProcessConfig) -> Result<Image, ImageError> {
         let name = settings.user.unwrap_or_default();
-        let user = user::find(&name, &self.read_text(b"etc/passwd")?, &self.read_text(b"etc/group")?);
+        let user_files = [self.read_text(b"etc/passwd")?, self.read_text(b"etc/group")?];
+        let user = user::find(&name, &user_files[0], &user_files[1]);
         Ok(Image {
             entrypoint: settings.entrypoint.unwrap_or_default(),
             command: settings.cmd.unwrap_or_default(),
             environment: settings.env.unwrap_or_default(),
             working_directory: settings.working_dir.unwrap_or_default(),
             user: user.map_err(ImageError::Wrong)?,
+            user_files,
         })
     }
 

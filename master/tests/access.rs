@@ -146,7 +146,7 @@ fn job_lists_show_own_jobs_and_hide_the_commands_of_others() {
         assert_eq!(sent[0].1.windows(6).any(|bytes| bytes == b"secret"), is_shown);
     }
     let dispatch = Watch { request: 2, subject: WatchSubject::Dispatch as u16, ..Watch::DEFAULT }.frame(CLIENT, b"");
-    assert!(master.receives_from(ANN, dispatch)[0].contains("unknown watch subject"), "this watch would show all jobs");
+    assert!(master.receives_from(ANN, dispatch)[0].contains("only load balancers"), "this watch would show all jobs");
 }
 
 #[test]

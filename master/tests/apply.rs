@@ -215,6 +215,19 @@ fn a_lost_attempt_is_retried_until_the_crash_limit() {
 }
 
 #[test]
+fn a_loss_that_a_run_has_survived_is_forgiven_once() {
+    let mut replica = a_replica(JobSpec { crash_limit: 3, ..a_spec(1) });
+    let survived = |attempt| master::core::entry::survived_frame(&[an_item(J1, 0, 1, attempt)]);
+    for attempt in 1..=2 {
+        replica.one(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, attempt)]));
+    }
+    assert_eq!(replica.one(survived(3)).0, changed(0), "this run started after the loss");
+    assert_eq!(replica.one(survived(2)).0, changed(1));
+    assert_eq!(replica.one(survived(2)).0, changed(0));
+    assert_eq!(replica.state_of(0), (None, 3, 1));
+}
+
+#[test]
 fn the_loss_of_a_stopped_worker_is_not_a_crash() {
     let mut replica = a_replica(JobSpec { crash_limit: 1, retries: 1, ..a_spec(1) });
     for attempt in 1..=3 {
@@ -462,7 +475,7 @@ fn a_file_is_recorded_once_and_gains_copies() {
     assert_eq!(replica.one(record_file(1, &file)).0, changed(0));
     file.receipts[0].node = W1;
     assert_eq!(replica.one(record_file(1, &file)).0, changed(1));
-    assert_eq!(replica.state.files.record(file.file).unwrap().copies, 2);
+    assert_eq!(replica.state.files.record(file.file, 0).unwrap().copies, 2);
     let other = wire::record::StoredFile { length: 3, ..file.clone() };
     assert!(matches!(replica.one(record_file(1, &other)).0, RequestOutcome::ExistsDifferent { .. }));
     let misnamed = wire::record::StoredFile { hash: a_hash(3), ..file };

@@ -100,7 +100,7 @@ fn the_majority_decides_and_a_differing_copy_stays_visible() {
     // The second worker's copy is kept, and is now readable.
     assert!(replica.state.jobs.keys().all(|job| [J1, copies[1]].contains(job)));
     assert!(!replica.state.jobs[&copies[1]].is_hidden);
-    let event = replica.state.admin_events.iter().next_back().expect("an event");
+    let event = replica.state.admin_events.iter().last().expect("an event");
     assert!(event.text.contains("differ from those of the other copies of job 1 in 1 chunks"), "{}", event.text);
 }
 

@@ -315,7 +315,7 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
     assert_eq!(log.state.nodes[&STORAGE].state, NodeState::Draining);
     assert_eq!(log.change_node(STORAGE, NODE_FORGET, 0), changed(1));
     assert!(!log.state.nodes.contains_key(&STORAGE));
-    assert_eq!(log.state.files.record(both).map(|record| record.copies), Some(1));
+    assert_eq!(log.state.files.record(both, 0).map(|record| record.copies), Some(1));
     assert_eq!(log.change_node(STORAGE, NODE_FORGET, 0), changed(0), "a repetition changes nothing");
     assert!(matches!(log.change_node(STORAGE, NODE_DRAIN, 0), RequestOutcome::Refused(_)), "it is unknown");
 }
@@ -328,21 +328,21 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
     assert!(matches!(log.change_node(STORAGE, NODE_FORGET, 0), RequestOutcome::Refused(_)));
     assert_eq!(log.change_node(STORAGE, NODE_FORGET, FORGET_FILES), changed(1));
     assert_eq!(
-        log.state.files.record(file).map(|record| record.copies),
+        log.state.files.record(file, 0).map(|record| record.copies),
         Some(0),
         "the file exists, because a job uses it"
     );
     log.put(b"a");
     assert_eq!(
-        log.state.files.record(file).map(|record| record.copies),
+        log.state.files.record(file, 0).map(|record| record.copies),
         Some(0),
         "receipts of a removed node are ignored"
     );
     log.apply(record_with(&[W1], b"a"));
-    assert_eq!(log.state.files.record(file).map(|record| record.copies), Some(1), "another node has a copy");
+    assert_eq!(log.state.files.record(file, 0).map(|record| record.copies), Some(1), "another node has a copy");
     log.apply(hello(1, &a_node(STORAGE, Role::Storage, 2)));
     log.put(b"a");
-    assert_eq!(log.state.files.record(file).map(|record| record.copies), Some(2), "the node registered again");
+    assert_eq!(log.state.files.record(file, 0).map(|record| record.copies), Some(2), "the node registered again");
 }
 
 #[test]

@@ -299,6 +299,20 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
     }
 }
 
+#[test]
+fn work_is_counted_in_full_while_the_time_of_the_log_stands_still() {
+    let mut master = a_master_with_money();
+    (2..).zip(research()).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
+    does(&mut master, 6, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
+    master.set_back_us = 3_600_000_000;
+    master.receives(CLIENT_PEER, submit(7, J1, &paid(1, 10)));
+    master.wait(Duration::from_secs(1));
+    master.receives(W1_PEER, succeeded(W1, J1, &[a_run(0, &[used(100)])]).number(1).frame());
+    let ledger = master.core.state().ledger.as_ref().expect("the ledger exists");
+    let counted = ledger.contribution(ledger::ContributorRole::Worker, name("operator"), name("operator"));
+    assert_eq!(counted.expect("a contribution").total_time, 100);
+}
+
 /// A job of the operator's research.
 fn paid(chunks: u32, time_limit_ms: u64) -> wire::job::JobSpec {
     wire::job::JobSpec { researcher: name("operator").0, time_limit_ms, ..a_spec(chunks) }

@@ -27,6 +27,7 @@ pub mod metrics;
 mod peer;
 pub mod program;
 mod queue;
+pub mod remove;
 pub mod settings;
 pub mod signal;
 mod socket;

@@ -9,6 +9,9 @@ use wire::Role;
 
 use crate::join::{self, JOIN_VARIABLE};
 
+/// The option that only workers have. They remove it before they call `run`.
+pub const TRUST_OPTION: &str = "--trust-all-accounts";
+
 /// The command line of a role.
 #[derive(Default)]
 struct Arguments {
@@ -54,6 +57,12 @@ pub fn run<E: Display>(
              {role}; - = standard input.\n               {JOIN_VARIABLE} can hold the text of the file instead.\n  \
              --dir DIR    Directory for keys, settings and data [default: {}]",
             dir.display()
+        );
+    }
+    if role == Role::Worker {
+        usage += &format!(
+            "\n  {TRUST_OPTION}\n               Run the jobs of all accounts even if this worker cannot change its \
+             user.\n               Their programs can then read and write all files of that user."
         );
     }
     let arguments: Vec<OsString> = arguments.into_iter().collect();

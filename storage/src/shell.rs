@@ -122,7 +122,9 @@ impl Shell {
         self.now = self.clock.now();
         let mut messages = Vec::new();
         self.endpoint.drain(EVENTS_PER_TURN_MAX, &mut |from, identity, frames| {
-            messages.push((from, identity.account_key(), frames));
+            // The masters decide what workers may read, even those that serve all accounts.
+            let key = if identity.role == Role::Worker { identity.key } else { identity.account_key() };
+            messages.push((from, key, frames));
         });
         for (from, key, mut frames) in messages {
             let payload = frames.split_off(1);

@@ -2,9 +2,10 @@
 
 use content::hash_bytes;
 use wire::limit::WHOLE_FILE_SIZE_MAX;
+use wire::record::AdmittedKey;
 use wire::{
     Answer, ClientKey, Duration, FileId, FileRequest, FixedPart, HEARTBEAT_LEADER, HaveRequest, LeaderHeartbeat,
-    PutBegin, Subject,
+    PutBegin, Role, Subject,
 };
 
 use crate::scenario::*;
@@ -83,4 +84,46 @@ fn without_masters_requests_of_accounts_are_refused_as_busy() {
     node.wait(Duration::from_secs(30));
     let refused = node.receives_from(ANN, &read());
     assert!(refused[0].contains("busy"), "{refused:?}");
+}
+
+/// A node that knows the keys 1 to 40: two for each of the accounts 1 to 19, and two of workers that serve everyone.
+fn a_node_that_knows_many() -> Scenario {
+    let mut node = a_storage_node(storage::StorageLimits { uploads_max: 20, ..limits() }, &[M1]);
+    node.wait(Duration::from_millis(1));
+    let listed = |number: u8| {
+        let (role, account) = if number > 38 { (Role::Worker, 0) } else { (Role::Client, number.div_ceil(2)) };
+        let (key, account) = (ClientKey([number; 32]), u64::from(account).into());
+        AdmittedKey { key, role: role as u8, account, ..AdmittedKey::default() }
+    };
+    node.learns(&(1..=40).map(listed).collect::<Vec<_>>());
+    node
+}
+
+#[test]
+fn uploads_are_limited_by_account_and_a_tenth_stays_free_for_nodes() {
+    let mut node = a_node_that_knows_many();
+    let mut upload = 0;
+    let mut may_begin = |key: u8| {
+        upload += 1;
+        let mut sent = node.receives_from(ClientKey([key; 32]), &begin(upload, 5));
+        if let Some(number) = node.last_query.take() {
+            sent = answer(&mut node, number, &[0b11]);
+        }
+        !sent[0].contains("busy")
+    };
+    assert_eq!([1, 1, 2].map(&mut may_begin), [true, true, false], "both keys belong to one account");
+    assert_eq!((3..=38).filter(|key| may_begin(*key)).count(), 16);
+    assert_eq!([39, 39, 40].map(&mut may_begin), [true, true, false]);
+}
+
+#[test]
+fn a_worker_reads_what_the_masters_allow_and_goes_on_while_none_leads() {
+    let (mut node, worker) = (a_node_that_knows_many(), ClientKey([40; 32]));
+    for (bits, word) in [(0, "not_allowed"), (1, " read ")] {
+        node.receives_from(worker, &read());
+        let number = node.last_query.take().expect("it was asked");
+        assert!(answer(&mut node, number, &[bits])[0].contains(word));
+    }
+    node.wait(Duration::from_secs(600));
+    assert!(node.receives_from(worker, &read())[0].contains(" read "));
 }

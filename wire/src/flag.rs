@@ -58,6 +58,7 @@ pub const ACCESS_REMOVE: u8 = 3;
 pub const ACCESS_REVOKE: u8 = 4;
 pub const ACCESS_UNIX_USER: u8 = 5;
 pub const ACCESS_TOKEN: u8 = 6;
+pub const ACCESS_REVOKE_JOINED: u8 = 7;
 /// `change_job.change`.
 pub const JOB_HOLD: u8 = 1;
 pub const JOB_RELEASE: u8 = 2;
@@ -120,6 +121,9 @@ numbered!(
         Definition = 22 "definition",
         /// The ledger's journal from byte `after` on, as one string. An empty string marks the end of the journal.
         Journal = 23 "journal",
+        /// For workers: checks which files the trees among a job's inputs may show. The query's body has the uuids of
+        /// the files; the answer is one string with a bit for each.
+        Shown = 24 "shown",
     }
 );
 

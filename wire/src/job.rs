@@ -238,7 +238,12 @@ pub struct JobSpec {
     /// Set if the job is a reserved container. Only masters make such jobs.
     pub service: Option<Service>,
     pub signal: Option<EarlySignal>,
+    /// Time from SIGTERM to SIGKILL, in milliseconds. A worker may allow less.
+    pub grace_ms: u64,
 }
+
+/// The default of [`JobSpec::grace_ms`].
+pub const GRACE_MS_DEFAULT: u64 = 30_000;
 
 impl Default for JobSpec {
     fn default() -> Self {
@@ -288,6 +293,7 @@ impl Default for JobSpec {
             copy_for: 0,
             service: None,
             signal: None,
+            grace_ms: GRACE_MS_DEFAULT,
         }
     }
 }
@@ -317,7 +323,10 @@ impl JobSpec {
         self.service.is_some().put(to);
         self.service.iter().for_each(|service| service.put(to));
         self.chunk_environment.put(to);
-        self.signal.iter().for_each(|signal| signal.put(to));
+        if self.signal.is_some() || self.grace_ms != GRACE_MS_DEFAULT {
+            self.signal.unwrap_or(EarlySignal { number: 0, before_ms: 0, is_for_children: false }).put(to);
+            self.grace_ms.put(to);
+        }
     }
 
     /// The settings that can be changed later, as they were submitted.
@@ -374,6 +383,9 @@ impl JobSpec {
         }
         if !from.is_empty() {
             spec.signal = Some(Encoding::take(from)?).filter(|signal: &EarlySignal| signal.number != 0);
+        }
+        if !from.is_empty() {
+            spec.grace_ms = Encoding::take(from)?;
         }
         Ok(spec)
     }
@@ -456,6 +468,7 @@ mod tests {
             save_every_ms: 600_000,
             signal: Some(EarlySignal { number: 10, before_ms: 60_000, is_for_children: true }),
             keep: Keep::Streams,
+            grace_ms: 0,
             uses: vec![JobId([4; 16])],
             after: vec![Dependency { kind: DependencyKind::Each, job: JobId([5; 16]) }],
             is_held: true,

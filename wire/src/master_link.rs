@@ -7,6 +7,7 @@
 //! welcome.
 
 use crate::master::{Contacts, MasterAction, Masters};
+use crate::record::AdmittedKey;
 use crate::record::NodeRecord;
 use crate::{
     Duration, ErrorCode, FixedPart, HEARTBEAT_LEADER, Hash, Instant, LeaderHeartbeat, MasterAddress, NodeHello,
@@ -175,6 +176,11 @@ impl MasterLink {
         self.on_leader(from, welcome.term, now);
         actions.extend(self.masters.follow(&listed, from).into_iter().map(A::from));
         Some(listed)
+    }
+
+    /// The keys that the masters listed last.
+    pub fn keys(&self) -> &[AdmittedKey] {
+        &self.contacts.keys
     }
 
     pub fn on_leader_heartbeat(&mut self, from: PeerId, heartbeat: &LeaderHeartbeat, now: Instant) {

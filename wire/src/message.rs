@@ -141,6 +141,8 @@ messages! {
         weight: u32;
         /// Workers only: how programs are isolated from the machine: 0 none, 1 user (unprivileged user namespaces), 2 full (namespaces created by root).
         sandbox: u8;
+        /// Workers only: 1 = it cannot keep the programs of different accounts apart, so it serves only the account that invited it.
+        serves_one_account: u8;
     } body "Four strings: name, control endpoint, bulk endpoint, failure domain. The last one may be omitted."
 
     /// Answers `node_hello` once the boot is in the log. A worker starts with `index` as its `confirmed_index`.
@@ -313,7 +315,7 @@ messages! {
         request: u64;
     } body "One stored file with receipts. If the file is a tree, the rest of the body holds the uuids of the files that the tree lists. These uuids may be spread over several messages."
 
-    /// Reads the masters' state. Subjects: 1 jobs, 2 job, 3 chunks, 4 files, 5 file, 6 nodes, 7 status, 8 inputs, 9 segments, 10 ledger, 11 states, 12 running, 13 job inputs, 14 remains, 15 file users, 16 accounts, 17 own account, 18 readable files, 19 events, 20 receipt key, 21 token owner, 22 definition, 23 the ledger's journal.
+    /// Reads the masters' state. Subjects: 1 jobs, 2 job, 3 chunks, 4 files, 5 file, 6 nodes, 7 status, 8 inputs, 9 segments, 10 ledger, 11 states, 12 running, 13 job inputs, 14 remains, 15 file users, 16 accounts, 17 own account, 18 readable files, 19 events, 20 receipt key, 21 token owner, 22 definition, 23 the ledger's journal, 24 files that a job's trees may show.
     25 Query "query" from [Master LoadBalancer Worker Storage Gateway Client] min 75 {
         request: u64;
         subject: u16;
@@ -602,7 +604,7 @@ messages! {
     /// Changes access to the cluster. Answered with `committed`.
     53 ChangeAccess "change_access" from [Client Gateway] min 82 {
         request: u64;
-        /// 1 = invite a person or nodes, and create the account if it is new; 2 = register the key of an invited person or node (the sender connects with the invitation's key); 3 = remove an account; 4 = revoke a key; 5 = set the Unix user of an account; 6 = create an access token.
+        /// 1 = invite a person or nodes, and create the account if it is new; 2 = register the key of an invited person or node (the sender connects with the invitation's key); 3 = remove an account; 4 = revoke a key, with the tokens and invitations that it made; 5 = set the Unix user of an account; 6 = create an access token; 7 = as 4, and also the keys that joined through it, except those of masters.
         change: u8;
         /// Depending on `change`: the key of the invitation or token, the key to register, or the key to revoke.
         public_key: ClientKey;

@@ -6,7 +6,7 @@ mod totals;
 
 pub use answer::{
     AccountRecord, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord, NodeHealth, NodeRecord,
-    Placement, StateRecord, StatusRecord,
+    OPERATORS_ONLY, Placement, StateRecord, StatusRecord, serves,
 };
 pub use totals::{DURATION_BOUNDS_US, DurationCounts, Totals};
 

@@ -1,6 +1,7 @@
 //! The result of a chunk, and where its outputs are stored.
 
 use crate::encoding::{Encoding, encode_fields};
+use crate::tree::EntryTime;
 use crate::{
     Cause, DecodeError, EntryKind, Executor, FileAddress, FileId, Hash, OutputStream, Reader, SandboxLevel, WallTime,
     Writer,
@@ -97,6 +98,10 @@ pub struct OutputEntry {
 }
 
 impl OutputEntry {
+    pub fn modified(&self) -> EntryTime {
+        EntryTime { s: (self.modified_ns / 1_000_000_000) as i64, ns: (self.modified_ns % 1_000_000_000) as u32 }
+    }
+
     /// Number of bytes in the bundle.
     pub fn stored_length(&self) -> u64 {
         self.holes.iter().fold(self.length, |rest, (_, length)| rest.saturating_sub(*length))

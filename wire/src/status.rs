@@ -116,7 +116,7 @@ numbered!(
     /// program to run it again; this does not count as a retry.
     Cause: u8 { None = 0 "none", Exit = 1 "exit", Signal = 2 "signal", Oom = 3 "oom", Timeout = 4 "timeout",
         WorkerLost = 5 "worker_lost", InputMissing = 6 "input_missing", Policy = 7 "policy",
-        Canceled = 8 "canceled", Requeued = 9 "requeued" }
+        Canceled = 8 "canceled", Requeued = 9 "requeued", Interrupted = 10 "interrupted" }
 );
 
 impl Cause {

@@ -9,20 +9,23 @@
 //! # certificates_dir = "certificates"      # public certificates of peers that may connect
 //! # endpoint = "tcp://10.0.0.7:7301"       # address that others connect to, if it differs from `bind`
 //! # metrics = "127.0.0.1:9100"             # serves OpenMetrics at http://…/metrics; omit for none
+//! # cpus = [0, 1]                          # the CPUs that programs may use; default: all that the worker may use
 //! # slots = 2                              # default: the number of CPUs
 //! # memory = 8589934592                    # bytes available to programs; default: all memory of the machine
-//! # kill_grace_ms = 2000                   # time from SIGTERM to SIGKILL
-//! # stage_timeout_ms = 600000              # fetching an input fails after this long without data
+//! # grace_max_ms = 120000                  # limit for the --grace of jobs: the time from SIGTERM to SIGKILL
+//! # stage_timeout_ms = 600000              # fetching an input starts again after this long without data
 //! # output_size_max = 68719476736          # bytes of outputs kept per chunk, unless its job sets a limit
 //! # free_bytes_min = 134217728             # with less free disk space, no program starts, and the run that uses
 //! #                                        # the most is killed
-//! # cache_size_max = 68719476736           # bytes of cached inputs above which unneeded files are evicted
+//! # cache_size_max = 68719476736           # bytes of cached inputs; default: half of the disk
 //! # docker_socket = "/run/docker.sock"     # Docker Engine that runs jobs in images; omit to use crun
 //! # groups = true                          # false: no control groups; limits are then less exact
 //! # sandbox = true                         # false: programs see the machine and each other
+//! # trust_all_accounts = false             # true: serve all accounts even if their programs run as this user
 //! # hidden = ["/srv/keys"]                 # further files and directories that programs in a sandbox must not see
 //! # fuse = true                            # false: copy inputs to disk instead of mounting them
-//! # read_timeout_ms = 10000                # a program's read of an input fails after this long without data
+//! # read_timeout_ms = 600000               # a program's read of an input fails after this long without data, and
+//! #                                        # its chunk runs again
 //! # storage_dirs = ["/var/lib/ziggurat/storage"]  # local storage nodes whose files are read in place
 //! # mount_dir = "/run/ziggurat"            # where inputs are mounted; default without root: in $XDG_RUNTIME_DIR
 //!
@@ -67,21 +70,24 @@ pub struct Config {
     pub certificates_dir: Option<PathBuf>,
     pub endpoint: Option<String>,
     pub metrics: Option<SocketAddr>,
+    #[serde(default)]
+    pub cpus: Vec<u32>,
     pub slots: Option<u32>,
     pub memory: Option<u64>,
-    #[serde(default = "kill_grace", deserialize_with = "node::settings::milliseconds", rename = "kill_grace_ms")]
-    pub kill_grace: Duration,
+    #[serde(default = "grace_max", deserialize_with = "node::settings::milliseconds", rename = "grace_max_ms")]
+    pub grace_max: Duration,
     #[serde(default = "stage_timeout", deserialize_with = "node::settings::milliseconds", rename = "stage_timeout_ms")]
     pub stage_timeout: Duration,
     #[serde(default = "output_size_max")]
     pub output_size_max: u64,
-    #[serde(default = "cache_size_max")]
-    pub cache_size_max: u64,
+    pub cache_size_max: Option<u64>,
     pub docker_socket: Option<PathBuf>,
     #[serde(default = "enabled")]
     pub groups: bool,
     #[serde(default = "enabled")]
     pub sandbox: bool,
+    #[serde(default)]
+    pub trust_all_accounts: bool,
     #[serde(default)]
     pub hidden: Vec<PathBuf>,
     #[serde(default = "enabled")]
@@ -101,8 +107,8 @@ pub struct Config {
     pub storage: Vec<Server>,
 }
 
-fn kill_grace() -> Duration {
-    Duration::from_secs(2)
+fn grace_max() -> Duration {
+    Duration::from_secs(120)
 }
 
 fn stage_timeout() -> Duration {
@@ -113,16 +119,12 @@ fn output_size_max() -> u64 {
     64 << 30
 }
 
-fn cache_size_max() -> u64 {
-    64 << 30
-}
-
 fn enabled() -> bool {
     true
 }
 
 fn read_timeout() -> Duration {
-    Duration::from_secs(10)
+    Duration::from_secs(600)
 }
 
 fn free_bytes_min() -> u64 {
@@ -160,7 +162,7 @@ mod tests {
         std::fs::write(&path, example(0)).expect("written");
         let config = Config::load(&path).expect("readable");
         assert_eq!((config.name.as_str(), config.masters.len(), config.slots), ("w1", 1, None));
-        assert_eq!((config.kill_grace, config.free_bytes_min), (Duration::from_secs(2), 134_217_728));
+        assert_eq!((config.grace_max, config.free_bytes_min), (Duration::from_secs(120), 134_217_728));
         assert_eq!(config.certificate, dir.path().join("keys/w1.key_secret"));
 
         let by_hand = format!("dir = 'w'\nname = 'w'\ncertificate = 'k'\nslots = 1\n{}", example(1));

@@ -5,11 +5,11 @@
 //! points to the chunk's bundle (its packed outputs), and the bundle's index lists the output files. Records and
 //! indexes are read one page of neighbouring chunks at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
-use content::{ComposeTree, Expected, NeededData, PlacedResult, StoreError, Wanted, compose_tree};
+use content::{ComposeTree, Expected, Hasher, NeededData, PlacedResult, Wanted, compose_tree};
 use wire::array_results::ArrayResults;
 use wire::limit::BLOCK_SIZE;
 use wire::result::{Bundle, OutputEntry, OutputIndex};
@@ -17,7 +17,7 @@ use wire::segment::Segment;
 use wire::{ChunkRange, Duration, EntryKind, FileAddress, FileId, Hash};
 
 use crate::lock;
-use crate::supply::{FileCache, Supplier};
+use crate::supply::{CachePin, FileCache, InputError, Supplier};
 
 /// Number of chunks per page of a listing.
 pub const PAGE_CHUNKS: u32 = 512;
@@ -43,6 +43,11 @@ pub type Placed = (Vec<u8>, OutputEntry, Option<FileAddress>);
 /// Source of upload numbers for files that are restored to the cache.
 static RESTORED: AtomicU64 = AtomicU64::new(1 << 63);
 
+/// Restored files, each with the stored data that has proven its hash.
+static PROVEN: Mutex<BTreeSet<(FileId, Option<StoredPiece>)>> = Mutex::new(BTreeSet::new());
+const PROVEN_MAX: usize = 65_536;
+type StoredPiece = (FileId, Option<(u64, u64)>);
+
 impl Listing {
     /// Decodes the content of `file`. Returns `None` if it is not a list of segments but, for example, a tree.
     pub fn decode(file: FileId, bytes: &[u8]) -> Option<Result<Self, String>> {
@@ -67,7 +72,7 @@ impl Listing {
     }
 
     /// Returns a tree with a directory for each of these chunks.
-    pub fn tree(&self, range: ChunkRange, from: &StoredReader<'_>) -> Result<Vec<u8>, String> {
+    pub fn tree(&self, range: ChunkRange, from: &StoredReader<'_>) -> Result<Vec<u8>, InputError> {
         let mut found: Vec<Placed> = Vec::new();
         let mut bundles = Vec::new();
         for (position, segment) in self.results.segments.iter().enumerate() {
@@ -100,12 +105,12 @@ impl Listing {
     }
 
     /// Rebuilds a sparse result in the cache, unless it is already there.
-    pub fn restore(&self, file: FileId, from: &StoredReader<'_>) -> Result<(), String> {
+    pub fn restore(&self, file: FileId, from: &StoredReader<'_>) -> Result<(), InputError> {
         let Some((entry, place)) = lock(&self.sparse).get(&file).cloned() else { return Ok(()) };
         restore(&entry, place, from)
     }
 
-    fn segment(&self, position: usize, from: &StoredReader<'_>) -> Result<Arc<Segment>, String> {
+    fn segment(&self, position: usize, from: &StoredReader<'_>) -> Result<Arc<Segment>, InputError> {
         if let Some((last, segment)) = &*lock(&self.segment)
             && *last == position
         {
@@ -116,7 +121,7 @@ impl Listing {
         let bytes = from.read_all(&[address])?.pop().unwrap_or_default();
         let segment = Segment::decode(&bytes).map_err(|error| error.to_string())?;
         if segment.job != self.results.job || segment.range() != wanted.range {
-            return Err(format!("file {} is not the expected segment of this job", wanted.file));
+            return Err(format!("file {} is not the expected segment of this job", wanted.file).into());
         }
         let segment = Arc::new(segment);
         *lock(&self.segment) = Some((position, segment.clone()));
@@ -125,7 +130,7 @@ impl Listing {
 }
 
 /// Lists the outputs of a chunk.
-pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed>, String> {
+pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed>, InputError> {
     let Some(address) = bundle.index() else { return Ok(Vec::new()) };
     let index = from.read_all(&[address])?.pop().unwrap_or_default();
     let index = OutputIndex::decode(&index).map_err(|error| error.to_string())?;
@@ -134,41 +139,56 @@ pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed
 
 /// Builds a tree of these results. Sparse results must already be in the cache, or be restored when a program opens
 /// them.
-pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, String> {
+pub fn compose(found: &[Placed], from: &StoredReader<'_>) -> Result<Vec<u8>, InputError> {
     let placed = found.iter().map(|(path, entry, place)| PlacedResult { path, entry, place: *place });
     let placed: Vec<PlacedResult<'_>> = placed.collect();
     Ok(compose_tree(&placed, &mut WorkerComposer { from, results: &placed })?.0)
 }
 
 /// Writes a result to the cache as a separate file, unless it is already there.
-pub fn restore(entry: &OutputEntry, place: Option<FileAddress>, from: &StoredReader<'_>) -> Result<(), String> {
+///
+/// The hash is the claim of another worker, and might be that of somebody else's cached file. So the stored data must
+/// prove it in any case.
+pub fn restore(entry: &OutputEntry, place: Option<FileAddress>, from: &StoredReader<'_>) -> Result<(), InputError> {
     let (store, file) = (from.cache.store(), FileId::of(entry.hash));
-    if store.have(file) {
+    let (is_cached, proof) = (store.have(file), (file, place.map(|place| (place.file, place.piece))));
+    if is_cached && lock(&PROVEN).contains(&proof) {
         return Ok(());
     }
     if entry.length > RESTORED_SIZE_MAX {
-        return Err(format!("a sparse result of {} GiB is too large to use as an input", entry.length >> 30));
+        return Err(format!("a sparse result of {} GiB is too large to use as an input", entry.length >> 30).into());
     }
-    let upload = RESTORED.fetch_add(1, Ordering::Relaxed);
-    let restored = write_with_holes(entry, place, from, upload);
-    if restored.is_err() {
-        store.abort(upload);
+    if is_cached {
+        read_with_holes(entry, place, from, |_, _| Ok(()))?;
+    } else {
+        let upload = RESTORED.fetch_add(1, Ordering::Relaxed);
+        store.begin(upload, None)?;
+        let restored = read_with_holes(entry, place, from, |at, bytes| Ok(store.write(upload, at, bytes).map(drop)?))
+            .and_then(|()| Ok(store.commit(upload, Expected::Hash(entry.hash), entry.length)?));
+        from.cache.update_size(file);
+        restored.inspect_err(|_| store.abort(upload))?;
     }
-    from.cache.update_size(file);
-    restored
+    let mut proven = lock(&PROVEN);
+    if proven.len() == PROVEN_MAX {
+        proven.clear();
+    }
+    proven.insert(proof);
+    Ok(())
 }
 
-/// Writes a result to the cache, filling its holes with zeros.
-fn write_with_holes(
+/// Passes the content of a result to `write`, with zeros for its holes. Fails if it does not match its hash.
+fn read_with_holes(
     entry: &OutputEntry,
     place: Option<FileAddress>,
     from: &StoredReader<'_>,
-    upload: u64,
-) -> Result<(), String> {
+    mut write: impl FnMut(u64, &[u8]) -> Result<(), InputError>,
+) -> Result<(), InputError> {
     static ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
-    let store = from.cache.store();
-    let text = |error: StoreError| error.to_string();
-    store.begin(upload, None).map_err(text)?;
+    let mut hasher = Hasher::default();
+    let mut write = |at, bytes: &[u8]| {
+        hasher.update(bytes);
+        write(at, bytes)
+    };
     let mut at = 0;
     let mut stored_at = place.and_then(|place| place.piece).map_or(0, |(offset, _)| offset);
     for (hole, length) in entry.holes.iter().copied().chain([(entry.length, 0)]) {
@@ -176,16 +196,16 @@ fn write_with_holes(
             let length = (hole - at).min(BLOCK_SIZE as u64);
             let piece = FileAddress { piece: Some((stored_at, length)), ..place };
             let bytes = from.read_all(&[piece])?.pop().unwrap_or_default();
-            store.write(upload, at, &bytes).map_err(text)?;
+            write(at, &bytes)?;
             (at, stored_at) = (at + length, stored_at + length);
         }
         while at < hole + length {
             let length = (hole + length - at).min(BLOCK_SIZE as u64);
-            store.write(upload, at, &ZEROS[..length as usize]).map_err(text)?;
+            write(at, &ZEROS[..length as usize])?;
             at += length;
         }
     }
-    store.commit(upload, Expected::Hash(entry.hash), entry.length).map(drop).map_err(text)
+    if hasher.finish() == entry.hash { Ok(()) } else { Err("a result does not match its hash".into()) }
 }
 
 fn directory(modified_ns: u64) -> OutputEntry {
@@ -200,14 +220,14 @@ struct WorkerComposer<'a> {
 }
 
 impl ComposeTree for WorkerComposer<'_> {
-    type Error = String;
+    type Error = InputError;
 
-    fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, String> {
+    fn describe(&mut self, file: FileId) -> Result<Option<(Hash, u64)>, InputError> {
         self.from.describe(file).map(Some)
     }
 
     /// Stores nothing: `Listing::restore` rebuilds a sparse result in the cache when a program opens it.
-    fn store_again(&mut self, position: usize) -> Result<(Hash, u64), String> {
+    fn store_again(&mut self, position: usize) -> Result<(Hash, u64), InputError> {
         let entry = self.results[position].entry;
         Ok((entry.hash, entry.length))
     }
@@ -222,17 +242,14 @@ pub struct StoredReader<'a> {
 
 impl StoredReader<'_> {
     /// Reads these pieces of files, fetching them in parallel.
-    pub fn read_all(&self, addresses: &[FileAddress]) -> Result<Vec<Vec<u8>>, String> {
-        addresses.iter().for_each(|address| self.cache.pin(address.file));
-        let read = self.fetch_all(addresses).and_then(|lengths| {
-            addresses.iter().zip(lengths).map(|(address, file_length)| self.read(address, file_length)).collect()
-        });
-        addresses.iter().for_each(|address| self.cache.unpin(address.file));
-        read
+    pub fn read_all(&self, addresses: &[FileAddress]) -> Result<Vec<Vec<u8>>, InputError> {
+        let _pins: Vec<_> = addresses.iter().map(|address| CachePin::new(self.cache, address.file)).collect();
+        let lengths = self.fetch_all(addresses)?;
+        addresses.iter().zip(lengths).map(|(address, file_length)| self.read(address, file_length)).collect()
     }
 
     /// Fetches these pieces into the cache, and returns the length of the file that contains each.
-    fn fetch_all(&self, addresses: &[FileAddress]) -> Result<Vec<u64>, String> {
+    fn fetch_all(&self, addresses: &[FileAddress]) -> Result<Vec<u64>, InputError> {
         let (tx, rx) = mpsc::channel();
         for (position, address) in addresses.iter().enumerate() {
             let wanted = Wanted { file: address.file, hash: None, length: None };
@@ -240,7 +257,7 @@ impl StoredReader<'_> {
             let tx = tx.clone();
             self.supplier.request(wanted, NeededData::Range { offset, length }, self.timeout, move |answer| {
                 // An error means that the reader has stopped waiting.
-                let _ = tx.send((position, answer.map(|answer| answer.length).map_err(|error| error.to_string())));
+                let _ = tx.send((position, answer.map(|answer| answer.length).map_err(InputError::from)));
             });
         }
         drop(tx);
@@ -251,21 +268,26 @@ impl StoredReader<'_> {
         Ok(lengths)
     }
 
-    fn read(&self, address: &FileAddress, file_length: u64) -> Result<Vec<u8>, String> {
+    fn read(&self, address: &FileAddress, file_length: u64) -> Result<Vec<u8>, InputError> {
         let (offset, length) = address.piece.unwrap_or_default();
         if offset.checked_add(length).is_none_or(|end| end > file_length) {
-            return Err(format!("file {} has only {file_length} bytes", address.file));
+            return Err(format!("file {} has only {file_length} bytes", address.file).into());
         }
         let cached = self.cache.store().cached(address.file, None, file_length).map_err(|error| error.to_string())?;
         let mut bytes = vec![0; length as usize];
-        cached.read_at(&mut bytes, offset).map_err(|error| format!("file {}: {error}", address.file))?;
+        if cached.read_at(&mut bytes, offset).is_err() {
+            // The cache has dropped these blocks to make room for other pieces.
+            self.fetch_all(std::slice::from_ref(address))?;
+            cached.read_at(&mut bytes, offset).map_err(|error| InputError::temporary(error).about(address.file))?;
+        }
         Ok(bytes)
     }
 
     /// The hash and length of a file that has been read at least in part.
-    fn describe(&self, file: FileId) -> Result<(Hash, u64), String> {
+    fn describe(&self, file: FileId) -> Result<(Hash, u64), InputError> {
+        let _pin = CachePin::new(self.cache, file);
         let length = self.supplier.fetch(Wanted { file, hash: None, length: None }, NeededData::Length, self.timeout);
-        let length = length.map_err(|error| error.to_string())?;
+        let length = length?;
         let cached = self.cache.store().cached(file, None, length).map_err(|error| error.to_string())?;
         let hash = cached.hash().ok_or_else(|| format!("the hash of file {file} is unknown"))?;
         Ok((hash, length))

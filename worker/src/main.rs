@@ -8,6 +8,7 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
 
+use node::program::TRUST_OPTION;
 use wire::Role;
 use worker::{Config, shell, slot};
 
@@ -23,7 +24,14 @@ fn main() -> ExitCode {
         [word, what, socket, name] if word == "container" && name.to_str().is_some() => {
             contain(what, Path::new(socket), &name.to_string_lossy())
         }
-        _ => node::program::run(Role::Worker, arguments, |path| shell::run(&Config::load(path)?)),
+        _ => {
+            let (trusts, others): (Vec<_>, Vec<_>) = arguments.into_iter().partition(|word| word == TRUST_OPTION);
+            node::program::run(Role::Worker, others, |path| {
+                let mut config = Config::load(path)?;
+                config.trust_all_accounts |= !trusts.is_empty();
+                shell::run(&config)
+            })
+        }
     }
 }
 

@@ -19,7 +19,8 @@ use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel};
 
 use crate::config::Config;
 use crate::core::{
-    Action, CoreConfig, Event, JobDetails, LeftRun, MasterAnswer, RunEnd, ServerAddress, SlotIndex, Usage, Worker,
+    Action, CoreConfig, Disturbance, Event, JobDetails, MasterAnswer, Parcel, RunEnd, ServerAddress, SlotIndex, Usage,
+    Worker,
 };
 use crate::mount::Mount;
 use crate::slot::Groups;
@@ -32,7 +33,6 @@ mod cpus;
 mod current_run;
 mod directory;
 mod disk;
-mod glob;
 mod input_tree;
 mod inputs;
 mod left;
@@ -41,9 +41,8 @@ mod metrics;
 mod order_queue;
 mod outbox;
 mod output_reader;
-mod outputs;
+mod previous;
 mod program;
-mod remove;
 mod results;
 mod runs;
 mod sessions;
@@ -55,7 +54,8 @@ mod upload;
 mod user;
 mod volumes;
 
-use cache::Cache;
+use cache::{Cache, CacheLimits};
+use collect::OutputLimits;
 use container::{ContainerRuntime, Images};
 use directory::Directory;
 use disk::{DiskMonitor, mebibytes};
@@ -68,17 +68,22 @@ use output_reader::{OutputReader, ReadRequest};
 use program::{BaseEnvironment, ChunkRun};
 use runs::Retry;
 use sessions::Sessions;
-use slots::SlotPool;
+use slots::{SlotNeeds, SlotPool};
 use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagingContext, StagingResult};
 use storage::StorageList;
 use sweep::Sweeper;
 use upload::{OutboxDisk, Uploaded, Uploader};
+use user::UnixUser;
 
 const EVENTS_PER_TURN_MAX: usize = 256;
 /// Reports from helper threads that may be queued for the main loop.
 const REPORTS_MAX: usize = 1024;
 /// How long to wait at exit until the masters have confirmed all results.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
+/// How long to wait at exit for the upload of the last outputs.
+const UPLOAD_WAIT: Duration = Duration::from_secs(30);
+/// Interval at which reads of programs that are to end are failed.
+const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait for outgoing messages at exit.
 const LINGER: Duration = Duration::from_millis(200);
 
@@ -100,7 +105,13 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let identity = NodeIdentity::open(&config.dir, config.node)?;
     let mut directory =
         Directory::open(&config.dir).map_err(|error| format!("data directory {}: {error}", config.dir.display()))?;
-    let cache = Arc::new(Cache::new(Store::open(&directory.cache(), identity.node)?, config.cache_size_max)?);
+    let cache_limits = CacheLimits {
+        size_max: config.cache_size_max.unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
+        disk: directory.cache(),
+        // The cache gives way before the disk counts as almost full.
+        free_bytes_min: config.free_bytes_min.saturating_add(config.free_bytes_min / 2),
+    };
+    let cache = Arc::new(Cache::new(Store::open(&directory.cache(), identity.node)?, cache_limits)?);
     let certificate = Certificate::load(&config.certificate)?;
     let binds = config.bind.iter().map(|address| Bind { address: address.clone(), class: PeerClass::Control });
     let mut endpoint = Endpoint::open(EndpointConfig {
@@ -188,26 +199,29 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let reader = OutputReader::start(identity.node, &bell).map_err(cannot_start_threads)?;
     let mut sweeper = Sweeper::start(directory.trash()).map_err(cannot_start_threads)?;
     let hidden = hidden_paths(config, directory.root(), mount.as_deref());
-    let mut slots = SlotPool::new(gate, &hidden, groups).map_err(slots_failed)?;
-    directory.hidden = hidden;
+    let mut slots = SlotPool::new(gate, &hidden, &config.cpus, groups).map_err(slots_failed)?;
     slots.open(0, &directory);
-    let level =
-        if config.sandbox { slots.find_level(0, &mut sweeper).map_err(slots_failed)? } else { SandboxLevel::None };
+    let mount_number = mount.as_ref().and_then(|mount| mount.current());
+    let level = if config.sandbox {
+        slots.find_level(0, mount_number, &mut sweeper).map_err(slots_failed)?
+    } else {
+        SandboxLevel::None
+    };
     tracing::info!(%level, "selected the sandbox level for programs");
+    let needs = SlotNeeds { level, mount: mount_number, account: None };
     for slot in 0..settings.slots {
         slots.open(slot, &directory);
-        slots.make_ready(slot, level, None, &mut sweeper).map_err(slots_failed)?;
+        slots.make_ready(slot, needs, &mut sweeper).map_err(slots_failed)?;
     }
     let now = clock.now();
-    let (left, outbox): (Vec<LeftRun>, Vec<RunOutputs>) = collect_left(&directory, clock.wall()).into_iter().unzip();
-    if let Err(error) = sweeper.discard(&directory.left()) {
-        tracing::warn!(%error, "cannot delete the slots of the earlier process");
+    let output_limits = OutputLimits { size_max: config.output_size_max, free_bytes_min: config.free_bytes_min / 2 };
+    let (left_tx, left_outputs) = channel::to_owner(REPORTS_MAX, &bell);
+    let left = collect_left(&directory, output_limits, clock.wall(), &left_tx).map_err(cannot_start_threads)?;
+    let serves_one_account = level != SandboxLevel::Full && !config.trust_all_accounts;
+    if serves_one_account {
+        tracing::info!("this worker cannot change its user, so it runs only the jobs of those who invited it");
     }
-    let settings = CoreConfig { sandbox: level, left, ..settings };
-    let outbox: BTreeMap<u64, Arc<RunOutputs>> =
-        outbox.into_iter().map(|outputs| (outputs.run.id, Arc::new(outputs))).collect();
-    let mut uploader = OrderQueue::new(uploader);
-    outbox.values().for_each(|outputs| uploader.push(outputs.clone()));
+    let settings = CoreConfig { sandbox: level, serves_one_account, left, ..settings };
 
     tracing::info!(node = %identity.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
     println!("ready: {control}");
@@ -228,11 +242,15 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         disk: DiskMonitor::new(config.dir.clone(), config.free_bytes_min),
         slots,
         level,
-        output_size_max: config.output_size_max,
+        output_limits,
+        stop,
+        reads_checked_at: now,
         sweeper,
         environment,
         storage,
         jobs: BTreeMap::new(),
+        users: BTreeMap::new(),
+        stage_failures: BTreeMap::new(),
         stager: OrderQueue::new(stager),
         run_stager: OrderQueue::new(run_stager),
         host,
@@ -240,9 +258,10 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         questions,
         open_questions: OpenQuestions::new(),
         staged,
-        outbox_memory: outbox.values().map(|outputs| outputs.memory()).sum(),
-        outbox,
-        uploader,
+        outbox_memory: 0,
+        outbox: BTreeMap::new(),
+        left_outputs,
+        uploader: OrderQueue::new(uploader),
         uploaded,
         reader,
         sessions: Sessions::default(),
@@ -258,14 +277,9 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         });
     }
     tracing::info!("worker stops");
-    shell.step(Event::Stop)?;
-    // Wait briefly for confirmations, because chunks with unconfirmed results would have to run again.
-    let deadline = shell.clock.now() + CONFIRMATION_WAIT;
-    while shell.core.unconfirmed_count() > 0 && shell.clock.now() < deadline {
-        shell.turn()?;
-    }
+    shell.wind_down()?;
     let Shell { core, mut endpoint, slots, images, directory, .. } = shell;
-    // Kills every running program and waits until it has ended.
+    // Waits until all slot processes have ended.
     drop(slots);
     for (to, frame) in core.farewell() {
         // If this message is lost, the peers detect the missing heartbeats.
@@ -279,7 +293,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
 }
 
 fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate, endpoint: String) -> CoreConfig {
-    let cpus = thread::available_parallelism().map_or(1, |cpus| cpus.get() as u32);
+    let available = thread::available_parallelism().map_or(1, |cpus| cpus.get());
+    let cpus = if config.cpus.is_empty() { available } else { config.cpus.len() } as u32;
     let servers = |servers: &[node::settings::Server]| {
         servers
             .iter()
@@ -293,7 +308,7 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
         pid: std::process::id(),
         memory: config.memory.unwrap_or_else(memory),
         load_balancers: servers(&config.loadbalancers),
-        kill_grace: config.kill_grace,
+        grace_max: config.grace_max,
         ..CoreConfig::new(identity.node, identity.boot, config.slots.unwrap_or(cpus).max(1))
     }
 }
@@ -320,7 +335,8 @@ struct LoadBalancerConnection {
 enum Pending {
     ConnectingMaster { peer: PeerId, address: MasterAddress },
     Connecting { peer: PeerId, endpoint: String },
-    Missed { run: u64 },
+    Disturbed { run: u64, by: Disturbance },
+    NotSaved { save: u64 },
     Exited { run: u64, end: RunEnd, usage: Usage },
     Collected { run: u64, is_kept: bool },
 }
@@ -345,13 +361,19 @@ struct Shell {
     slots: SlotPool,
     /// The sandbox level of programs, unless their job disables the sandbox.
     level: SandboxLevel,
-    /// Limit for the outputs of a chunk whose job sets none, in bytes.
-    output_size_max: u64,
+    output_limits: OutputLimits,
+    stop: signal::Stop,
+    /// Time at which the reads of ending programs were last checked.
+    reads_checked_at: Instant,
     sweeper: Sweeper,
     environment: BaseEnvironment,
     storage: StorageList,
     /// Jobs known to the core.
     jobs: BTreeMap<JobId, Arc<JobDetails>>,
+    /// The Unix users of the jobs that have had a run.
+    users: BTreeMap<JobId, Option<UnixUser>>,
+    /// Why the files of these jobs cannot be fetched.
+    stage_failures: BTreeMap<JobId, String>,
     stager: OrderQueue<StageOrder>,
     run_stager: OrderQueue<StageOrder>,
     /// Reserved containers are reached at this address.
@@ -364,6 +386,8 @@ struct Shell {
     outbox: BTreeMap<u64, Arc<RunOutputs>>,
     /// Bytes of outputs that the outbox holds in memory.
     outbox_memory: usize,
+    /// The outputs of the runs that the earlier process of this worker left.
+    left_outputs: Inbox<RunOutputs>,
     uploader: OrderQueue<Arc<RunOutputs>>,
     uploaded: Inbox<Uploaded>,
     reader: OutputReader,
@@ -375,12 +399,39 @@ struct Shell {
 }
 
 impl Shell {
+    /// Returns the chunks, lets the programs end, and waits a limited time until their remains are stored.
+    fn wind_down(&mut self) -> Result<(), ShellError> {
+        self.step(Event::Stop)?;
+        while self.core.running_count() > 0 {
+            self.turn()?;
+        }
+        let uploads_end = self.clock.now() + UPLOAD_WAIT;
+        while self.core.is_uploading() && self.clock.now() < uploads_end {
+            self.turn()?;
+        }
+        let deadline = self.clock.now() + CONFIRMATION_WAIT;
+        while self.core.unconfirmed_count() > 0 && self.clock.now() < deadline {
+            self.turn()?;
+        }
+        Ok(())
+    }
+
     fn turn(&mut self) -> Result<(), ShellError> {
         let retries = self.retries.values().map(|(due, _)| *due);
         let look = (self.slots.is_busy() || self.disk.is_low()).then_some(self.disk.due);
-        let deadline = self.core.next_deadline().into_iter().chain(retries).chain(look).min();
+        let reads =
+            (self.slots.is_busy() && self.mount.is_some()).then_some(self.reads_checked_at + READS_CHECK_INTERVAL);
+        let deadline = self.core.next_deadline().into_iter().chain(retries).chain(look).chain(reads).min();
         self.endpoint.wait_with(deadline, Some(self.slots.as_fd()));
         self.now = self.clock.now();
+        // This comes before all timers, which would release the results that the signal puts in doubt.
+        if self.stop.requested() {
+            self.step(Event::Stop)?;
+        }
+        if let Some(mount) = self.mount.as_ref().filter(|_| self.reads_checked_at + READS_CHECK_INTERVAL <= self.now) {
+            self.reads_checked_at = self.now;
+            mount.fail_reads_of_ending(&self.slots.ending());
+        }
         if self.disk.due <= self.now {
             self.check_disk()?;
             self.slots.record_runs(self.clock.wall());
@@ -403,6 +454,12 @@ impl Shell {
         }
         while let Ok(staged) = self.staged.try_recv() {
             self.on_staged(staged)?;
+        }
+        while let Ok(outputs) = self.left_outputs.try_recv() {
+            let outputs = Arc::new(outputs);
+            self.outbox_memory += outputs.memory();
+            self.outbox.insert(outputs.run.id, outputs.clone());
+            self.uploader.push(outputs);
         }
         while let Ok(Uploaded { file, parcels }) = self.uploaded.try_recv() {
             self.on_uploaded(&parcels);
@@ -444,9 +501,9 @@ impl Shell {
 
     /// Passes queries from helper threads to the core.
     fn take_questions(&mut self) -> Result<(), ShellError> {
-        while let Ok(MasterQuestion { query, answer }) = self.questions.try_recv() {
+        while let Ok(MasterQuestion { query, body, answer }) = self.questions.try_recv() {
             self.open_questions.insert(query.request, answer);
-            self.step(Event::Ask { query })?;
+            self.step(Event::Ask { query, body })?;
         }
         Ok(())
     }
@@ -459,7 +516,7 @@ impl Shell {
     }
 
     fn on_staged(&mut self, staged: StagingResult) -> Result<(), ShellError> {
-        let StagingResult { job, run, result, is_disk_full } = staged;
+        let StagingResult { job, run, result } = staged;
         if let Some(run) = run {
             return self.on_run_staged(run, result);
         }
@@ -467,16 +524,15 @@ impl Shell {
             // The job was removed while its files were being fetched.
             self.release(job);
         }
-        match result {
-            Ok(_) => self.step(Event::Staged { job }),
-            Err(why) => {
-                tracing::warn!(%job, why, "cannot fetch the inputs");
-                if is_disk_full {
-                    self.check_disk()?;
-                }
-                self.step(Event::StageFailed { job, is_disk_full })
-            }
+        self.stage_failures.remove(&job);
+        let Err(error) = result else { return self.step(Event::Staged { job }) };
+        tracing::warn!(%job, %error, "cannot fetch the inputs");
+        self.check_disk()?;
+        let is_temporary = error.kind == Disturbance::Temporary;
+        if !is_temporary && self.jobs.contains_key(&job) {
+            self.stage_failures.insert(job, error.why);
         }
+        self.step(Event::StageFailed { job, is_temporary })
     }
 
     /// Checks the free disk space. If it is too low, kills the run that uses the most. No further run is killed until
@@ -484,8 +540,13 @@ impl Shell {
     fn check_disk(&mut self) -> Result<(), ShellError> {
         let was_low = self.disk.is_low();
         self.disk.measure(self.now);
-        // Evict cached files that no job needs before killing anything.
-        while self.disk.is_low() && self.cache.remove_idle() {
+        // The cache gives way before anything is killed.
+        let mut may_shrink = true;
+        while self.disk.is_low() && may_shrink {
+            may_shrink = self.cache.give_way();
+            if let Some(mount) = &self.mount {
+                mount.close_idle_files();
+            }
             self.disk.measure(self.now);
         }
         let is_low = self.disk.is_low();
@@ -501,17 +562,30 @@ impl Shell {
         if !is_low || self.sweeper.is_busy() {
             return Ok(());
         }
-        let is_to_blame = |(_, held): &(SlotIndex, u64)| *held >= self.disk.held_bytes_min();
-        let Some((slot, held)) = self.slots.fullest().filter(is_to_blame) else { return Ok(()) };
+        // Outputs that wait for storage are the engine's bytes. If there would be room without them, no run is to blame,
+        // and one is stopped only to keep the disk from filling up completely.
+        let is_engine_to_blame = free.saturating_add(self.directory.held_by_outbox()) >= free_bytes_min;
+        if is_engine_to_blame && free >= self.disk.held_bytes_min() {
+            return Ok(());
+        }
+        let is_large = |(_, held): &(SlotIndex, u64)| *held >= self.disk.held_bytes_min();
+        let Some((slot, held)) = self.slots.fullest().filter(is_large) else { return Ok(()) };
         let current = self.slots.current(slot);
         let run = current.run.id;
         let [held, free, least] = [held, free, free_bytes_min].map(mebibytes);
-        let why = format!(
-            "this run filled the disk of its worker and was killed: it used {held} while {free} were free, and {least} must \
-             stay free. Only the first part of its standard output and error is kept"
-        );
+        let why = if is_engine_to_blame {
+            "this run was stopped because outputs that wait for storage fill the disk of its worker".to_owned()
+        } else {
+            format!(
+                "this run filled the disk of its worker and was killed: it used {held} while {free} were free, and \
+                 {least} must stay free. Only the first part of its standard output and error is kept"
+            )
+        };
         tracing::error!(job = %current.run.job.id, chunk = current.run.chunk, slot, run, why);
         current.overfull = Some(why);
+        if is_engine_to_blame {
+            self.step(Event::Disturbed { run, by: Disturbance::Temporary })?;
+        }
         self.step(Event::Overfull { run })
     }
 
@@ -535,7 +609,11 @@ impl Shell {
                 Pending::Connecting { peer, endpoint } => {
                     self.step_once(Event::Connecting { peer, endpoint: &endpoint })?;
                 }
-                Pending::Missed { run } => self.step_once(Event::InputMissed { run })?,
+                Pending::Disturbed { run, by } => self.step_once(Event::Disturbed { run, by })?,
+                Pending::NotSaved { save } => {
+                    let parcels = [Parcel { run: save, bundle: None, is_refused: false }];
+                    self.step_once(Event::Uploaded { file: None, parcels: &parcels })?;
+                }
                 Pending::Exited { run, end, usage } => {
                     let at = self.clock.wall();
                     self.step_once(Event::Exited { run, end, usage, at })?;
@@ -582,15 +660,17 @@ impl Shell {
             Action::Stage { job } => self.stager.push(StageOrder::Job(self.details(job))),
             Action::RemoveJob { job } => {
                 self.jobs.remove(&job);
+                self.users.remove(&job);
+                self.stage_failures.remove(&job);
                 self.release(job);
                 self.discard(&self.directory.job(job));
             }
             Action::Answered { request, answer } => self.on_answered(request, answer),
             Action::Start { slot, run, job, chunk, attempt, memory } => {
-                let (job, has_previous, user) = (self.details(job), false, None);
+                let job = self.details(job);
                 let inputs = if job.has_inputs_for_each() { JobId::now() } else { job.id };
                 let node = self.environment.name.clone();
-                let run = ChunkRun { id: run, job, chunk, attempt, memory, inputs, has_previous, user, node };
+                let run = ChunkRun { memory, inputs, node, ..ChunkRun::new(run, job, chunk, attempt) };
                 self.start(slot, run);
             }
             Action::Save { slot, run: _, save, has_files } => self.save(slot, save, has_files),
@@ -603,7 +683,8 @@ impl Shell {
                 self.cancel_start(slot, run, libc::SIGKILL);
                 self.slots.at(slot).kill(run);
             }
-            Action::Collect { slot, run, take } => self.collect(slot, run, take),
+            Action::Collect { slot, run: _, take } => self.collect(slot, take),
+            Action::StopCollecting { slot, run } => self.slots.at(slot).stop_pack(run),
             Action::Upload { job: _, run } => {
                 let outputs = self.outbox.get(&run).expect("outputs are collected before they are uploaded").clone();
                 self.uploader.push(outputs);
@@ -611,7 +692,9 @@ impl Shell {
             Action::Release { run } => {
                 let outputs = self.outbox.remove(&run).expect("outputs are collected before they are released");
                 self.outbox_memory -= outputs.memory();
-                self.discard(&outputs.directory);
+                for file in outputs.files() {
+                    self.discard(file);
+                }
             }
             Action::Converse { to, slot, run, request, command, input, answer } => {
                 let frame = self.converse((slot, run), &request, &command, &input, answer);

@@ -18,10 +18,12 @@ use node::channel::{self, Inbox, Orders, Outbox, TrySendError};
 use node::{Bell, Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame};
 use wire::{BootNonce, ClientKey, Duration, FileAddress, FileId, FixedPart, NodeId, PeerId, ToClient};
 
+mod error;
 mod filler;
 mod recent;
 
-pub use filler::FileCache;
+pub use error::InputError;
+pub use filler::{CachePin, FileCache};
 use filler::{Filler, FillerOrder, FinishedTask};
 pub use recent::Block;
 use recent::Recent;
@@ -308,7 +310,12 @@ impl SupplyThread {
                 self.next_ticket += 1;
                 self.on_fetch(SupplyTicket(self.next_ticket), PendingRequest { wanted, need, timeout, then });
             }
-            Request::Step(event) => self.step(event, Attachment::default()),
+            Request::Step(event) => {
+                if let SupplyEvent::Wanted { wanted, .. } = event {
+                    self.check_eviction(wanted.file);
+                }
+                self.step(event, Attachment::default());
+            }
             Request::Holders(addresses) => self.on_holders(addresses),
             Request::Heartbeat => self.unanswered_heartbeats.store(0, Ordering::Relaxed),
         }
@@ -316,8 +323,19 @@ impl SupplyThread {
 
     fn on_fetch(&mut self, ticket: SupplyTicket, waiting: PendingRequest) {
         let PendingRequest { wanted, need, timeout, .. } = waiting;
+        self.check_eviction(wanted.file);
         self.waiting.insert(ticket, waiting);
         self.step(SupplyEvent::Asked { ticket, wanted, need, timeout }, Attachment::default());
+    }
+
+    /// Drops the progress of a file that the cache has evicted. It is fetched again only if a request waits for it.
+    fn check_eviction(&mut self, file: FileId) {
+        if self.open.get(&file).is_some_and(|cached| cached.is_evicted()) {
+            self.open.remove(&file);
+            let is_awaited = self.waiting.values().any(|request| request.wanted.file == file);
+            let event = if is_awaited { SupplyEvent::Doubted { file } } else { SupplyEvent::Forgotten { file } };
+            self.step(event, Attachment::default());
+        }
     }
 
     fn on_holders(&mut self, addresses: Vec<HolderAddress>) {
@@ -349,10 +367,14 @@ impl SupplyThread {
     }
 
     fn on_done(&mut self, done: FinishedTask) {
-        let FinishedTask { work, outcome, opened, block } = done;
+        let FinishedTask { work, file, outcome, opened, block, dropped } = done;
         // The file may have been cancelled while it was being opened.
         if let Some(cached) = opened.filter(|_| self.supply.is_wanted(work)) {
             self.open.insert(cached.file, cached);
+        }
+        self.check_eviction(file);
+        for (file, block) in dropped {
+            self.step(SupplyEvent::Dropped { file, block }, Attachment::default());
         }
         self.step(SupplyEvent::Done { work, outcome }, Attachment { payload: None, block });
     }

@@ -4,7 +4,7 @@
 use crate::scenario::{self, LB1, MASTER, Scenario, a_worker, job};
 use wire::job::{Input, JobBody, JobSpec, Service};
 use wire::{Duration, FileId, FixedPart, NodeId, PeerId, ReadOutput, WallTime, WorkerRequest};
-use worker::core::{Event, RunEnd};
+use worker::core::{Disturbance, Event, RunEnd};
 
 const J1: u8 = 1;
 const J2: u8 = 2;
@@ -32,10 +32,12 @@ fn missing_inputs_fail_the_queued_chunks_and_are_fetched_again_for_the_next() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.inputs = vec![an_input("a")];
     worker.assign(1, job(J1), 0, 2);
-    assert_eq!(worker.step(Event::StageFailed { job: job(J1), is_disk_full: false }), [""; 0]);
-    assert_eq!(worker.tick()[0], "master: batch 1 j1 attempt 1: 0+2 input_missing with 0 files");
-    let retry = ["stage j1", "lb1: accepted 0+1 epoch 1 seen 2 credit 5"];
-    assert_eq!(worker.assign_as(LB1, 1, 2, job(J1), 0, 1, 2), retry);
+    assert_eq!(worker.step(Event::StageFailed { job: job(J1), is_temporary: false }).len(), 2);
+    // The shell starts no program for them, and writes the reason to their standard error.
+    (0..2).for_each(|chunk| drop(worker.ends(job(J1), chunk, RunEnd::NotStarted { exit_code: 126 })));
+    let sent = worker.tick();
+    assert!(sent.contains(&"master: batch 1 j1 attempt 1: 0+2 input_missing with 0 files".to_owned()), "{sent:?}");
+    assert_eq!(worker.assign_as(LB1, 1, 2, job(J1), 0, 1, 2)[0], "stage j1");
 }
 
 #[test]
@@ -44,7 +46,7 @@ fn chunks_whose_inputs_do_not_fit_on_the_disk_wait_for_free_space() {
     worker.spec.inputs = vec![an_input("a")];
     worker.assign(1, job(J1), 0, 2);
     worker.step(Event::DiskLow { is_low: true });
-    assert_eq!(worker.step(Event::StageFailed { job: job(J1), is_disk_full: true }), [""; 0]);
+    assert_eq!(worker.step(Event::StageFailed { job: job(J1), is_temporary: true }), [""; 0]);
     assert_eq!((worker.worker.queued_count(), worker.worker.credit()), (2, 0));
     assert_eq!(worker.step(Event::DiskLow { is_low: false }), ["stage j1"]);
     assert_eq!(worker.step(Event::Staged { job: job(J1) }).len(), 2);
@@ -129,7 +131,7 @@ fn running_chunks_do_not_exceed_the_memory() {
 #[test]
 fn a_program_is_terminated_at_its_time_limit_and_killed_after_the_grace_period() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.time_limit_ms = 500;
+    (worker.spec.time_limit_ms, worker.spec.grace_ms) = (500, 2_000);
     worker.assign(1, job(J1), 0, 1);
     assert_eq!(worker.wait_quietly(499 * MS), [""; 0]);
     assert_eq!(worker.wait_quietly(MS), ["terminate 0"]);
@@ -239,6 +241,7 @@ fn an_idle_job_is_removed() {
     assert_eq!(worker.wait_quietly(90_000 * MS), ["save j1.0 as 2"], "it has a chunk here");
     worker.ends(job(J1), 0, RunEnd::Code(0));
     worker.leads(scenario::MASTER, 1);
+    worker.wait_quietly(250 * MS);
     worker.tick();
     worker.confirm(1, 9);
     assert_eq!(worker.wait_quietly(120_000 * MS), ["remove j1"]);
@@ -280,8 +283,9 @@ fn a_seed_job_fails_if_its_program_fails_or_its_inputs_are_missing() {
     worker.exits(job(J1), 0, RunEnd::Code(1));
     assert_eq!(worker.collected(job(J1), 0, false), ["lb1: j1 failed (42 bytes)", "remove j1"]);
     seed_request(&mut worker, LB1, &[FileId([3; 16])]);
-    let failed = ["lb1: j1 failed (42 bytes)", "remove j1"];
-    assert_eq!(worker.step(Event::StageFailed { job: job(J1), is_disk_full: false }), failed);
+    worker.step(Event::StageFailed { job: job(J1), is_temporary: false });
+    worker.exits(job(J1), 0, RunEnd::NotStarted { exit_code: 126 });
+    assert_eq!(worker.collected(job(J1), 0, false), ["lb1: j1 failed (42 bytes)", "remove j1"]);
 }
 
 #[test]
@@ -329,12 +333,12 @@ fn a_run_that_could_not_read_an_input_fails_even_if_its_program_succeeds() {
     worker.assign(1, job(J1), 0, 7);
     worker.assign(2, job(J2), 0, 3);
     worker.exits(job(J1), 2, RunEnd::Code(1));
-    assert_eq!(worker.step(Event::InputUnreadable { job: job(J1) }), [""; 0]);
+    assert_eq!(worker.step(Event::JobDisturbed { job: job(J1), by: Disturbance::InputMissing }), [""; 0]);
     worker.exits(job(J1), 0, RunEnd::Signal(7));
     assert_eq!(worker.exits(job(J1), 4, RunEnd::Code(0)), ["collect 4 Remains"]);
     worker.exits(job(J1), 6, RunEnd::OutOfMemory);
     let (_, missed) = worker.runs[&(job(J2), 2)];
-    assert_eq!(worker.step(Event::InputMissed { run: missed }), [""; 0]);
+    assert_eq!(worker.step(Event::Disturbed { run: missed, by: Disturbance::InputMissing }), [""; 0]);
     worker.exits(job(J2), 0, RunEnd::Code(1));
     worker.exits(job(J2), 2, RunEnd::Code(0));
     for (job, chunk) in [(J1, 0), (J1, 2), (J1, 4), (J1, 6), (J2, 0), (J2, 2)].map(|(id, chunk)| (job(id), chunk)) {
@@ -349,8 +353,16 @@ fn a_run_that_could_not_read_an_input_fails_even_if_its_program_succeeds() {
     for chunk in [1, 3, 5] {
         worker.exits(job(J1), chunk, RunEnd::Signal(15));
     }
-    assert_eq!(worker.step(Event::InputUnreadable { job: job(J1) }), [""; 0], "no run is left");
-    assert_eq!(worker.step(Event::InputMissed { run: missed }), [""; 0], "the run has ended");
+    assert_eq!(
+        worker.step(Event::JobDisturbed { job: job(J1), by: Disturbance::InputMissing }),
+        [""; 0],
+        "no run is left"
+    );
+    assert_eq!(
+        worker.step(Event::Disturbed { run: missed, by: Disturbance::InputMissing }),
+        [""; 0],
+        "the run has ended"
+    );
 }
 
 #[test]

@@ -33,7 +33,7 @@ fn cause(mounted: &mut Mounted, job: JobId, chunk: u32) -> Cause {
 }
 
 #[test]
-fn a_chunk_fails_if_its_open_input_is_changed() {
+fn a_chunk_runs_again_if_its_open_input_is_changed() {
     let Some(mut mounted) = Mounted::new() else { return };
     let mut running = mounted.site.start_in_cluster();
     let inputs = [(b"f", 9 * MIB), (b"p", 24 * MIB), (b"s", 40_000)];
@@ -50,9 +50,9 @@ fn a_chunk_fails_if_its_open_input_is_changed() {
     // ends; through the worker from a partly cached file; and through the worker from a fully cached file, where every
     // read is verified.
     let ways = [
-        (&inputs[0], "exec 3<f", &*is_right, Cause::InputMissing),
-        (&inputs[0], "exec 3<f", &closed, Cause::InputMissing),
-        (&inputs[1], "exec 3<p", "dd bs=1M skip=10 count=1 <&3 >/dev/null; true", Cause::InputMissing),
+        (&inputs[0], "exec 3<f", &*is_right, Cause::Interrupted),
+        (&inputs[0], "exec 3<f", &closed, Cause::Interrupted),
+        (&inputs[1], "exec 3<p", "dd bs=1M skip=10 count=1 <&3 >/dev/null; true", Cause::Interrupted),
         (&inputs[2], "dd if=s iflag=nocache count=0 status=none; exec 3<s", "cksum f s >&2 <&3; true", Cause::None),
     ];
     for (input, open, read, expected) in ways {
@@ -94,13 +94,13 @@ fn a_changed_input_is_detected_even_if_its_modification_time_is_restored() {
     let times = fs::FileTimes::new().set_modified(modified);
     fs::File::open(&path).and_then(|file| file.set_times(times)).expect("we own it");
     fs::write(&go, "").expect("written");
-    assert_eq!(cause(&mut mounted, job, 0), Cause::InputMissing);
+    assert_eq!(cause(&mut mounted, job, 0), Cause::Interrupted);
     assert_eq!(mounted.run(&inputs, SUM), (Cause::None, right, String::new()), "the next chunk reads correct data");
     assert_eq!(running.terminate(), Some(0));
 }
 
 #[test]
-fn chunks_that_lost_their_mount_fail_and_the_next_ones_succeed() {
+fn chunks_that_lost_their_mount_run_again_and_the_next_ones_succeed() {
     let Some(mut mounted) = Mounted::new() else { return };
     let mut running = mounted.site.start_in_cluster();
     let inputs = [mounted.input(&bytes(9 * MIB), b"f")];
@@ -117,7 +117,7 @@ fn chunks_that_lost_their_mount_fail_and_the_next_ones_succeed() {
     std::thread::sleep(Duration::from_secs(1));
     signal(running.child.id(), Signal::CONT);
     for chunk in [0, 1] {
-        assert_eq!(cause(&mut mounted, job, chunk), Cause::InputMissing, "{chunk}");
+        assert_eq!(cause(&mut mounted, job, chunk), Cause::Interrupted, "{chunk}");
     }
     assert_eq!(cause(&mut mounted, job, 2), Cause::None);
     let bundle = mounted.site.results[&(job, 2)].bundle;

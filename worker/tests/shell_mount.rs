@@ -211,7 +211,7 @@ fn a_cached_input_that_was_changed_is_never_shown() {
             running = mounted.site.start_in_cluster();
         }
         let mut outcome = mounted.run(&inputs, sum);
-        if outcome.0 == Cause::InputMissing {
+        if outcome.0 == Cause::Interrupted {
             // This happens in one of 25 runs under load, and the cause is not confirmed. Probably the previous
             // program's file is closed only now, and a change detected at that point is attributed to every run that
             // uses the file. The bytes that were read must still be right.

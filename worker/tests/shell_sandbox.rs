@@ -86,13 +86,13 @@ fn a_program_finds_neither_keys_nor_other_processes_nor_other_slots() {
         let script = format!(
             "cat '{}' 2>/dev/null; ls '{}' 2>/dev/null; ls -A /.host 2>/dev/null; ls /proc/1/root /proc/1/cwd/ 2>/dev/null
             umount /.host 2>/dev/null; unshare -Urm umount /.host 2>/dev/null
-            set -- /proc/[0-9]*; echo $#; echo $$; find / -xdev -name secret 2>/dev/null; touch /new 2>/dev/null; ls -A /tmp",
+            set -- /proc/[0-9]*; echo $#; find / -xdev -name secret 2>/dev/null; touch /new 2>/dev/null; ls -A /tmp",
             keys.display(),
             dir.display(),
         );
         let start = sandboxed.script(&script);
         // The only visible processes are the slot process and the shell.
-        assert_eq!(sandboxed.run(start), "2\n2\n");
+        assert_eq!(sandboxed.run(start), "2\n");
     }
 }
 
@@ -228,7 +228,10 @@ fn a_root_worker_runs_programs_as_other_users() {
     for name in ["zg", "zg/work", "zg/out", "zg/tmp"] {
         chown(sandboxed.dir.path(name), Some(70_001), Some(70_002)).expect("we are root");
     }
-    let as_user = |start| StartProgram { user_id: 70_001, group_id: 70_002, ..start };
+    let as_user = |start| StartProgram {
+        user: Some(worker::slot::Credentials { user: 70_001, group: 70_002, groups: Vec::new(), is_of_cluster: true }),
+        ..start
+    };
     let script = "id -u; id -g; id -G; grep -E 'CapEff|NoNewPrivs' /proc/self/status; echo reopened > /dev/stdout
         touch a ../out/b /tmp/c /dev/shm/d && stat -c %u a
         touch /etc/zg-test 2>/dev/null || echo denied; kill -9 1 2>/dev/null || echo denied

@@ -112,6 +112,18 @@ impl FileCache for Cache {
 
     fn update_size(&self, _: FileId) {}
 
+    fn on_filled(&self, _: &Arc<content::Cached>, _: u64) -> Vec<(FileId, u64)> {
+        Vec::new()
+    }
+
+    fn evictions(&self) -> u64 {
+        0
+    }
+
+    fn overflow(&self) -> Option<String> {
+        None
+    }
+
     fn pin(&self, _: FileId) {}
 
     fn unpin(&self, _: FileId) {}

@@ -77,7 +77,7 @@ fn outputs_nested_ten_thousand_directories_deep_fail_only_their_chunk() {
     let (result, streams) = site.shell(script, JobSpec::default());
     assert_eq!((result.cause, result.exit_code), (Cause::Policy, Some(0)));
     assert_eq!(streams.stdout(), "out\n");
-    assert_eq!(streams.stderr(), "zg: the outputs are nested more than 256 directories deep\n");
+    assert!(streams.stderr().ends_with("is not kept: it is nested more than 256 directories deep\n"));
     runs_succeed_after(&mut site, "true");
     // Wait for the worker to delete the outputs: they are nested too deeply for the cleanup of the test directory.
     let is_gone = |name: &str| fs::read_dir(site.path(name)).is_ok_and(|mut entries| entries.next().is_none());
@@ -139,7 +139,7 @@ fn other_slots_work_while_the_processes_of_a_dead_slot_are_ending() {
     assert!(!site.results.contains_key(&(job, 0)), "the worker has waited for the dead slot");
     waitpid(Some(traced), WaitOptions::empty()).expect("this thread traces it");
     site.until("the result", |site| site.results.contains_key(&(job, 0)));
-    assert_eq!(site.results[&(job, 0)].cause, Cause::Signal);
+    assert_eq!(site.results[&(job, 0)].cause, Cause::Interrupted);
     assert_eq!(running.terminate(), Some(0));
 }
 

@@ -303,7 +303,8 @@ fn a_run_leaves_no_files_to_the_next() {
         // Once in each slot.
         for _ in 0..2 {
             let (result, _) = site.shell(script, JobSpec::default());
-            assert_eq!(result.cause, Cause::None, "{script}");
+            // What the program put in place of its output directory is not kept.
+            assert_eq!(result.cause, if script.contains("/etc") { Cause::Policy } else { Cause::None }, "{script}");
             let look = "ls -A . \"$ZG_OUTPUT_DIR\"/ | grep -v : ; [ -L \"$ZG_OUTPUT_DIR\" ] && echo link; true";
             let (_, streams) = site.shell(look, JobSpec::default());
             assert_eq!(streams.stdout().trim(), "", "after {script}");

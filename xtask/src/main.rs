@@ -17,6 +17,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   demo        start a cluster on this machine and draw a picture with it
   test        run the tests, as CI does
   tools       run the Python packages, tools for Slurm and generated API clients against a cluster (as root), as CI does
+  release-check
+              run the checks that take more than a minute each (as root)
   tidy        check what the compiler does not: dependencies between crates, pure cores, names, documents, format
   mutants     check that the simulator finds known bugs; with a bug's number, trace the seed that finds it
   nemesis     kill, pause and disconnect the processes of a real cluster under load, and check its guarantees (as root):
@@ -39,6 +41,7 @@ fn main() -> ExitCode {
         ["demo"] => demo::demo(),
         ["test"] => test::test(),
         ["tools"] => test::tools(),
+        ["release-check"] => test::release_check(),
         ["tidy"] => tidy::tidy(),
         ["mutants", ref options @ ..] => mutants::mutants(options),
         ["nemesis", ref options @ ..] => nemesis::nemesis(options),

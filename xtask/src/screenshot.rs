@@ -14,7 +14,7 @@ const JOBS: &[(&str, &str, &str)] = &[
 pub(crate) fn screenshot() -> Result {
     setup::install(&[&[setup::LIBZMQ], setup::BROWSER].concat())?;
     let programs = cluster::build("demo", &["--package", "gateway"])?;
-    let cluster = DevCluster::start(&programs, "screenshot", &["--workers", "4"])?;
+    let cluster = DevCluster::start(&programs, "screenshot", &["--workers", "4", "--cpus", "2"])?;
     let page = cluster.page()?;
     for (name, array, script) in JOBS {
         cluster.zg(&["submit", "--name", name, "--array", array, "--", "sh", "-c", script])?;

@@ -1,5 +1,5 @@
-//! `cargo xtask test` runs all tests, quick checks first. This file also implements `cargo xtask tools` and
-//! `cargo xtask wire-doc`.
+//! `cargo xtask test` runs all tests, quick checks first. This file also implements `cargo xtask tools`,
+//! `cargo xtask release-check` and `cargo xtask wire-doc`.
 
 use crate::{
     Result, cargo, command, execute, is_root, nemesis, output, own_path, root, run, setup, target, tidy, write,
@@ -23,6 +23,19 @@ pub(crate) fn test() -> Result {
         together(mutants, || execute(nice("19").arg("cargo").args(nextest("package(sim)"))))
     };
     together(simulator, || run("cargo", &nextest("not package(sim)")))
+}
+
+/// Runs the checks that take more than a minute each: the tests in `client/tests/cluster/release.rs`, and longer fuzzing.
+pub(crate) fn release_check() -> Result {
+    if !is_root()? {
+        return Err("`cargo xtask release-check` needs root, because it mounts small disks".into());
+    }
+    setup::toolchain()?;
+    setup::packages()?;
+    build()?;
+    let nextest = "nextest run --locked --workspace --filterset";
+    execute(cargo(nextest).args(["test(/^release::/)", "--ignore-default-filter"]))?;
+    execute(cargo(nextest).arg("package(fuzz) and test(survives)").env("BOLERO_RANDOM_TEST_TIME_MS", "60000"))
 }
 
 fn run_nemesis() -> Result {

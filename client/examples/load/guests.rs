@@ -27,7 +27,7 @@ impl Client<'_> {
         if let Err(error) = self.until_answered(|_| submit(&guest))? {
             return Some(Err(format!("{name} could not submit a job: {error}")));
         }
-        if let Err(error) = self.until_answered(|own| own.connection.revoke_key(key))? {
+        if let Err(error) = self.until_answered(|own| own.connection.revoke_key(key, false))? {
             return Some(Err(format!("the key of {name} could not be revoked: {error}")));
         }
         Some(match self.until_answered(|_| submit(&guest))? {

@@ -132,12 +132,15 @@ impl<'a> DraftBuilder<'a> {
         let flags = match &program {
             Program::Shipped { path, head } => {
                 script::check_line_ends(path, head)?;
-                if let Some(note) = script::foreign_options(path, head) {
-                    self.output.note(&note);
-                }
+                script::warn_of_unread(script::PREFIX, path, head);
                 flags.over(script::flags(path, head)?)
             }
-            Program::Named => flags,
+            Program::Named => {
+                if !is_given {
+                    script::warn_of_unsent(&command);
+                }
+                flags
+            }
         };
         self.set_plain(&flags)?;
         self.set_chunks(&flags, entries)?;
@@ -208,6 +211,7 @@ impl<'a> DraftBuilder<'a> {
         spec.host_tmp = flags.host_tmp;
         spec.is_noop = flags.noop;
         spec.save_every_ms = flags.save_every.unwrap_or(0);
+        spec.grace_ms = flags.grace.unwrap_or(spec.grace_ms);
         spec.keep = flags.keep.unwrap_or(spec.keep);
         spec.is_held = flags.hold;
         if let Some(wait_ms) = flags.begin {

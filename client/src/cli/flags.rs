@@ -166,6 +166,11 @@ pub struct JobFlags {
     /// output and error are saved, every 30 s.
     #[arg(long, value_name = "TIME", value_parser = parse_positive_time)]
     pub save_every: Option<u64>,
+    /// Time from SIGTERM to SIGKILL after a cancel or the time limit [default: 30s]
+    ///
+    /// All processes of the chunk get this time. Workers allow at most two minutes, unless their settings say otherwise.
+    #[arg(long, value_name = "TIME", value_parser = parse_duration_ms)]
+    pub grace: Option<u64>,
     /// Outputs to keep if a chunk fails or is canceled: all, streams (stdout and stderr) or none [default: all]
     #[arg(long, value_name = "WHAT", value_parser = parse_keep)]
     pub keep: Option<Keep>,
@@ -234,6 +239,7 @@ impl JobFlags {
             noop: self.noop || script.noop,
             output: added(script.output, self.output),
             save_every: self.save_every.or(script.save_every),
+            grace: self.grace.or(script.grace),
             keep: self.keep.or(script.keep),
             idempotency_key: self.idempotency_key.or(script.idempotency_key),
         }

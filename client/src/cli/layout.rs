@@ -6,6 +6,7 @@
 mod directory;
 mod plan;
 mod settings;
+mod share;
 
 use std::fs::{self, File};
 use std::io;
@@ -23,15 +24,18 @@ pub use directory::write;
 use plan::{FreePorts, GATEWAY};
 pub use plan::{NodePlan, Place};
 use settings::{Peers, settings};
+pub use share::Pretence;
 
 /// The account that operates the ledger.
 pub const OPERATOR: &str = "operator";
 /// The file in a new master's data directory that lists the initial members of the Raft group. See `zg-master`.
 const FOUNDERS: &str = "FOUNDERS";
 
-/// How workers read the inputs of jobs.
+/// The settings of the workers.
 #[derive(Clone, Copy, Debug)]
-pub struct InputOptions {
+pub struct WorkerOptions {
+    /// Set if the workers share this machine.
+    pub sharing: Option<Pretence>,
     pub mounts_inputs: bool,
     /// True if workers read the files of storage nodes on this machine directly.
     pub reads_storage_dirs: bool,
@@ -52,7 +56,7 @@ pub struct Layout {
 impl Layout {
     /// Creates or completes the cluster directory at `dir`, or creates a temporary one. `counts` has the number of
     /// processes of each role.
-    pub fn make(dir: Option<&Path>, counts: &[(Role, u16)], inputs: InputOptions) -> Result<Layout, Failure> {
+    pub fn make(dir: Option<&Path>, counts: &[(Role, u16)], workers: WorkerOptions) -> Result<Layout, Failure> {
         let is_temporary = dir.is_none();
         let dir = match dir {
             Some(dir) => directory::open_kept(dir)?,
@@ -62,7 +66,7 @@ impl Layout {
         let places = counts.iter().flat_map(|(role, count)| (1..=*count).map(move |number| place(*role, number)));
         let made = directory::check_free_space(&dir)
             .and_then(|()| directory::check_path_length(&dir))
-            .and_then(|()| Self::fill(dir.clone(), places.collect(), inputs, is_temporary));
+            .and_then(|()| Self::fill(dir.clone(), places.collect(), workers, is_temporary));
         if made.is_err() && is_temporary {
             // The first error is the one to report.
             let _ = fs::remove_dir_all(&dir);
@@ -76,11 +80,11 @@ impl Layout {
             let message = format!("{} already contains a cluster", dir.display());
             return Err(Failure::usage(message).hint("Choose a new directory. To add a master: zg invite master"));
         }
-        let inputs = InputOptions { mounts_inputs: true, reads_storage_dirs: false };
-        Self::fill(directory::open_kept(dir)?, places, inputs, false)
+        let workers = WorkerOptions { sharing: None, mounts_inputs: true, reads_storage_dirs: false };
+        Self::fill(directory::open_kept(dir)?, places, workers, false)
     }
 
-    fn fill(dir: PathBuf, places: Vec<Place>, inputs: InputOptions, is_temporary: bool) -> Result<Layout, Failure> {
+    fn fill(dir: PathBuf, places: Vec<Place>, workers: WorkerOptions, is_temporary: bool) -> Result<Layout, Failure> {
         let dir_text =
             dir.to_str().ok_or_else(|| Failure::usage(format!("the path {} is not valid UTF-8", dir.display())))?;
         let lock = directory::lock(&dir)?;
@@ -100,24 +104,27 @@ impl Layout {
             nodes.push(NodePlan::new(&dir, &place, endpoints)?);
         }
         let of_role = |role| nodes.iter().filter(move |node: &&NodePlan| node.role == role);
-        let storage_dirs = of_role(Role::Storage).filter(|_| inputs.reads_storage_dirs).map(|node| node.name.clone());
+        let storage_dirs = of_role(Role::Storage).filter(|_| workers.reads_storage_dirs).map(|node| node.name.clone());
         let peers = Peers {
             masters: of_role(Role::Master).map(|node| Server { endpoint: node.bind.clone(), key: node.key }).collect(),
             group: of_role(Role::Master)
                 .map(|node| MasterEntry { node: Some(node.node), key: node.key, endpoint: node.second_bind.clone() })
                 .collect(),
             storage_dirs: storage_dirs.collect(),
-            mounts_inputs: inputs.mounts_inputs,
+            mounts_inputs: workers.mounts_inputs,
         };
         let public_key = |account: &str| -> Result<String, Failure> {
             let secret = key::make(&dir, account.parse().expect("a valid account name"))?;
             Ok(hex(&ledger::action::public_key(&secret)))
         };
         let (operator, gateway) = (public_key(OPERATOR)?, public_key(GATEWAY_ACCOUNT)?);
+        let count = of_role(Role::Worker).count();
+        let mut shares = workers.sharing.into_iter().flat_map(|pretence| share::of_this_machine(count, pretence));
         for plan in &nodes {
+            let share = if plan.role == Role::Worker { shares.next() } else { None };
             let data_dir = dir.join(&plan.name);
             directory::create_dir(&data_dir, 0o700)?;
-            let mut text = settings(plan, &peers);
+            let mut text = settings(plan, &peers, share);
             if plan.role == Role::Master {
                 // A master whose settings exist has run before. It must not bootstrap a new Raft group, even if its
                 // data directory is now empty.
@@ -162,7 +169,7 @@ impl Layout {
     }
 
     pub fn remove_if_temporary(self) -> io::Result<()> {
-        if self.is_temporary { fs::remove_dir_all(&self.dir) } else { Ok(()) }
+        if self.is_temporary { node::remove::remove_tree(&self.dir) } else { Ok(()) }
     }
 }
 
@@ -184,7 +191,7 @@ mod tests {
     use node::Certificate;
     use std::os::unix::fs::PermissionsExt;
 
-    const INPUTS: InputOptions = InputOptions { mounts_inputs: true, reads_storage_dirs: true };
+    const INPUTS: WorkerOptions = WorkerOptions { sharing: None, mounts_inputs: true, reads_storage_dirs: true };
 
     fn counts(masters: u16, workers: u16) -> [(Role, u16); 4] {
         [(Role::Master, masters), (Role::LoadBalancer, 1), (Role::Storage, 1), (Role::Worker, workers)]
@@ -217,7 +224,7 @@ mod tests {
         assert_eq!(files.map(read), before);
         assert!(dir.path().join("worker2.toml").exists());
         assert!(before[1].contains("\nfuse = true\n"), "{}", before[1]);
-        let without_mount = InputOptions { mounts_inputs: false, reads_storage_dirs: false };
+        let without_mount = WorkerOptions { sharing: None, mounts_inputs: false, reads_storage_dirs: false };
         drop(Layout::make(Some(dir.path()), &counts(1, 1), without_mount));
         assert!(read("worker1.toml").contains("\nfuse = false\n"), "each start sets whether inputs are mounted");
     }

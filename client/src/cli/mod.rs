@@ -60,7 +60,7 @@ struct Cli {
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
 struct GlobalFlags {
-    /// Cluster directory [default: $ZG_CLUSTER, the running `zg dev`, or ~/.config/ziggurat]
+    /// Cluster directory [default: $ZG_CLUSTER, ~/.config/ziggurat, or the running `zg dev`]
     #[arg(long, global = true, value_name = "DIR")]
     cluster: Option<PathBuf>,
     /// Print JSON

@@ -88,15 +88,21 @@ fn list(context: &Context) -> CommandResult {
                 node.pid.to_string(),
                 if node.cpus_milli == 0 { "-".into() } else { cpus_text(node.cpus_milli) },
                 if node.memory == 0 { "-".into() } else { size_text(node.memory) },
+                served(node),
                 printable(node.endpoint.as_bytes()),
                 node.node.to_string(),
             ]
         };
         let rows: Vec<Vec<String>> = nodes.iter().map(row).collect();
-        let headers = ["NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", "ENDPOINT", "ID"];
+        let headers = ["NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", "SERVES", "ENDPOINT", "ID"];
         output.table(&headers, &rows)
     });
     Ok(0)
+}
+
+/// The accounts whose jobs a worker runs.
+fn served(node: &NodeRecord) -> String {
+    shape::served_account(node).unwrap_or_else(|| if node.role == Role::Worker { "all" } else { "" }.into())
 }
 
 fn info(context: &Context, name: &str) -> CommandResult {
@@ -116,6 +122,7 @@ fn info(context: &Context, name: &str) -> CommandResult {
         ];
         if node.role == Role::Worker {
             rows.push(("running", format!("{} chunks", node.health.chunks_running)));
+            rows.push(("serves", served(&node)));
             rows.push(("sandbox", node.sandbox.word().to_owned()));
         }
         if matches!(node.role, Role::Master | Role::LoadBalancer) {

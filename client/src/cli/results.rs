@@ -10,9 +10,10 @@ use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::quantity::size_text;
 use client::{
-    Connection, Fetched, ReadError, RemainsChoice, ResultEntry, ResultPages, ResultSelector, Staged, array_text,
-    directory_name, shape,
+    ClientError, Connection, Fetched, ReadError, RemainsChoice, ResultEntry, ResultPages, ResultSelector, Staged,
+    array_text, directory_name, shape,
 };
+use content::DirectoryHandle;
 use serde_json::json;
 use wire::limit::INPUTS_MAX;
 use wire::record::JobRecord;
@@ -178,6 +179,13 @@ fn report_failures(failures: &[String]) {
     }
 }
 
+/// The umask of this process, which can be read only by setting it.
+fn umask() -> u32 {
+    let mask = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+    rustix::process::umask(mask);
+    mask.bits()
+}
+
 pub fn get(
     connection: &mut Connection,
     output: &Output,
@@ -185,15 +193,32 @@ pub fn get(
     directory: Option<PathBuf>,
 ) -> CommandResult {
     let job = connection.job(&selection.results.chunks.job)?;
-    let directory = directory.unwrap_or_else(|| PathBuf::from(OsStr::from_bytes(&directory_name(&job))));
+    let is_chosen = directory.is_some();
+    let is_own = job.owner == connection.own_account()?.map_or(0, |own| own.account);
+    // Another account must not decide who may use this person's files either.
+    let masked = if is_own { 0 } else { umask() };
+    let directory = match directory {
+        Some(directory) => directory,
+        // Another account must not decide which directory of this person is written to.
+        None if !is_own => format!("job-{}", job.number).into(),
+        None => OsStr::from_bytes(&directory_name(&job)).into(),
+    };
+    let open_directory = || match is_chosen {
+        true => std::fs::create_dir_all(&directory).and_then(|()| DirectoryHandle::open(&directory)),
+        false => DirectoryHandle::open(Path::new("."))?.entry(directory.as_os_str().as_bytes())?.create_directory(),
+    };
     let mut pages = pages(&job, &selection.results, selection.remains())?;
     let mut fetched = Fetched::default();
     connection.catch_signals();
     let mut progress = output.transfer_progress(connection.clock());
     let mut count = 0;
-    while let Some(page) = pages.next(connection)? {
+    while let Some(mut page) = pages.next(connection)? {
         count += page.len();
-        connection.fetch_results(&page, &directory, &mut fetched)?;
+        page.iter_mut().for_each(|result| result.entry.mode &= !masked);
+        if !page.is_empty() {
+            let root = open_directory().map_err(|error| ClientError::local(directory.display(), error))?;
+            connection.fetch_results(&page, &root, &mut fetched)?;
+        }
         progress.iter_mut().for_each(|progress| progress(fetched.bytes, None));
     }
     if count == 0 {

@@ -1,6 +1,8 @@
 //! `#ZG` lines: flags in the leading comment of a script, like Slurm's `#SBATCH` lines.
 
 use std::ffi::OsString;
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
@@ -8,11 +10,13 @@ use clap::Parser;
 
 use super::failure::Failure;
 use super::flags::JobFlags;
-use super::output::quoted;
+use super::output::{eprint, quoted};
 
-const PREFIX: &[u8] = b"#ZG ";
-/// The prefixes of option lines for other schedulers: Slurm and HyperQueue.
-const FOREIGN_PREFIXES: [&str; 2] = ["#SBATCH", "#HQ"];
+pub const PREFIX: &str = "#ZG";
+/// The prefixes of option lines: ours, Slurm's and HyperQueue's.
+const PREFIXES: [&str; 3] = [PREFIX, "#SBATCH", "#HQ"];
+/// Bytes of a script that are searched for option lines if it is not sent as the program.
+const SEARCHED_SIZE_MAX: u64 = 64 * 1024;
 
 #[derive(Parser)]
 #[command(name = "#ZG", no_binary_name = true, disable_help_flag = true)]
@@ -21,10 +25,29 @@ struct ScriptLine {
     flags: JobFlags,
 }
 
-/// The lines of the leading comment, with their numbers. Only scripts have one.
+/// The lines of the leading comment, with their numbers. Only scripts have one. As in Slurm, it ends at
+/// the first line that is neither blank nor a comment.
 fn comment(program: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let script = if program.starts_with(b"#!") { program } else { b"" };
-    (1..).zip(script.split(|byte| *byte == b'\n')).take_while(|(_, line)| line.is_empty() || line.starts_with(b"#"))
+    lines(script).take_while(|(_, line)| matches!(line.trim_ascii_start(), [] | [b'#', ..]))
+}
+
+fn lines(text: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+    (1..).zip(text.split(|byte| *byte == b'\n'))
+}
+
+/// The rest of an option line with this prefix.
+fn option_text<'a>(line: &'a [u8], prefix: &str) -> Option<&'a [u8]> {
+    line.strip_prefix(prefix.as_bytes()).filter(|text| matches!(text, [b' ' | b'\t', ..]))
+}
+
+/// The prefix of a line that looks like an option line, even if it is indented or lacks a space.
+fn apparent_prefix(line: &[u8]) -> Option<&'static str> {
+    let is_its = |prefix: &&str| {
+        let rest = line.trim_ascii_start().strip_prefix(prefix.as_bytes());
+        rest.is_some_and(|rest| matches!(rest, [b' ' | b'\t' | b'-', ..]) && !rest.trim_ascii().is_empty())
+    };
+    PREFIXES.into_iter().find(is_its)
 }
 
 /// Refuses a script with Windows line endings: the carriage return would become part of its interpreter's name.
@@ -36,27 +59,66 @@ pub fn check_line_ends(path: &Path, program: &[u8]) -> Result<(), Failure> {
     Err(Failure::usage(message).hint(format!(r"Convert it: sed -i 's/\r$//' {}", quoted(path))))
 }
 
-/// Returns a note if a script has options for another scheduler, but no `#ZG` lines.
-pub fn foreign_options(path: &Path, program: &[u8]) -> Option<String> {
-    if comment(program).any(|(_, line)| line.starts_with(PREFIX)) {
-        return None;
+/// Prints a warning for the option lines of a script that have no effect. Those with `prefix` are read.
+pub fn warn_of_unread(prefix: &str, path: &Path, program: &[u8]) {
+    for warning in unread(prefix, program) {
+        eprint(&format!("warning: {}:{warning}\n", path.display()));
     }
-    let prefix_of = |line: &[u8]| FOREIGN_PREFIXES.into_iter().find(|prefix| line.starts_with(prefix.as_bytes()));
-    let (number, prefix) = comment(program).find_map(|(number, line)| Some((number, prefix_of(line)?)))?;
-    let place = format!("{}:{number}", path.display());
-    Some(format!("zg: {place}: {prefix} lines are ignored; write options as #ZG --cpus 4 --time-limit 1h"))
+}
+
+/// Returns one warning for each kind of option line that has no effect, with the number of the first such line.
+fn unread(prefix: &str, program: &[u8]) -> Vec<String> {
+    let comment_end = comment(program).count();
+    let is_text = comment_end > 0 || !program.contains(&0);
+    let (mut reasons, mut warnings) = (Vec::new(), Vec::new());
+    for (number, line) in lines(program).filter(|_| is_text) {
+        let why = match apparent_prefix(line) {
+            None => continue,
+            Some(other) if other != prefix && prefix == PREFIX => {
+                format!("{other} lines are ignored; write options as #ZG --cpus 4 --time-limit 1h")
+            }
+            Some(other) if other != prefix => format!("{other} lines are ignored; only {prefix} lines are read here"),
+            Some(_) if comment_end == 0 => format!("{prefix} lines are ignored; the script must begin with #!"),
+            Some(_) if number > comment_end => {
+                format!("{prefix} lines after the first command are ignored; move them up")
+            }
+            Some(_) if option_text(line, prefix).is_none() => {
+                format!("this line is ignored; begin it with {prefix} and a space, without indentation")
+            }
+            Some(_) => continue,
+        };
+        if !reasons.contains(&why) {
+            warnings.push(format!("{number}: {why}"));
+            reasons.push(why);
+        }
+    }
+    warnings
+}
+
+/// Prints a warning if a command such as `bash job.sh` or `/home/ann/job.sh` names a local script with option lines.
+/// They count only if the script itself is sent as the program.
+pub fn warn_of_unsent(command: &[OsString]) {
+    for path in command.iter().take(4).map(Path::new).filter(|path| path.is_file()) {
+        let mut head = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(SEARCHED_SIZE_MAX).read_to_end(&mut head));
+        let found = comment(&head).find_map(|(number, line)| Some((number, apparent_prefix(line)?)));
+        if let (Ok(_), Some((number, prefix))) = (read, found) {
+            let path = path.display();
+            eprint(&format!(
+                "warning: {path}:{number}: {prefix} lines are ignored; #ZG lines count if the script is run as ./SCRIPT\n"
+            ));
+        }
+    }
 }
 
 /// Returns the options in those lines of the leading comment that begin with `prefix`. Trailing comments are ignored.
 pub fn options(prefix: &str, path: &Path, program: &[u8]) -> Result<Vec<OsString>, Failure> {
     let mut options = Vec::new();
     for (number, line) in comment(program) {
-        let text =
-            line.strip_prefix(prefix.as_bytes()).filter(|text| text.starts_with(b" ") || text.starts_with(b"\t"));
-        let Some(text) = text else { continue };
+        let Some(text) = option_text(line, prefix) else { continue };
         let place = format!("{}:{number}", path.display());
         let words = words(text).ok_or_else(|| Failure::usage(format!("{place}: unclosed quote")))?;
-        options.extend(words.into_iter().take_while(|word| !word.as_encoded_bytes().starts_with(b"#")));
+        options.extend(words);
     }
     Ok(options)
 }
@@ -65,7 +127,7 @@ pub fn options(prefix: &str, path: &Path, program: &[u8]) -> Result<Vec<OsString
 pub fn flags(path: &Path, program: &[u8]) -> Result<JobFlags, Failure> {
     let mut flags = JobFlags::default();
     for (number, line) in comment(program) {
-        let Some(text) = line.strip_prefix(PREFIX) else { continue };
+        let Some(text) = option_text(line, PREFIX) else { continue };
         let place = format!("{}:{number}", path.display());
         let words = words(text).ok_or_else(|| Failure::usage(format!("{place}: unclosed quote")))?;
         flags = parse(&place, words)?.over(flags);
@@ -84,7 +146,7 @@ pub fn parse(place: &str, words: Vec<OsString>) -> Result<JobFlags, Failure> {
     Ok(read.flags)
 }
 
-/// Splits a line into words like a shell, with quotes and backslashes. `None` = unclosed quote.
+/// Splits a line into words like a shell, with quotes, backslashes and comments. `None` = unclosed quote.
 fn words(line: &[u8]) -> Option<Vec<OsString>> {
     let mut words = Vec::new();
     let mut word: Option<Vec<u8>> = None;
@@ -99,6 +161,7 @@ fn words(line: &[u8]) -> Option<Vec<OsString>> {
                 quote = Some(byte);
                 word.get_or_insert_default();
             }
+            (None, b'#') if word.is_none() => break,
             (None, b' ' | b'\t' | b'\r') => words.extend(word.take().map(OsString::from_vec)),
             (None | Some(_), _) => word.get_or_insert_default().push(byte),
         }
@@ -143,13 +206,18 @@ mod tests {
     }
 
     #[test]
-    fn options_of_other_schedulers_are_noted_unless_there_are_zg_lines() {
-        let note = |text: &str| foreign_options(Path::new("job.sh"), text.as_bytes());
-        let sbatch = "#!/bin/sh\n# A job.\n#SBATCH --time=1:00:00\n#SBATCH --mem=4G\n";
-        assert!(note(sbatch).is_some_and(|note| note.starts_with("zg: job.sh:3: #SBATCH lines are ignored")));
-        assert!(note("#!/bin/sh\n#HQ --cpus=2\n").is_some_and(|note| note.contains("#HQ lines")));
-        assert_eq!(note(&format!("{sbatch}#ZG --mem 4G\n")), None);
-        assert_eq!(note("#!/bin/sh\necho\n#SBATCH --mem=4G\n"), None);
+    fn every_option_line_counts_or_gets_a_warning() {
+        let warned = |prefix: &str, text: &str| -> Vec<String> {
+            unread(prefix, text.as_bytes()).iter().map(|warning| warning.split(';').next().unwrap().into()).collect()
+        };
+        let spaced = "#!/bin/sh\n#ZG --cpus 2\n \n  # a comment\n#ZG\t--retries 3\n";
+        let read = flags(Path::new("job.sh"), spaced.as_bytes()).unwrap_or_else(|_| panic!("valid"));
+        assert_eq!((read.retries, warned(PREFIX, spaced).len()), (Some(3), 0));
+        let late = "#!/bin/sh\nset -e\n#ZG --cpus 2\n#ZG --retries 3\n";
+        assert_eq!(warned(PREFIX, late), ["3: #ZG lines after the first command are ignored"]);
+        assert_eq!(warned(PREFIX, "#!/bin/sh\n#ZG -a 1-2\n#SBATCH -c 2\n"), ["3: #SBATCH lines are ignored"]);
+        assert_eq!(warned("#SBATCH", "#!/bin/sh\n #SBATCH -c 2\n##SBATCH -c 4\n"), ["2: this line is ignored"]);
+        assert_eq!(warned("#SBATCH", "#!/bin/sh\n#ZG --cpus 2\n"), ["2: #ZG lines are ignored"]);
     }
 
     #[test]

@@ -9,7 +9,9 @@ use std::sync::mpsc::{self, RecvTimeoutError, SyncSender, TrySendError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use client::{ChunkSelector, Connection, Fetched, RemainsChoice, ResultPages, ResultSelector, Session, SessionState};
+use client::{
+    ChunkSelector, ClientError, Connection, Fetched, RemainsChoice, ResultPages, ResultSelector, Session, SessionState,
+};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{ChunkState, OutputStream, SessionCommand};
 
@@ -253,11 +255,17 @@ fn in_remains(
     let selector: ResultSelector = format!("{}.{number}", job.number).parse().expect("numbers select a chunk");
     let mut pages = ResultPages::new(job, &selector, RemainsChoice::Attempt(attempt)).expect("the chunk exists");
     let failed = |error: std::io::Error| Failure::new("system", format!("cannot start a shell: {error}"));
-    let directory =
-        tempfile::Builder::new().prefix(&format!("zg-{}.{number}-", job.number)).tempdir().map_err(failed)?;
+    let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+    let directory = tempfile::Builder::new()
+        .permissions(private)
+        .prefix(&format!("zg-{}.{number}-", job.number))
+        .tempdir()
+        .map_err(failed)?;
     let mut fetched = Fetched::default();
     while let Some(page) = pages.next(connection)? {
-        connection.fetch_results(&page, directory.path(), &mut fetched)?;
+        let root = content::DirectoryHandle::open(directory.path());
+        let root = root.map_err(|error| ClientError::local(directory.path().display(), error))?;
+        connection.fetch_results(&page, &root, &mut fetched)?;
     }
     if fetched.files == 0 && chunk.state == ChunkState::Waiting && attempt.is_none() {
         let message = format!("chunk {}.{number} has not started", job.number);

@@ -22,9 +22,9 @@ pub enum TokenCommand {
         /// Permissions: read (list and download), write (also submit and change your jobs) or admin (operator rights)
         #[arg(value_parser = parse_scope, default_value = "write")]
         scope: Scope,
-        /// Time until the token expires [default: never]
-        #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms)]
-        valid: Option<u64>,
+        /// Time until the token expires, or: never
+        #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime, default_value = "90d")]
+        valid: Lifetime,
         /// Purpose of the token; shown in `zg token list`
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
@@ -42,6 +42,15 @@ pub enum TokenCommand {
     },
 }
 
+/// `None` = for ever.
+#[derive(Clone)]
+pub struct Lifetime(Option<Duration>);
+
+fn parse_lifetime(text: &str) -> Result<Lifetime, String> {
+    let valid = (text != "never").then(|| parse_duration_ms(text)).transpose();
+    valid.map(|valid| Lifetime(valid.map(Duration::from_millis))).map_err(|error| error.to_string())
+}
+
 fn parse_scope(text: &str) -> Result<Scope, String> {
     Scope::from_word(text).ok_or_else(|| "expected read, write or admin".into())
 }
@@ -55,14 +64,11 @@ impl TokenCommand {
                     Some(account) => Some(account),
                     None => connection.own_account()?.map(|own| Name(own.account)),
                 };
-                let token = connection.create_token(account, scope, valid.map(Duration::from_millis), &note)?;
+                let token = connection.create_token(account, scope, valid.0, &note)?;
                 context.output.value("token", (&*token).into(), || format!("{token}\n"));
             }
             Self::List => list(&mut connection, context)?,
-            Self::Revoke { key } => {
-                let changed = connection.revoke_key(key)?;
-                context.output.value("revoked", changed.into(), || "the token is revoked\n".into());
-            }
+            Self::Revoke { key } => return super::key::revoke(&mut connection, &context.output, "token", key, false),
         }
         Ok(0)
     }

@@ -261,11 +261,17 @@ fn logged_in(account: &str, dir: &Path, context: &Context) -> String {
     format!("you are {account} on this cluster{use_it}\n")
 }
 
-/// Prints the account of this client.
+/// Prints the account of this client, and its cluster.
 pub fn whoami(context: &Context) -> CommandResult {
+    let dir = Cluster::find(context.cluster.as_deref())?;
+    let masters: Vec<String> = Cluster::load(&dir)?.masters.into_iter().map(|master| master.endpoint).collect();
     let account = context.connect()?.own_account()?;
     let name = account.map(|account| Name(account.account).to_string());
-    let value = json!({ "account": name, "is_operator": name.is_none() });
-    context.output.value("caller", value, || format!("{}\n", name.as_deref().unwrap_or("an operator")));
+    let value =
+        json!({ "account": name, "is_operator": name.is_none(), "cluster": dir.to_string_lossy(), "masters": masters });
+    context.output.value("caller", value, || {
+        let name = name.as_deref().unwrap_or("an operator");
+        format!("{name}\ncluster: {} ({})\n", quoted(&dir), masters.join(", "))
+    });
     Ok(0)
 }

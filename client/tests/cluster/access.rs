@@ -47,7 +47,7 @@ pub fn a_token_allows_its_scope_until_it_is_revoked_or_expires(dev: &Dev) {
     let bearer = format!("Bearer {}", reader.token);
     let rows = dev.list(&["token", "list"], "tokens");
     assert!(rows.iter().any(|row| row["note"] == "a guest"), "{rows:?}");
-    let row = rows.iter().find(|row| row["scope"] == "read" && row["expires_at"].is_null()).expect("it is listed");
+    let row = rows.iter().find(|row| row["scope"] == "read" && row["note"] == "").expect("it is listed");
     let kinds = [("authorization", bearer.as_str()), ("accept", "text/event-stream")];
     std::thread::scope(|scope| {
         let events = scope.spawn(|| reader.send("GET", "/api/v1/events", &kinds, b""));

@@ -98,7 +98,7 @@ impl Dev {
         let cluster = folder.path().join("cluster");
         let log = File::create(folder.path().join("dev.log")).expect("a log");
         let mut child = Command::new(ZG)
-            .args(["dev", "--workers", &workers.to_string(), "--dir"])
+            .args(["dev", "--workers", &workers.to_string(), "--cpus", "2", "--dir"])
             .arg(&cluster)
             .args(arguments)
             .env("XDG_RUNTIME_DIR", folder.path())

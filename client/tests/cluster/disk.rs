@@ -14,13 +14,13 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use crate::dev::{Dev, cases, run_cases, short_folder};
 
 /// A file system in memory, unmounted when it is dropped.
-struct SmallDisk {
+pub struct SmallDisk {
     folder: tempfile::TempDir,
 }
 
 impl SmallDisk {
     /// Returns `None` if this process may not mount file systems.
-    fn mount(mebibytes: u32) -> Option<SmallDisk> {
+    pub fn mount(mebibytes: u32) -> Option<SmallDisk> {
         let folder = short_folder();
         let data = CString::new(format!("size={mebibytes}m")).expect("no NUL");
         let mounted = mount("tmpfs", folder.path(), "tmpfs", MountFlags::empty(), &*data);
@@ -28,7 +28,7 @@ impl SmallDisk {
         Some(SmallDisk { folder })
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 }

@@ -125,12 +125,13 @@ fn a_docker_engine_runs_images_as_crun_does_and_no_container_outlives_its_chunk_
     engine.expect_containers(0);
 
     let submit = || dev.submit(&["--image", "image.tar", "--", "sh", "-c", "echo begun; sleep 1000; exit"]);
-    // The process of a slot dies, and the worker removes its container.
+    // The process of a slot dies. The worker removes its container, and the chunk runs again.
     let job = submit();
     engine.expect_containers(1);
     let (slot, _) = engine.slot_and_container();
     signal(slot, libc::SIGKILL);
-    dev.wait(&job);
+    dev.wait_until("the next attempt starts", || dev.chunks(&job)[0]["attempt"] == 2);
+    dev.zg(&["job", "cancel", &job]).expect_success();
     engine.expect_containers(0);
 
     // The engine dies while its container keeps running. The chunk fails, but its output so far is kept. The slot is

@@ -1,13 +1,16 @@
 //! `zg dev` from its first start to its end.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::chown;
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
 use node::Clock;
 use serde_json::json;
 
 use crate::dev::{Dev, run, short_folder, until, wait_for, zg};
-use crate::processes::{Mark, mounts_of, processes_of, signal};
+use crate::processes::{Mark, Process, mounts_of, processes_of, program, signal};
 
 #[test]
 fn a_stopped_cluster_resumes_and_neither_stop_nor_kill_leaves_anything_behind() {
@@ -66,4 +69,40 @@ fn a_temporary_cluster_is_found_while_it_runs_and_removes_its_directory() {
     assert!(status.success(), "{status}");
     let left: Vec<_> = std::fs::read_dir(folder.path()).expect("it is there").flatten().map(|e| e.path()).collect();
     assert!(left.is_empty(), "{left:?}");
+}
+
+#[test]
+fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins() {
+    const NOBODY: u32 = 65_534;
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let (folder, other) = (short_folder(), Dev::start(1));
+    let (home, temporary) = (folder.path(), folder.path().join("tmp"));
+    std::fs::create_dir(&temporary).expect("made");
+    for name in ["zg", "zg-master", "zg-loadbalancer", "zg-storage", "zg-worker", "zg-gateway"] {
+        std::fs::copy(program(name), home.join(name)).expect("copied");
+    }
+    [home, &temporary].iter().for_each(|path| chown(path, Some(NOBODY), Some(NOBODY)).expect("we are root"));
+    let own = |arguments: &[&str]| {
+        let mut command = Command::new(home.join("zg"));
+        command.args(arguments).env_clear().env("PATH", "/usr/bin:/bin").env("HOME", home).env("TMPDIR", &temporary);
+        command.env("XDG_RUNTIME_DIR", home).current_dir(home).uid(NOBODY).gid(NOBODY);
+        command
+    };
+    let mut dev = Process::of(&mut own(&["dev", "--workers", "2"]), &home.join("log"));
+    let workers = || run(&mut own(&["node", "list"])).text().matches(" worker ").count();
+    assert!(until(|| (workers() == 2).then_some(())).is_some());
+    let script = "grep Cpus_allowed_list /proc/self/status; sleep 1";
+    let cpus = run(&mut own(&["run", "--input", "log", "--array", "1-2", "--", "sh", "-c", script])).expect_success();
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    assert!(cores != 2 || cpus.text().lines().collect::<BTreeSet<_>>().len() == 2, "{cpus:?}");
+
+    other.zg(&["user", "add", "ann"]).expect_success();
+    std::fs::write(home.join("invitation"), std::fs::read(other.folder().join("ann.invitation")).expect("written"))
+        .expect("copied");
+    run(&mut own(&["login", "invitation"])).expect_success();
+    assert!(run(&mut own(&["whoami"])).text().starts_with("ann\n"));
+    dev.stop();
+    assert_eq!(std::fs::read_dir(&temporary).expect("it is there").count(), 0);
 }

@@ -1,7 +1,7 @@
 //! Finds processes by their environment or arguments, signals them, and starts nodes without `zg dev`.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use wire::NodeId;
@@ -13,6 +13,24 @@ use crate::dev::{until, wait_for};
 pub fn signal(pid: libc::pid_t, signal: i32) {
     let (target, signal) = (Pid::from_raw(pid).expect("a pid"), Signal::from_named_raw(signal).expect("a signal"));
     assert_eq!(kill_process(target, signal), Ok(()), "process {pid} is gone");
+}
+
+/// Signals a process that may have ended.
+pub fn try_signal(pid: libc::pid_t, signal: i32) {
+    let _ = kill_process(Pid::from_raw(pid).expect("a pid"), Signal::from_named_raw(signal).expect("a signal"));
+}
+
+/// The children of a process, their children, and so on.
+pub fn descendants(pid: libc::pid_t) -> Vec<libc::pid_t> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let lists: Vec<String> = threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok()).collect();
+    let children = lists.iter().flat_map(|list| list.split_whitespace()).filter_map(|child| child.parse().ok());
+    children.flat_map(|child| descendants(child).into_iter().chain([child])).collect()
+}
+
+/// The path of one of the programs that were built with `zg`.
+pub fn program(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_BIN_EXE_zg")).with_file_name(name)
 }
 
 /// An environment variable that no other process has. Everything that a chunk starts inherits it.
@@ -100,19 +118,27 @@ impl Process {
         settings: &str,
         arguments: &[&str],
     ) -> Process {
-        let log = File::create(cluster.join(format!("{settings}.log"))).expect("a log");
-        let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_zg")).with_file_name(program));
-        command.envs(variables.iter().copied());
-        command.arg(cluster.join(settings)).args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        Process(command.spawn().expect("it starts"))
+        let mut command = Command::new(self::program(program));
+        command.envs(variables.iter().copied()).arg(cluster.join(settings)).args(arguments);
+        Self::of(&mut command, &cluster.join(format!("{settings}.log")))
+    }
+
+    /// Starts a command whose standard error goes to the file `log`.
+    pub fn of(command: &mut Command, log: &Path) -> Process {
+        let log = File::create(log).expect("a log");
+        Process(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("it starts"))
     }
 
     /// Starts a program that joins a cluster and keeps its files in `dir`. Its log is `DIR.log`.
     pub fn join(program: &str, invitation: &Path, dir: &Path) -> Process {
-        let log = File::create(dir.with_extension("log")).expect("a log");
-        let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_zg")).with_file_name(program));
-        command.arg("--join").arg(invitation).arg("--dir").arg(dir);
-        Process(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("it starts"))
+        let mut command = Command::new(self::program(program));
+        Self::of(command.arg("--join").arg(invitation).arg("--dir").arg(dir), &dir.with_extension("log"))
+    }
+
+    /// Ends the process with SIGTERM, and waits for it.
+    pub fn stop(&mut self) {
+        self.signal(libc::SIGTERM);
+        assert!(wait_for(&mut self.0).success());
     }
 
     pub fn signal(&self, number: i32) {

@@ -68,9 +68,17 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     dev.write("order.json", order.to_string());
     dev.json(&["reservation", "create", "order.json", "--as", "carol"]);
     dev.zg(&["reservation", "create", "order.json", "--as", "carol"]).expect_error(1, &["identical reservation"]);
+    // The container gets its place although the worker has no room for more chunks.
+    let busy = dev.submit(&["--array", "1-1000", "--", "sleep", "300"]);
+    dev.wait_until("the array runs", || dev.job(&busy)["chunks"]["running"] == 2);
+    let balancer = dev.node("loadbalancer1")["pid"].clone();
     dev.json(&["reservation", "sign-farmer", "1", "--as", "farmer"]);
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    dev.zg(&["job", "cancel", &format!("{busy}.1")]).expect_success();
     let starts = |count: usize| until(|| (page("/starts")? == "start\n".repeat(count)).then_some(()));
     assert!(starts(1).is_some(), "{}\n{}", dev.json(&["reservation", "info", "1"]), dev.logs());
+    assert_eq!(dev.node("loadbalancer1")["pid"], balancer);
+    dev.zg(&["job", "cancel", &busy]).expect_success();
 
     // The container's resources are reserved, so a job that needs all CPUs has to wait, even across a restart.
     let cpus = dev.node("worker1")["cpus"].as_f64().expect("a number").to_string();

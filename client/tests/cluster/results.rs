@@ -143,11 +143,12 @@ fn other_files_can_be_read_if_a_declared_output_is_missing(dev: &Dev) {
 }
 
 fn files_of_the_working_and_output_directories_are_kept(dev: &Dev) {
-    let script = "mkdir res $ZG_OUTPUT_DIR/res; echo table > res/t; echo log > $ZG_OUTPUT_DIR/res/log; echo 1 > same
+    let script = "mkdir res $ZG_OUTPUT_DIR/res; echo table > res/t; echo log > $ZG_OUTPUT_DIR/res/log; echo 2 > same
         echo 2 > $ZG_OUTPUT_DIR/same; mkdir D; echo d > D/f; ln -s $PWD/D $ZG_OUTPUT_DIR/link; echo e > $(printf 'M\\374')";
     for sandbox in [&["--host-tmp"][..], &["--no-sandbox"]] {
-        let ran = dev.zg(&[&["run"], sandbox, &["--", "sh", "-c", script]].concat()).expect_success();
-        assert!(ran.stderr.contains("'same' in the working directory is not kept"), "{}", ran.stderr);
+        let differ = [&["run"], sandbox, &["--", "sh", "-c", "echo 1 > same; echo 2 > $ZG_OUTPUT_DIR/same"]].concat();
+        dev.zg(&differ).expect_error(1, &["'same' is not kept"]);
+        dev.zg(&[&["run"], sandbox, &["--", "sh", "-c", script]].concat()).expect_success();
         let print = |path: &str| dev.zg(&["job", "cat", path]).expect_success().text();
         assert_eq!(print("last/res") + &print("last/same") + &print("last/link"), "log\ntable\n2\nd\n");
         assert_eq!(print("last/M*"), "e\n", "a name that is not text");
@@ -198,8 +199,7 @@ fn a_job_without_files_is_not_an_error(dev: &Dev) {
 fn a_path_that_is_too_long_hides_no_other_file(dev: &Dev) {
     let script = "import os; open('p', 'w').write('precious')
 for i in range(45): name = '%0100d' % i; os.mkdir(name); os.chdir(name)";
-    let ran = dev.zg(&["run", "--", "python3", "-c", script]).expect_success();
-    assert!(ran.stderr.contains("is not kept: its path has"), "{}", ran.stderr);
+    dev.zg(&["run", "--", "python3", "-c", script]).expect_error(1, &["is not kept: its path has"]);
     assert_eq!(dev.zg(&["job", "cat", "last/p"]).expect_success().text(), "precious");
 }
 

@@ -57,8 +57,8 @@ fn command(dev: &Dev, who: &str) -> Command {
 fn an_invitation_works_once(dev: &Dev) {
     dev.zg(&["--cluster", "eve", "login", "bob.invitation"]).expect_error(1, &["was used already"]);
     dev.zg(&["--cluster", "bob", "login", "bob.invitation"]).expect_error(1, &["already belongs to a cluster"]);
-    assert_eq!(zg(dev, "ann", &["whoami"]).text(), "ann\n");
-    assert_eq!(dev.zg(&["whoami"]).text(), "an operator\n");
+    assert!(zg(dev, "ann", &["whoami"]).text().starts_with("ann\ncluster: ann (tcp://127.0.0.1:"));
+    assert!(dev.zg(&["whoami"]).text().starts_with(&format!("an operator\ncluster: {} (", dev.cluster.display())));
     zg(dev, "ann", &["user", "add", "eve"]).expect_error(1, &["ann", "ask an operator"]);
     // Each person has an account of the same name in the ledger.
     for who in ["ann", "bob"] {
@@ -98,7 +98,7 @@ fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     let own = node::Certificate::from_secret(secret).with("role", "client").with("node", wire::NodeId([7; 16]));
     own.save_secret(dir.join("keys/client.key_secret")).expect("saved");
     let stolen = |arguments: &[&str]| zg(dev, "thief", arguments);
-    assert_eq!(stolen(&["whoami"]).expect_success().text(), "ann\n");
+    assert!(stolen(&["whoami"]).expect_success().text().starts_with("ann\n"));
     for arguments in [&["submit", "--", "true"][..], &["token", "new"], &["job", "cancel", &job]] {
         stolen(arguments).expect_error(1, &["allows 'read'"]);
     }

@@ -30,7 +30,8 @@ def main(programs):
             shutil.copy(program, folder)
     zg, cluster, home = folder / "zg", folder / "cluster", folder / "home"
     with open(folder / "dev.log", "w") as log:
-        dev = subprocess.Popen([zg, "dev", "--workers", "3", "--phase", "2", "--dir", cluster], stdout=log, stderr=log)
+        options = ["--workers", "3", "--cpus", "2", "--phase", "2", "--dir", cluster]
+        dev = subprocess.Popen([zg, "dev", *options], stdout=log, stderr=log)
     try:
         while "ready:" not in (folder / "dev.log").read_text():
             assert dev.poll() is None, (folder / "dev.log").read_text()

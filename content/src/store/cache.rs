@@ -60,6 +60,11 @@ impl Store {
         let _ = self.cache_shared.lenders.set(lenders);
     }
 
+    /// Limits the size of the files whose space is allocated before all their blocks have arrived.
+    pub fn limit_preallocation(&self, size_max: u64) {
+        self.cache_shared.preallocated_size_max.store(size_max, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// The file, if it is borrowed and completely verified.
     pub fn borrowed(&self, file: FileId) -> Option<Arc<Cached>> {
         let known = lock(&self.cached).get(&file).cloned();
@@ -91,7 +96,10 @@ impl Store {
     /// Deletes a complete or partial file and returns the size that it had on disk.
     pub fn evict(&self, file: FileId) -> Result<u64, StoreError> {
         let _publishing = lock(&self.publishing);
-        lock(&self.cached).remove(&file);
+        let known = lock(&self.cached).remove(&file);
+        if let Some(known) = known {
+            known.mark_evicted();
+        }
         self.forget(file);
         lock(&self.cache_shared.open).retain(|(id, _)| *id != file);
         let mut freed = 0;

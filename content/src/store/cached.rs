@@ -12,9 +12,10 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, Weak};
 
+use rustix::fs::FallocateFlags;
 use wire::limit::BLOCK_SIZE;
 use wire::{FileId, Hash};
 
@@ -52,6 +53,10 @@ pub struct Cached {
     state: Mutex<CachedState>,
     /// Number of times that another process changed the content.
     modifications: AtomicU64,
+    /// True once the store has deleted the file. Whoever still holds this value has to ask the store for a new one.
+    is_evicted: AtomicBool,
+    /// Locked for writing while a block is dropped, so that no read returns the zeros of its hole.
+    reading: RwLock<()>,
     /// Not part of `state`, so that readers never wait for a write.
     open: Mutex<Weak<File>>,
     shared: Arc<CacheShared>,
@@ -64,6 +69,8 @@ pub(super) struct CacheShared {
     pub(super) layout: StoreLayout,
     /// Stores on this machine that lend files.
     pub(super) lenders: OnceLock<Vec<StoreLayout>>,
+    /// Larger files get their space block by block, because they may never be complete.
+    pub(super) preallocated_size_max: AtomicU64,
     /// The most recently opened file is last.
     pub(super) open: Mutex<VecDeque<(FileId, Arc<File>)>>,
 }
@@ -110,6 +117,8 @@ impl Cached {
             blocks: BlockMap::new(blocks(length)),
             state: Mutex::new(CachedState { location, fingerprint: None, resets: 0 }),
             modifications: AtomicU64::new(0),
+            is_evicted: AtomicBool::new(false),
+            reading: RwLock::default(),
             open: Mutex::default(),
             shared: shared.clone(),
         };
@@ -252,6 +261,7 @@ impl Cached {
     /// Reads the range at `offset`. The caller must have checked that its blocks are held. Fails if one is absent now.
     pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
         let file = self.file()?;
+        let _reading = self.reading.read().unwrap_or_else(PoisonError::into_inner);
         // Since the caller's check, a borrowed file may have been replaced by an empty one, whose holes read as zeros.
         let end = offset.saturating_add(bytes.len() as u64).min(self.length);
         if (offset / BLOCK..end.div_ceil(BLOCK)).any(|block| self.state(block) == BlockState::Absent) {
@@ -287,7 +297,8 @@ impl Cached {
             written?;
             self.blocks.set(block, BlockState::Held);
             self.set_hash(outline, bytes);
-            if self.blocks.held() == self.blocks.count().div_ceil(2) && self.blocks.count() > 2 {
+            let is_half_held = self.blocks.held() == self.blocks.count().div_ceil(2) && self.blocks.count() > 2;
+            if is_half_held && self.length <= self.shared.preallocated_size_max.load(Ordering::Relaxed) {
                 // A file that is half complete will probably be read to its end. A full disk is reported by later
                 // writes.
                 let _ = self.shared.disk.preallocate(&file, self.length);
@@ -295,6 +306,34 @@ impl Cached {
             }
         }
         Ok(())
+    }
+
+    /// Frees the space of a held block of an incomplete file. Returns false if there is no such block.
+    pub fn drop_block(&self, block: u64) -> Result<bool, StoreError> {
+        // Readers take this lock after that of the state is released.
+        let mut state = lock(&self.state);
+        self.detect_changes(&mut state)?;
+        if state.location != Location::Partial || self.state(block) != BlockState::Held || self.is_whole() {
+            return Ok(false);
+        }
+        let file = self.writable(&mut state)?;
+        let _reading = self.reading.write().unwrap_or_else(PoisonError::into_inner);
+        self.blocks.set(block, BlockState::Absent);
+        let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let punched = rustix::fs::fallocate(&*file, hole, block * BLOCK, BLOCK);
+        state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
+        punched.map_err(io::Error::from)?;
+        Ok(true)
+    }
+
+    pub fn is_evicted(&self) -> bool {
+        self.is_evicted.load(Ordering::Acquire)
+    }
+
+    /// Prevents further writes, which would create the file again. Waits for a write that is under way.
+    pub(super) fn mark_evicted(&self) {
+        let _state = lock(&self.state);
+        self.is_evicted.store(true, Ordering::Release);
     }
 
     /// Verifies an unverified block and returns whether it is held. A wrong block becomes absent; one that another process
@@ -485,6 +524,9 @@ impl Cached {
 
     /// Opens the file for writing and sets its length; creates it if needed.
     fn writable(&self, state: &mut CachedState) -> io::Result<Arc<File>> {
+        if self.is_evicted() {
+            return Err(io::Error::other("the file was evicted"));
+        }
         if state.location == Location::Borrowed {
             self.close();
             state.location = Location::Partial;

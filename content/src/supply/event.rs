@@ -102,6 +102,8 @@ pub enum SupplyEvent<'a> {
     Forgotten { file: FileId },
     /// The cached file was modified or removed by another process.
     Doubted { file: FileId },
+    /// The cache has dropped this block to make room. It is fetched again when it is needed.
+    Dropped { file: FileId, block: u64 },
     /// A message from a holder.
     Received { from: PeerId, message: &'a ToClient<'a>, payload_length: u64 },
     /// Data from a holder is arriving, but no message is complete yet.

@@ -69,6 +69,19 @@ impl Supply {
         }
     }
 
+    pub(super) fn on_dropped(&mut self, file: FileId, block: u64) {
+        let Some(entry) = self.files.get_mut(&file).filter(|entry| entry.stage == FileStage::Ready) else { return };
+        let Some(progress @ BlockProgress::Held) = entry.blocks.get_mut(block as usize) else { return };
+        *progress = BlockProgress::Absent;
+        entry.held -= 1;
+        entry.cursor = entry.cursor.min(block);
+        // The file does not fit, so fetching it in the background would never end.
+        if !entry.tickets.values().any(|need| *need == crate::NeededData::Whole) {
+            entry.how = Fetching::Lazily;
+        }
+        self.requeue(file, Part::Block(block));
+    }
+
     /// The file is open and has its outline: blocks can be fetched.
     fn on_ready(&mut self, file: FileId) {
         let entry = self.files.get_mut(&file).expect("the caller has the file");

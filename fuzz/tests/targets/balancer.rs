@@ -1,9 +1,11 @@
 //! A load balancer that receives any message from masters, workers and unknown peers.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use fuzz::plan::{field, set_field};
 use fuzz::{Plan, sample};
 use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
-use wire::{ClientKey, Instant, Kind, MasterAddress, PeerId};
+use wire::{ClientKey, Instant, Kind, MasterAddress, Message, PeerId};
 
 use crate::{assert_valid, for_each_plan};
 
@@ -40,18 +42,22 @@ fn likely_sender(frame: &[u8]) -> PeerId {
 
 #[test]
 fn a_load_balancer_survives_any_message() {
-    let samples = sample::frames();
+    let (samples, opening) = (sample::frames(), &*sample::balancer_opening().leak());
+    let has_reserved = AtomicBool::new(false);
     for_each_plan!(|plan: &mut Plan<'_>| {
+        plan.open_with(opening);
         let mut load_balancer = a_load_balancer();
         let (mut now, mut actions) = (Instant(0), Vec::new());
+        load_balancer.step(Event::Tick, now, &mut actions);
         // Values that the next answer should contain: a request number, and the log index of the last watch.
         let (mut requests, mut after) = (vec![1], 0);
         while !plan.is_over() {
             let mut frame = plan.frame(&samples);
             let from = if plan.one_in(16) { *plan.pick(&PEERS) } else { likely_sender(&frame) };
-            if !plan.one_in(4) {
+            if frame.first() != Some(&(Kind::NodeWelcome as u8)) && !plan.one_in(4) {
                 set_field(&mut frame, "request", *plan.pick(&requests));
                 if frame.first() == Some(&(Kind::WatchBatch as u8)) {
+                    set_field(&mut frame, "request", requests[0]);
                     set_field(&mut frame, "after", after);
                     set_field(&mut frame, "index", after + 1);
                 }
@@ -63,6 +69,9 @@ fn a_load_balancer_survives_any_message() {
                     load_balancer.step(Event::Tick, now, &mut actions);
                 }
                 _ => load_balancer.step(Event::Received { from, frame: &frame }, now, &mut actions),
+            }
+            if plan.one_in(3) {
+                load_balancer.step(Event::Tick, now, &mut actions);
             }
             load_balancer.check_invariants();
             for action in std::mem::take(&mut actions) {
@@ -76,6 +85,9 @@ fn a_load_balancer_survives_any_message() {
                     Action::Disconnect { .. } | Action::Remember { .. } | Action::Note(_) => continue,
                 };
                 assert_valid(&frame);
+                if let Ok(Message::WorkerRequest(request, _)) = Message::decode(&frame) {
+                    has_reserved.fetch_or(request.job_uuid == sample::RESERVED, Ordering::Relaxed);
+                }
                 requests.extend(field(&frame, "request"));
                 if frame[0] == Kind::Watch as u8 {
                     after = field(&frame, "after").unwrap_or(0);
@@ -84,4 +96,5 @@ fn a_load_balancer_survives_any_message() {
             }
         }
     });
+    assert!(has_reserved.into_inner(), "the opening did not lead to a busy state");
 }

@@ -58,6 +58,17 @@ impl SingleMaster {
         }
     }
 
+    fn open_with(&mut self, opening: &[Vec<u8>]) {
+        for frame in opening {
+            self.step(Event::Received { from: PEERS[0], role: None, key: sample::KEYS[0], frame });
+            self.step(Event::Tick);
+            while self.write_one() {
+                self.step(Event::Tick);
+            }
+        }
+        assert_eq!(self.core.state().jobs_live.len(), 4, "two jobs and two copies");
+    }
+
     /// Completes the oldest write. Returns false if there is none.
     fn write_one(&mut self) -> bool {
         match self.unwritten.pop_front() {
@@ -71,9 +82,12 @@ impl SingleMaster {
 
 #[test]
 fn a_master_survives_any_message() {
-    let samples = sample::frames();
+    let (samples, opening) = (sample::frames(), sample::master_opening());
     for_each_plan!(|plan: &mut Plan<'_>| {
         let mut master = SingleMaster::new();
+        if !plan.one_in(4) {
+            master.open_with(&opening);
+        }
         while !plan.is_over() {
             match plan.byte() % 16 {
                 0 | 1 => {
@@ -94,7 +108,7 @@ fn a_master_survives_any_message() {
                     let frame = plan.frame(&samples);
                     let from = *plan.pick(&PEERS);
                     let role = (!plan.one_in(2)).then(|| *plan.pick(&ROLES));
-                    let key = *plan.pick(&sample::KEYS);
+                    let key = if plan.one_in(2) { sample::KEYS[0] } else { *plan.pick(&sample::KEYS) };
                     master.step(Event::Received { from, role, key, frame: &frame });
                 }
             }

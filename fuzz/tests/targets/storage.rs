@@ -100,8 +100,9 @@ fn refused(code: ErrorCode) -> DiskError {
 
 #[test]
 fn a_storage_node_survives_any_message() {
-    let samples = sample::frames();
+    let (samples, opening) = (sample::frames(), &*sample::storage_opening().leak());
     for_each_plan!(|plan: &mut Plan<'_>| {
+        plan.open_with(opening);
         let mut storage = a_storage_node();
         let (mut now, mut actions) = (Instant(0), Vec::new());
         let mut ordered: Vec<(DiskTicket, DiskOrder)> = Vec::new();
@@ -125,7 +126,12 @@ fn a_storage_node_survives_any_message() {
                     let length = if plan.one_in(2) { 5 } else { plan.number() };
                     let payload = if plan.one_in(3) { 0 } else { length };
                     storage.step(
-                        Event::Received { from, key: ClientKey::default(), frame: &frame, payload },
+                        Event::Received {
+                            from,
+                            key: if plan.one_in(8) { sample::KEYS[2] } else { ClientKey::default() },
+                            frame: &frame,
+                            payload,
+                        },
                         now,
                         &mut actions,
                     );

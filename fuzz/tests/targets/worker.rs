@@ -4,7 +4,7 @@ use fuzz::plan::{field, set_field};
 use fuzz::{Plan, sample};
 use wire::result::Bundle;
 use wire::{ClientKey, Instant, Kind, MasterAddress, NodeId, PeerId, Role, WallTime};
-use worker::core::{Action, CoreConfig, Event, Parcel, RunEnd, ServerAddress, Usage, Worker};
+use worker::core::{Action, CoreConfig, Disturbance, Event, Parcel, RunEnd, ServerAddress, Usage, Worker};
 
 use crate::{assert_valid, for_each_plan};
 
@@ -44,7 +44,7 @@ fn perform(worker: &mut Worker, order: &Action, plan: &mut Plan<'_>, now: Instan
     let bundle = Bundle { file: file.file, stdout_length: 7, ..Bundle::default() };
     let parcel;
     let event = match *order {
-        Action::Stage { job } if plan.one_in(5) => Event::StageFailed { job, is_disk_full: plan.one_in(3) },
+        Action::Stage { job } if plan.one_in(5) => Event::StageFailed { job, is_temporary: plan.one_in(3) },
         Action::Stage { job } => Event::Staged { job },
         Action::Start { run, .. } => {
             let usage = Usage { duration_us: plan.number(), cpu_us: plan.number(), max_rss_kib: plan.number() };
@@ -71,8 +71,9 @@ fn perform(worker: &mut Worker, order: &Action, plan: &mut Plan<'_>, now: Instan
 
 #[test]
 fn a_worker_survives_any_message() {
-    let samples = sample::frames();
+    let (samples, opening) = (sample::frames(), &*sample::worker_opening().leak());
     for_each_plan!(|plan: &mut Plan<'_>| {
+        plan.open_with(opening);
         let mut worker = a_worker(sample::WORKER);
         let (mut now, mut actions, mut ordered) = (Instant(0), Vec::new(), Vec::new());
         let (mut requests, mut batches) = (vec![1], vec![1]);
@@ -98,11 +99,15 @@ fn a_worker_survives_any_message() {
                             worker.step(Event::Overfull { run }, now, &mut actions);
                         }
                     }
-                    _ => worker.step(Event::InputMissed { run: u64::from(plan.byte() % 8) }, now, &mut actions),
+                    _ => worker.step(
+                        Event::Disturbed { run: u64::from(plan.byte() % 8), by: Disturbance::Temporary },
+                        now,
+                        &mut actions,
+                    ),
                 },
                 _ => {
                     let mut frame = plan.frame(&samples);
-                    if !plan.one_in(4) {
+                    if frame.first() != Some(&(wire::Kind::NodeWelcome as u8)) && !plan.one_in(4) {
                         set_field(&mut frame, "request", *plan.pick(&requests));
                         set_field(&mut frame, "batch", *plan.pick(&batches));
                     }

@@ -87,7 +87,8 @@ objects! {
     pub CHUNK "Chunk" {
         "chunk": Integer, "Number in the array";
         "state": CHUNK_STATE, "State";
-        "cause": Nullable(&Text), "Why it failed: exit, signal, oom, timeout, worker_lost, input_missing or policy";
+        "cause": Nullable(&Text), "Why it failed: exit, signal, oom, timeout, worker_lost, input_missing or policy. \
+            An earlier attempt may also be requeued or interrupted";
         "attempt": Integer, "Number of the last attempt, from 1";
         "exit_code": Nullable(&Integer), "Exit code of the program";
         "signal": Nullable(&Integer), "Signal that ended the program";

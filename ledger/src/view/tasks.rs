@@ -62,6 +62,22 @@ impl Ledger {
     }
 }
 
+impl View {
+    /// Empties the command and the parameters of the task runs in this view, unless `is_own` accepts the uuid of their
+    /// job. They may contain passwords.
+    pub fn hide_runs(&mut self, is_own: impl Fn(&str) -> bool) {
+        let rows: Vec<&mut Value> = match self.body.is_array() {
+            true => self.body.as_array_mut().into_iter().flatten().collect(),
+            false => vec![&mut self.body],
+        };
+        for run in rows.into_iter().filter(|row| row.get("result_id").is_some() && row.get("parameters").is_some()) {
+            if !run["job"].as_str().is_some_and(&is_own) {
+                (run["command"], run["parameters"]) = (json!([]), json!({}));
+            }
+        }
+    }
+}
+
 fn run_json(id: u64, run: &TaskRun) -> Value {
     let parameters: serde_json::Map<_, _> =
         run.parameters.iter().map(|(name, value)| (name.clone(), Value::from(value.as_str()))).collect();

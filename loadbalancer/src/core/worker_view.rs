@@ -287,7 +287,7 @@ impl WorkerView {
     pub fn serves(&self, job: &JobView) -> bool {
         let is_allowed = match &job.nodes {
             Some(nodes) => nodes.contains(&self.node),
-            None => self.account == 0 || self.account == job.owner.account,
+            None => wire::record::serves(self.account, job.owner.account),
         };
         self.registered != BootNonce::NONE && is_allowed
     }
@@ -310,8 +310,8 @@ impl WorkerView {
     /// True if the worker has the CPUs and memory for a chunk of the job, and may start it.
     pub fn has_size(&self, job: &JobView) -> bool {
         let of_others = if job.is_service { &[][..] } else { &self.services };
-        let cpus_milli: u32 = of_others.iter().map(|service| service.cpus_milli).sum();
-        let memory: u64 = of_others.iter().map(|service| service.memory).sum();
+        let cpus_milli = of_others.iter().map(|service| service.cpus_milli).fold(0, u32::saturating_add);
+        let memory = of_others.iter().map(|service| service.memory).fold(0, u64::saturating_add);
         self.takes(job)
             && job.cpus_milli <= self.cpus_milli.saturating_sub(cpus_milli)
             && job.control.memory <= self.memory.saturating_sub(memory)

@@ -21,6 +21,7 @@ use super::entry::{
 };
 use super::event::{ErrorReply, LogLevel, Received, Turn};
 use super::raft::raft_id;
+use super::state::access::MessageSender;
 use super::state::{Caller, Membership, RequestOutcome, access};
 use super::{Core, task};
 
@@ -40,7 +41,7 @@ impl Core {
     /// message arrived, that it still leads.
     pub(super) fn on_request(&mut self, received: Received<'_>, is_current: bool, turn: &mut Turn<'_>) {
         let Received { from, role, key: sender, message, frame } = received;
-        let by = self.state.caller(sender);
+        let MessageSender { by, scope, .. } = received.sender(&self.state, turn.wall);
         let (kind, request) = (message.kind(), message.request());
         let key = RequestKey::Numbered { from, kind, request };
         let common = PendingReply::none(key, kind, frame.len());
@@ -50,7 +51,7 @@ impl Core {
             Err(error) => return self.refuse(&reply, error.into(), turn),
         };
         let check = match &parsed {
-            _ if let Err(refused) = access::check(&self.state, sender, &parsed) => {
+            _ if let Err(refused) = access::check(&self.state, by, scope, &parsed) => {
                 // The request is checked again once leadership is confirmed. Record the refusal only then.
                 if let (RequestOutcome::Refused(why), Caller::Account(account), true) = (&refused, by, is_current) {
                     self.refused.push(turn.wall, account, format!("refused: {why}"));
@@ -78,44 +79,24 @@ impl Core {
                 if let ToMaster::WorkerStatus(status, _) = message {
                     self.presence.on_inputs(&self.state, &status);
                 }
-                match role {
-                    Some(Role::Worker) if results.changes_chunks() && !self.is_sealed(results) => {
-                        refuse(ErrorCode::NotAllowed, "these chunks were not assigned to this worker")
-                    }
-                    // `None` is a peer on a local socket, which has no key and is trusted.
-                    Some(Role::Worker) | None => self.check_results(results),
-                    Some(Role::Master | Role::LoadBalancer | Role::Storage | Role::Gateway | Role::Client) => {
-                        refuse(ErrorCode::NotAllowed, "only workers may send results")
-                    }
+                // A peer without a role uses a local socket, and is trusted.
+                match role.is_some() && results.changes_chunks() && !self.is_sealed(results) {
+                    true => refuse(ErrorCode::NotAllowed, "these chunks were not assigned to this worker"),
+                    false => self.check_results(results),
                 }
             }
             LogRequest::Register(record) => {
                 reply.reply = ReplyKind::NodeWelcome { node: record.node, boot: record.boot };
-                let is_own = record.node == message.header().sender() && role.is_none_or(|role| role == record.role);
-                let check = if is_own {
-                    self.check_registration(record)
-                } else {
-                    let detail = format!("the sender may not register {} {}", record.role, record.node);
-                    refuse(ErrorCode::NotAllowed, detail)
-                };
+                let check = self.check_registration(record);
                 self.presence.on_contact(&self.state, record.node, record.boot, turn.now);
                 check
             }
             LogRequest::Lost(lost, _) => self.check_lost(lost, turn.now),
             LogRequest::ChangeMaster(change) => {
                 reply.key = RequestKey::MasterChange;
-                let is_own = change.node == message.header().sender();
-                match role {
-                    Some(Role::Master) if !is_own => refuse(ErrorCode::NotAllowed, "a master may only add itself"),
-                    Some(Role::Master | Role::Gateway | Role::Client) | None => self.check_master_change(change),
-                    Some(Role::LoadBalancer | Role::Worker | Role::Storage) => {
-                        refuse(ErrorCode::NotAllowed, "this role may not change the masters")
-                    }
-                }
+                self.check_master_change(change)
             }
-            // The sender is the storage node itself: admission has checked its certificate.
-            LogRequest::DropFiles(..) if role.is_none_or(|role| role == Role::Storage) => PROPOSE,
-            LogRequest::DropFiles(..) => refuse(ErrorCode::NotAllowed, "only storage nodes may drop files"),
+            LogRequest::DropFiles(..) => PROPOSE,
             LogRequest::Pin(pin, _) if self.state.files.get(pin.file_uuid).is_none() => {
                 Ok(Some(RequestOutcome::UnknownFile { file: pin.file_uuid }))
             }
@@ -128,17 +109,8 @@ impl Core {
                     Some(_) => PROPOSE,
                 }
             }
-            LogRequest::ChangeNode(change) => {
-                let is_leaving = matches!(change.step, NodeStep::Leave) && change.node == message.header().sender();
-                match role {
-                    Some(Role::Worker) if is_leaving => PROPOSE,
-                    Some(Role::Worker) => refuse(ErrorCode::NotAllowed, "a worker may only end its own registration"),
-                    Some(Role::Gateway | Role::Client) | None => self.check_node_change(*change, turn.now),
-                    Some(Role::Master | Role::LoadBalancer | Role::Storage) => {
-                        refuse(ErrorCode::NotAllowed, "this role may not change nodes")
-                    }
-                }
-            }
+            LogRequest::ChangeNode(_) if matches!(by, Caller::Worker(_)) => PROPOSE,
+            LogRequest::ChangeNode(change) => self.check_node_change(*change, turn.now),
             LogRequest::Share(share) => match self.state.jobs.contains_key(&share.job) {
                 true => PROPOSE,
                 false => Ok(Some(RequestOutcome::UnknownJob { job: share.job })),
@@ -147,6 +119,7 @@ impl Core {
             LogRequest::ChangeAccess(_) => PROPOSE,
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
+            | LogRequest::Survived(_)
             | LogRequest::ArchiveSegment(_)
             | LogRequest::ArchiveShard(_)
             | LogRequest::ArchiveDefinition(_)
@@ -275,8 +248,7 @@ impl Core {
     /// Refuses a job that no connected worker can run.
     fn check_fit(&self, spec: &JobSpec, owner: u64, now: Instant) -> Check {
         let is_alive = |node: NodeId| self.presence.is_alive(node, now, self.config.timings.grace_ms);
-        let serves = |node: &NodeRecord| node.account == 0 || node.account == owner;
-        let is_worker = |node: &&NodeRecord| node.role == Role::Worker && serves(node) && is_alive(node.node);
+        let is_worker = |node: &&NodeRecord| node.role == Role::Worker && node.serves(owner) && is_alive(node.node);
         let workers = self.state.nodes.values().filter(is_worker);
         match spec.misfit(workers) {
             Some(detail) => refuse(ErrorCode::Impossible, detail),

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{BootNonce, Duration, Instant, JobId, Kind, NodeId, PeerId, WallTime};
+use wire::{BootNonce, Duration, Instant, JobId, Kind, NodeId, PeerId};
 
 use super::entry::MasterChange;
 use super::shares::{Owner, Shares};
@@ -26,6 +26,8 @@ pub(super) enum RequestKey {
     SelfRegistration,
     /// A new epoch.
     Epoch,
+    /// The runs of this worker that have survived its loss.
+    Survived { worker: NodeId },
     /// A stored segment or shard.
     Archive,
     /// The deletion of old jobs and unused files.
@@ -98,8 +100,6 @@ pub(super) struct Backlog {
     /// Number and bytes of all requests.
     requests: Shares,
     bytes: Shares,
-    /// Timestamp of the last proposed entry.
-    stamp: WallTime,
     /// Time at which the last entry with results was proposed.
     results_at: Option<Instant>,
 }
@@ -177,13 +177,6 @@ impl Backlog {
         std::mem::take(&mut self.queued).into_iter().unzip()
     }
 
-    /// Returns the timestamp for the next entry. It is never lower than that of an earlier proposal, or than `newest`,
-    /// the timestamp of the last applied entry.
-    pub(super) fn next_stamp(&mut self, wall: WallTime, newest: WallTime) -> WallTime {
-        self.stamp = wall.max(self.stamp).max(newest);
-        self.stamp
-    }
-
     /// Records the index of the entry that contains these requests.
     pub(super) fn on_proposed(&mut self, index: u64, replies: Vec<PendingReply>) {
         self.proposed.insert(index, replies);
@@ -206,7 +199,7 @@ impl Backlog {
     /// Removes all requests, in the order of their arrival.
     pub(super) fn take_all(&mut self) -> Vec<PendingReply> {
         let all = self.replies().copied().collect();
-        *self = Self { stamp: self.stamp, ..Self::default() };
+        *self = Self::default();
         all
     }
 

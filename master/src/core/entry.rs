@@ -10,14 +10,16 @@ use ledger::Name;
 use raft::eraftpb::{Entry, EntryType};
 use wire::graph::GraphBody;
 use wire::job::{JobBody, JobSpec};
-use wire::record::{AdmittedKey, NodeRecord, Placement, StoredFile, records_of};
+use wire::record::{
+    AdmittedKey, ChunkItem, NodeRecord, OPERATORS_ONLY, Placement, StoredFile, records, records_bytes, records_of,
+};
 use wire::run::{ResultBody, decode_batch};
 use wire::{
-    ACCESS_INVITE, ACCESS_JOIN, ACCESS_REMOVE, ACCESS_REVOKE, ACCESS_TOKEN, ACCESS_UNIX_USER, BootNonce, CancelJob,
-    ChangeAccess, ChangeMaster, ChunkRange, ClientKey, DecodeError, FORGET_FILES, FileId, FixedPart, Hash, JOB_BEGIN,
-    JOB_HOLD, JOB_MEMORY, JOB_PRIORITY, JOB_RELEASE, JOB_RUNNING_MAX, JOB_TIME_LIMIT, JobId, NODE_DRAIN, NODE_FORGET,
-    NODE_LEAVE, NODE_UNDRAIN, NodeHello, NodeId, Reader, Role, SandboxLevel, Scope, ShareJob, StatusState, SubmitJob,
-    ToMaster, WallTime, WorkerStatus, Writer, bytes_text,
+    ACCESS_INVITE, ACCESS_JOIN, ACCESS_REMOVE, ACCESS_REVOKE, ACCESS_REVOKE_JOINED, ACCESS_TOKEN, ACCESS_UNIX_USER,
+    BootNonce, CancelJob, ChangeAccess, ChangeMaster, ChunkRange, ClientKey, DecodeError, FORGET_FILES, FileId,
+    FixedPart, Hash, JOB_BEGIN, JOB_HOLD, JOB_MEMORY, JOB_PRIORITY, JOB_RELEASE, JOB_RUNNING_MAX, JOB_TIME_LIMIT,
+    JobId, NODE_DRAIN, NODE_FORGET, NODE_LEAVE, NODE_UNDRAIN, NodeHello, NodeId, Reader, Role, SandboxLevel, Scope,
+    ShareJob, StatusState, SubmitJob, ToMaster, WallTime, WorkerStatus, Writer, bytes_text,
 };
 
 pub use request::*;
@@ -46,6 +48,8 @@ const FROM_ACCOUNT: u8 = INTERNAL_KIND_MIN + 8;
 const IMPORT_KEYS: u8 = INTERNAL_KIND_MIN + 9;
 /// `ArchivedDefinition`: job (16 bytes), the stored file.
 const ARCHIVED_DEFINITION: u8 = INTERNAL_KIND_MIN + 10;
+/// `Survived`: chunk items.
+const SURVIVED: u8 = INTERNAL_KIND_MIN + 11;
 /// Maximum number of running ranges in a `Cancel`. Further chunks are recorded as if they had been waiting.
 pub const CANCEL_RUNNING_MAX: usize = 1024;
 
@@ -84,6 +88,11 @@ pub fn import_frame(seeds: &[AdmittedKey]) -> Vec<u8> {
     let mut to = Writer::new();
     to.raw(&[IMPORT_KEYS]).plain(seeds);
     to.bytes
+}
+
+/// Encodes a request to forgive the crashes that these runs have survived.
+pub fn survived_frame(items: &[ChunkItem]) -> Vec<u8> {
+    [&[SURVIVED], records_bytes(items)].concat()
 }
 
 /// Encodes a request to add a block to the ledger.
@@ -188,6 +197,7 @@ impl<'a> LogRequest<'a> {
                 Self::TickLedger { alive, running }
             }
             IMPORT_KEYS => Self::ImportKeys(from.slice(content.len() / size_of::<AdmittedKey>())?),
+            SURVIVED => return Ok(Self::Survived(records(content)?)),
             RUN_TASK => {
                 let (command, submit) = (from.string()?, from.string()?);
                 Self::RunTask(command, Box::new(submit_of(submit)?))
@@ -338,7 +348,8 @@ impl AccessChange {
                 Ok(heir) => Self::Remove { account, heir: heir.0 },
                 Err(_) => return rule(format!("'{}' is not the name of an account", bytes_text(name))),
             },
-            ACCESS_REVOKE => Self::Revoke { key },
+            ACCESS_REVOKE => Self::Revoke { key, with_joined: false },
+            ACCESS_REVOKE_JOINED => Self::Revoke { key, with_joined: true },
             ACCESS_TOKEN => {
                 let Some(scope) = Scope::from_number(fixed.scope) else {
                     return rule(format!("unknown scope {} of an access token", fixed.scope));
@@ -554,6 +565,7 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         cpus_milli: fixed.cpus_milli,
         memory: fixed.memory,
         sandbox,
+        account: if fixed.serves_one_account == 0 { 0 } else { OPERATORS_ONLY },
         placement: Placement { weight: fixed.weight, failure_domain },
         ..node_record(fixed.subject, role, fixed.public_key, names)
     })

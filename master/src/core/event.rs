@@ -5,6 +5,8 @@ use wire::record::{AdmittedKey, NodeRecord, StoredFile};
 use wire::{ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role, ToMaster, WallTime};
 
 use super::entry::RequestError;
+use super::state::access::MessageSender;
+use super::state::{Caller, State};
 use raft::eraftpb::{Entry, HardState};
 
 /// An event for a master.
@@ -107,6 +109,20 @@ pub(super) struct Received<'a> {
     pub key: ClientKey,
     pub message: ToMaster<'a>,
     pub frame: &'a [u8],
+}
+
+impl Received<'_> {
+    /// The sender, at the time `now`, which decides whether a token has expired.
+    pub(super) fn sender(&self, state: &State, now: WallTime) -> MessageSender {
+        let by = match state.directory.caller(self.key, state.stamp.max(now)) {
+            // The shell passes no key for a worker that was invited for all accounts.
+            Caller::Operator if self.role == Some(Role::Worker) => Caller::Worker(0),
+            by @ (Caller::Operator | Caller::Account(_) | Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked) => {
+                by
+            }
+        };
+        MessageSender { by, role: self.role, scope: state.directory.scope(self.key) }
+    }
 }
 
 /// An error message to send in reply to a request.

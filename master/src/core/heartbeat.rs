@@ -1,13 +1,17 @@
 //! Handles heartbeats. The replies identify the leader and announce changes.
 
-use wire::running::decode_running;
+use wire::record::{ChunkItem, holding};
+use wire::running::{RunningChunk, decode_running};
 use wire::{
-    BootNonce, ErrorCode, FixedPart, HEARTBEAT_LEADER, JobId, Kind, LeaderHeartbeat, LoadBalancerHeartbeat, NodeId,
-    PeerId, WorkerStatus,
+    BootNonce, ChunkRange, ErrorCode, FixedPart, HEARTBEAT_LEADER, JobId, Kind, LeaderHeartbeat, LoadBalancerHeartbeat,
+    NodeId, PeerId, WorkerStatus,
 };
 
 use super::Core;
+use super::backlog::RequestKey;
+use super::entry::survived_frame;
 use super::event::{ErrorReply, Turn};
+use super::presence::STARTS_MAX;
 
 impl Core {
     /// Handles the heartbeat of a node that is not a load balancer. A worker's heartbeat contains the chunks that run.
@@ -20,13 +24,30 @@ impl Core {
             self.presence.set_full(node, fixed.is_full != 0);
             self.outputs.on_contact(node, from);
             if let Ok(running) = decode_running(body, fixed.num_items) {
-                self.presence.on_running(node, running, turn.wall);
+                let running: Vec<RunningChunk> = running.take(STARTS_MAX).collect();
+                self.forgive_survivors(node, &running);
+                self.presence.on_running(node, running.into_iter(), turn.wall);
             }
         }
         self.answer_heartbeat(from, Kind::WorkerStatus, node, boot, turn);
         let is_alive = |node| self.presence.is_alive(node, turn.now, self.config.timings.grace_ms);
         let messages = self.file_sync.messages(turn.node, node, &self.state, is_alive);
         messages.into_iter().for_each(|frame| turn.send(from, frame));
+    }
+
+    /// A worker that was declared lost may come back with its runs still going. Their chunks have not crashed it.
+    fn forgive_survivors(&mut self, worker: NodeId, running: &[RunningChunk]) {
+        let Some(record) = self.state.nodes.get(&worker).filter(|_| !self.is_disk_full) else { return };
+        let has_survived = |run: &&RunningChunk| {
+            let job = self.state.jobs.get(&run.job).filter(|job| job.has_survived(run.chunk, run.attempt));
+            job.is_some_and(|job| record.serves(job.owner) || self.state.serves(record.account, job))
+        };
+        let item =
+            |run: &RunningChunk| ChunkItem::new(run.job, ChunkRange::one(run.chunk), run.attempt, holding::RUNNING);
+        let items: Vec<ChunkItem> = running.iter().filter(has_survived).map(item).collect();
+        if !items.is_empty() {
+            self.propose_own(RequestKey::Survived { worker }, Kind::WorkerStatus, survived_frame(&items));
+        }
     }
 
     pub(super) fn on_balancer_heartbeat(

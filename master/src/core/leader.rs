@@ -33,8 +33,7 @@ impl Core {
         if replies.is_empty() {
             return;
         }
-        let stamp = self.backlog.next_stamp(turn.wall, self.state.stamp);
-        match self.raft.propose(log::encode_entry(stamp, frames.iter().map(|frame| &frame[..]))) {
+        match self.raft.propose(log::encode_entry(turn.wall, frames.iter().map(|frame| &frame[..]))) {
             Some(index) => self.backlog.on_proposed(index, replies),
             None => {
                 for reply in replies {
@@ -46,7 +45,7 @@ impl Core {
     }
 
     fn propose_change(&mut self, reply: PendingReply, change: &MasterChange, frame: &[u8], turn: &mut Turn<'_>) {
-        let entry = log::encode_entry(self.backlog.next_stamp(turn.wall, self.state.stamp), [frame]);
+        let entry = log::encode_entry(turn.wall, [frame]);
         let kind = match change.step {
             MasterStep::Add(_) => ConfChangeType::AddLearnerNode,
             MasterStep::Promote => ConfChangeType::AddNode,

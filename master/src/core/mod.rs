@@ -42,7 +42,7 @@ use std::collections::BTreeSet;
 use ::ledger::Mailbox;
 use ::raft::eraftpb::EntryType;
 use wire::record::NodeRecord;
-use wire::{ClientKey, ErrorCode, Instant, JobId, Kind, PeerId, Role, Scope, TimerTable, ToMaster, WallTime};
+use wire::{ClientKey, ErrorCode, Instant, JobId, Kind, PeerId, Role, TimerTable, ToMaster, WallTime};
 
 use crate::config::CoreConfig;
 
@@ -63,7 +63,7 @@ use raft::Raft;
 use reads::{PendingRead, PendingReads};
 use retention::RetentionClock;
 use snapshots::Snapshots;
-use state::{AdminEvents, State, access};
+use state::{AdminEvents, Caller, State, access};
 use state_hash::StateHashes;
 use succession::Succession;
 use watch::{Topic, WatchSource, Watchers};
@@ -418,11 +418,7 @@ impl Core {
             }
             return self.redirect(received, turn);
         }
-        // Check a token's expiry against the clock too, because the newest entry may be very old.
-        let refusal = access::refusal(self.state.directory.caller(key, self.state.stamp.max(turn.wall)));
-        if let Some(why) = refusal.filter(|_| !matches!(message, ToMaster::ChangeAccess(..))) {
-            return turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
-        }
+        let Some(by) = self.admit(received, turn) else { return };
         match message {
             ToMaster::SubmitJob(..)
             | ToMaster::SubmitGraph(..)
@@ -448,13 +444,8 @@ impl Core {
             ToMaster::Watch(fixed, _) if watch::is_ahead(&fixed, &self.state) => {
                 self.answer_when_confirmed(received, turn);
             }
-            ToMaster::Watch(fixed, _) => self.on_watch((from, key), &fixed, turn),
-            ToMaster::ReadOutput(fixed, _) if fixed.session != 0 && self.state.directory.scope(key) == Scope::Read => {
-                let error = ErrorReply::new(ErrorCode::NotAllowed, "this access token allows only reading");
-                turn.refuse(from, Kind::ReadOutput, fixed.request, fixed.job_uuid, &error);
-            }
+            ToMaster::Watch(fixed, _) => self.on_watch((from, by), &fixed, turn),
             ToMaster::ReadOutput(fixed, body) => {
-                let by = self.state.caller(key);
                 if let Err(error) = self.outputs.on_read((from, by), &fixed, body, &self.state, &self.presence, turn) {
                     turn.refuse(from, Kind::ReadOutput, fixed.request, fixed.job_uuid, &error);
                 }
@@ -469,10 +460,16 @@ impl Core {
         }
     }
 
-    fn on_watch(&mut self, (from, key): (PeerId, ClientKey), fixed: &wire::Watch, turn: &mut Turn<'_>) {
+    /// Returns the sender of a message, or refuses the message if the sender may not send it.
+    fn admit(&self, received: Received<'_>, turn: &mut Turn<'_>) -> Option<Caller> {
+        let sender = received.sender(&self.state, turn.wall);
+        let refuse = |why| turn.refuse_received(received, &ErrorReply::new(ErrorCode::NotAllowed, why));
+        access::admit(&self.state, sender, &received.message).map_err(refuse).ok().map(|()| sender.by)
+    }
+
+    fn on_watch(&mut self, (from, by): (PeerId, Caller), fixed: &wire::Watch, turn: &mut Turn<'_>) {
         let source = WatchSource { state: &self.state, term: self.raft.term() };
         let hold = self.config.timings.watch_hold_ms;
-        let by = self.state.caller(key);
         if let Err(error) = self.watchers.on_watch((from, by), fixed, source, hold, turn) {
             turn.refuse(from, Kind::Watch, fixed.request, JobId(fixed.uuid), &error);
         }
@@ -480,7 +477,7 @@ impl Core {
 
     /// Answers a message after the other masters have confirmed that this one still leads.
     fn answer_when_confirmed(&mut self, received: Received<'_>, turn: &mut Turn<'_>) {
-        let owner = self.state.caller(received.key).into();
+        let owner = received.sender(&self.state, turn.wall).by.into();
         if !self.reads.push(PendingRead::new(received, owner), self.config.limits.reads_max) {
             let error = ErrorReply::new(ErrorCode::Busy, "too many queries are waiting");
             turn.refuse_received(received, &error);
@@ -490,10 +487,12 @@ impl Core {
     fn answer_reads(&mut self, turn: &mut Turn<'_>) {
         for read in self.reads.take_confirmed(self.state.index) {
             let received = read.received();
+            // The key may have been revoked since the message arrived.
+            let Some(by) = self.admit(received, turn) else { continue };
             if let ToMaster::Query(fixed, body) = received.message {
-                self.on_query(&received, &fixed, body, turn);
+                self.on_query((read.from, by), &fixed, body, turn);
             } else if let ToMaster::Watch(fixed, _) = received.message {
-                self.on_watch((read.from, received.key), &fixed, turn);
+                self.on_watch((read.from, by), &fixed, turn);
             } else {
                 self.on_request(received, true, turn);
             }

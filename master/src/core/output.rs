@@ -14,8 +14,8 @@ use wire::{
 use super::event::{ErrorReply, Turn};
 use super::presence::Presence;
 use super::shares::{Owner, Shares};
-use super::state::access::{may_see, owns};
-use super::state::{Caller, State, name_of};
+use super::state::access::may_see;
+use super::state::{Caller, State};
 
 /// Maximum number of requests that wait for a worker. If all answers arrive at once, they take 16 MiB.
 const READS_MAX: usize = 256;
@@ -79,11 +79,6 @@ impl OutputRelay {
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
         let is_requeue = read.flags & READ_REQUEUE != 0;
-        if (read.session != 0 || is_requeue) && !owns(by, job) {
-            let what = if is_requeue { "requeue" } else { "run commands beside" };
-            let detail = format!("only {} may {what} job {}", name_of(job.owner), job.number);
-            return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
-        }
         if !job.range().contains(chunk) {
             return invalid(format!(
                 "job {} has {} chunks, but no chunk {chunk}",

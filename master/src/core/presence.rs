@@ -18,7 +18,7 @@ use super::state::{AcceptedJob, Epoch, State};
 /// Maximum number of running ranges that are kept per load balancer.
 const RUNNING_ITEMS_MAX: usize = 1024;
 /// Maximum number of running chunks per worker whose start time is kept.
-const STARTS_MAX: usize = 1024;
+pub(super) const STARTS_MAX: usize = 1024;
 
 /// The latest heartbeats. Contains only nodes that are or were registered.
 #[derive(Debug, Default)]
@@ -98,7 +98,7 @@ impl Presence {
             let known = before.get(&(run.job, run.chunk)).filter(|(attempt, _)| *attempt == run.attempt);
             ((run.job, run.chunk), (run.attempt, known.map_or(started_at, |(_, at)| *at)))
         };
-        let starts: Starts = running.take(STARTS_MAX).map(start).collect();
+        let starts: Starts = running.map(start).collect();
         if !starts.is_empty() {
             self.starts.insert(node, starts);
         }
@@ -233,9 +233,7 @@ impl Presence {
         let attempt = job.tries.of(chunk).attempt;
         let runs_it = |starts: &Starts| starts.get(&(job.job, chunk)).is_some_and(|(of, _)| *of == attempt);
         // A worker of another account could claim to run it.
-        let serves = |worker: &NodeId| {
-            state.nodes.get(worker).is_some_and(|node| node.account == 0 || node.account == job.owner)
-        };
+        let serves = |worker: &NodeId| state.nodes.get(worker).is_some_and(|node| node.serves(job.owner));
         let (worker, _) = self.starts.iter().find(|(worker, starts)| runs_it(starts) && serves(worker))?;
         Some((*worker, attempt))
     }

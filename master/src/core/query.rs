@@ -19,10 +19,10 @@ use wire::{
 
 use super::Core;
 use super::entry::RunningRange;
-use super::event::{Action, ErrorReply, Received, Turn};
+use super::event::{Action, ErrorReply, Turn};
 use super::raft::raft_id;
-use super::state::access::{may_see, owns, refusal};
-use super::state::{AcceptedJob, AcceptedResult, Caller, JobGraph, Membership, TrackedFile, gateway_account, name_of};
+use super::state::access::{may_see, owns};
+use super::state::{AcceptedJob, AcceptedResult, Caller, JobGraph, Membership, TrackedFile, name_of};
 
 /// Records per answer.
 const RECORDS_MAX: u32 = 10_000;
@@ -77,13 +77,7 @@ fn by_position<T>(items: impl Iterator<Item = T>, after: u64) -> impl Iterator<I
 }
 
 impl Core {
-    pub(super) fn on_query(&mut self, received: &Received<'_>, fixed: &Query, body: &[u8], turn: &mut Turn<'_>) {
-        let (from, by) = (received.from, self.state.caller(received.key));
-        // The key may have been revoked since the query arrived.
-        if let Some(why) = refusal(by) {
-            let error = ErrorReply::new(ErrorCode::NotAllowed, why);
-            return turn.refuse(from, Kind::Query, fixed.request, JobId(fixed.uuid), &error);
-        }
+    pub(super) fn on_query(&mut self, (from, by): (PeerId, Caller), fixed: &Query, body: &[u8], turn: &mut Turn<'_>) {
         if fixed.subject == Subject::Journal as u16 {
             return match self.state.ledger {
                 Some(_) => {
@@ -103,7 +97,7 @@ impl Core {
             );
             return turn.refuse(from, Kind::Query, fixed.request, JobId(fixed.uuid), &error);
         }
-        let page = match self.page((by, received.role), fixed, body, (turn.now, self.state.stamp.max(turn.wall))) {
+        let page = match self.page(by, fixed, body, (turn.now, self.state.stamp.max(turn.wall))) {
             Ok(page) => page,
             Err(error) => return turn.refuse(from, Kind::Query, fixed.request, JobId(fixed.uuid), &error),
         };
@@ -149,7 +143,7 @@ impl Core {
 
     fn page(
         &self,
-        (by, role): (Caller, Option<Role>),
+        by: Caller,
         fixed: &Query,
         body: &[u8],
         (now, wall): (Instant, WallTime),
@@ -181,7 +175,8 @@ impl Core {
             Subject::Files => self.files(by, fixed.flags, after, &mut page),
             Subject::File => {
                 let id = wire::FileId(fixed.uuid);
-                let record = self.state.files.record(id).filter(|_| self.state.may_read(id, by.account()));
+                let record =
+                    self.state.files.record(id, by.account()).filter(|_| self.state.may_read(id, by.account()));
                 let record = record.ok_or_else(|| ErrorReply::new(ErrorCode::FileUnknown, format!("no file {id}")))?;
                 page.push(|to| record.encode(to));
             }
@@ -199,7 +194,7 @@ impl Core {
                 let mut record = self.with_bulk_token(fixed.header.sender(), self.node_record(record, now));
                 // Accounts get only TCP addresses. Over a local socket or with a bulk token, the storage node could not
                 // identify the account.
-                if by != Caller::Operator && !record.bulk_endpoint.starts_with("tcp://") {
+                if matches!(by, Caller::Account(_)) && !record.bulk_endpoint.starts_with("tcp://") {
                     record.bulk_endpoint.clear();
                 }
                 record.encode(to);
@@ -241,9 +236,14 @@ impl Core {
             Subject::Running => self.running_on(by, NodeId(fixed.uuid), &mut page),
             Subject::Ledger => {
                 let ledger = self.state.ledger.as_ref().ok_or_else(ErrorReply::no_ledger)?;
-                page.push(|to| encode_view(ledger.view_with(&self.mailbox, &String::from_utf8_lossy(body)), to));
+                let mut view = ledger.view_with(&self.mailbox, &String::from_utf8_lossy(body));
+                if let (Ok(view), false) = (&mut view, by == Caller::Operator) {
+                    let job = |uuid: &str| self.state.jobs.get(&uuid.parse().ok()?);
+                    view.hide_runs(|uuid| job(uuid).is_some_and(|job| owns(by, job)));
+                }
+                page.push(|to| encode_view(view, to));
             }
-            Subject::Readable if by == Caller::Operator => {
+            Subject::Readable => {
                 let mut from = Reader::new(body);
                 let key = *from.plain().map_err(malformed)?;
                 let reader = self.state.directory.caller(key, wall);
@@ -254,9 +254,7 @@ impl Core {
                     Caller::Operator | Caller::Account(_) | Caller::Worker(_) if FileId(*id).is_nil() => may_write,
                     Caller::Operator => true,
                     Caller::Account(account) => self.state.may_read(FileId(*id), account),
-                    Caller::Worker(account) => {
-                        self.state.may_read(FileId(*id), account) || self.state.is_file_lent(account, FileId(*id))
-                    }
+                    Caller::Worker(account) => self.state.is_file_needed(account, FileId(*id)),
                     Caller::Invited(_) | Caller::Revoked => false,
                 };
                 page.push(|to| {
@@ -264,7 +262,13 @@ impl Core {
                 });
             }
             Subject::Journal => unreachable!("the shell reads it"),
-            Subject::Readable => return Err(ErrorReply::new(ErrorCode::NotAllowed, "only nodes may send this query")),
+            Subject::Shown => {
+                let job = self.select(by, JobId(fixed.uuid), b"")?;
+                let is_shown = |id: &[u8; 16]| self.state.may_show(job, FileId(*id));
+                page.push(|to| {
+                    to.string(&wire::bits(body.as_chunks::<16>().0.iter().map(is_shown)));
+                });
+            }
             Subject::Accounts if by == Caller::Operator => {
                 let records = self.state.directory.record(0).into_iter().chain(self.state.directory.records());
                 page.fill(by_position(records, after), |record, to| record.encode(to));
@@ -282,22 +286,16 @@ impl Core {
                 events.sort_by_key(|event| Reverse(event.at));
                 page.fill(by_position(events.into_iter(), after), |event, to| event.encode(to));
             }
-            Subject::TokenOwner if by == Caller::Operator || by.account() == gateway_account() => {
+            Subject::TokenOwner => {
                 let key = *Reader::new(body).plain().map_err(malformed)?;
                 if let Some(record) = self.state.directory.token_owner(key, wall) {
                     page.push(|to| record.encode(to));
                 }
             }
-            Subject::TokenOwner => {
-                return Err(ErrorReply::new(ErrorCode::NotAllowed, "only gateways may send this query"));
-            }
-            Subject::ReceiptKey if matches!(role, Some(Role::Master | Role::Storage)) => {
+            Subject::ReceiptKey => {
                 page.push(|to| {
                     to.raw(&self.config.receipt_key);
                 });
-            }
-            Subject::ReceiptKey => {
-                return Err(ErrorReply::new(ErrorCode::NotAllowed, "only masters and storage nodes get this key"));
             }
             Subject::Status => {
                 page.push(|to| self.status().encode(to));
@@ -325,10 +323,11 @@ impl Core {
     }
 
     /// Finds a job by its uuid or by text: a number, a unique prefix of a uuid, or `last`.
-    fn select(&self, by: Caller, uuid: JobId, text: &[u8]) -> Result<&AcceptedJob, ErrorReply> {
-        let is_lent = |job: &AcceptedJob| matches!(by, Caller::Worker(account) if self.state.is_lent(account, job.job));
-        let visible = |job: &&AcceptedJob| may_see(by, job) || is_lent(job);
-        if !uuid.is_nil() {
+    fn select<'a>(&'a self, by: Caller, uuid: JobId, text: &[u8]) -> Result<&'a AcceptedJob, ErrorReply> {
+        let is_needed = |job| matches!(by, Caller::Worker(account) if self.state.is_job_needed(account, job));
+        let visible = |job: &&'a AcceptedJob| may_see(by, job) || is_needed(job);
+        // A worker knows the uuids of the jobs that it was given, and may not search for others.
+        if !uuid.is_nil() || matches!(by, Caller::Worker(_)) {
             return self.state.jobs.get(&uuid).filter(visible).ok_or_else(|| ErrorReply::unknown_job(uuid));
         }
         let text = bytes_text(text);
@@ -526,7 +525,8 @@ impl Core {
     fn files(&self, by: Caller, flags: u32, after: u64, page: &mut AnswerPage) {
         let files = numbered(&self.state.files.by_number, flags, after);
         let files = files.filter(|id| self.state.files.is_held(**id, by.account()));
-        let files = files.filter_map(|id| Some((self.state.files.get(*id)?.number, self.state.files.record(*id)?)));
+        let files = files
+            .filter_map(|id| Some((self.state.files.get(*id)?.number, self.state.files.record(*id, by.account())?)));
         page.fill(after_previous(files, after), |record, to| record.encode(to));
     }
 

@@ -29,7 +29,7 @@ pub(super) enum Owner {
 impl From<Caller> for Owner {
     fn from(caller: Caller) -> Self {
         match caller {
-            Caller::Operator => Self::Operators,
+            Caller::Operator | Caller::Worker(0) => Self::Operators,
             Caller::Account(account) | Caller::Worker(account) => Self::Account(account),
             Caller::Invited(_) | Caller::Revoked => Self::Others,
         }

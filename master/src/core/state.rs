@@ -23,6 +23,7 @@ mod outcome;
 mod ranges;
 mod results;
 mod services;
+mod serving;
 mod snapshot;
 mod submit;
 mod tries;
@@ -50,7 +51,7 @@ pub use files::{FileTable, TrackedFile};
 use forget::DeletedJobs;
 pub use graphs::JobGraph;
 pub use job::{AcceptedJob, JobPlacement, event_ranges};
-use job::{ChunkHolder, EndedChunks, JobChanges};
+use job::{BillingClock, ChunkHolder, EndedChunks, JobChanges};
 use job_settings::JobSettings;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
@@ -63,6 +64,8 @@ pub use tries::Tries;
 const DISPATCHERS_MAX: usize = 64;
 /// Maximum number of accounts with which a job can be shared.
 const SHARES_MAX: usize = 100;
+/// An entry whose stamp is older than an earlier one by so much shows that the clocks were set back, in microseconds.
+const STALL_MIN_US: u64 = 1_000_000;
 
 /// Everything that all masters agree on.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -73,6 +76,8 @@ pub struct State {
     pub chain: Hash,
     /// Stamp of the newest entry. It never decreases.
     pub stamp: WallTime,
+    /// The latest value at which `stamp` stood still, because the masters' clocks were set back.
+    pub(crate) stalled_at: WallTime,
     pub epoch: Epoch,
     /// The load balancers of the latest epochs.
     pub(crate) dispatchers: BTreeMap<u64, NodeId>,
@@ -157,6 +162,9 @@ impl State {
     fn apply_requests<'a>(&mut self, entry: &'a [u8], applied: &mut AppliedEntry<'a>) {
         // The first entry of each term is empty. All masters treat an unreadable entry in the same way.
         let Ok((stamp, frames)) = log::decode_entry(entry) else { return };
+        if self.stamp.0.saturating_sub(stamp.0) >= STALL_MIN_US {
+            self.stalled_at = self.stamp;
+        }
         self.stamp = self.stamp.max(stamp);
         for frame in frames {
             let first_event = applied.events.len();
@@ -164,12 +172,13 @@ impl State {
             let key = key.unwrap_or_default();
             let by = self.caller(key);
             let outcome = match LogRequest::decode(frame) {
-                Ok(request) => match access::check(self, key, &request) {
+                Ok(request) => match access::check(self, by, self.directory.scope(key), &request) {
                     Ok(()) => {
-                        let event = describe(self, by.account(), &request);
-                        let outcome = self.apply_request(request, by, applied);
+                        let account = self.directory.acting_account(by);
+                        let event = describe(self, account, &request);
+                        let outcome = self.apply_request(request, (by, key), applied);
                         if let (Some(event), RequestOutcome::Changed { changed: 1.. }) = (event, &outcome) {
-                            self.admin_events.push(self.stamp, by.account(), event);
+                            self.admin_events.push(self.stamp, account, event);
                         }
                         outcome
                     }
@@ -186,7 +195,7 @@ impl State {
     fn apply_request<'a>(
         &mut self,
         request: LogRequest<'a>,
-        by: Caller,
+        (by, key): (Caller, ClientKey),
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
         match request {
@@ -197,6 +206,12 @@ impl State {
             LogRequest::Results(results) => self.results(&results, applied).into(),
             LogRequest::Register(record) => RequestOutcome::Changed { changed: self.register(record, applied) },
             LogRequest::Lost(lost, items) => self.lost(&lost, items, applied).into(),
+            LogRequest::Survived(items) => {
+                let mut forgive = |item: &ChunkItem| {
+                    self.change(item.job(), |job| job.forgive(item.range().first, item.attempt)).unwrap_or(false)
+                };
+                RequestOutcome::Changed { changed: items.iter().map(|item| u64::from(forgive(item))).sum() }
+            }
             LogRequest::GrantEpoch(grant) => self.grant_epoch(grant, applied).into(),
             LogRequest::ArchiveSegment(archived) => self.archive(&archived).into(),
             LogRequest::ArchiveDefinition(archived) => self.archive_definition(&archived).into(),
@@ -207,7 +222,7 @@ impl State {
             LogRequest::Forget(job) => self.forget_now(job).into(),
             LogRequest::Expire(expiry) => self.expire(expiry).into(),
             LogRequest::ChangeNode(change) => self.change_node(change, applied).into(),
-            LogRequest::ChangeAccess(change) => self.change_access(change, by, applied).into(),
+            LogRequest::ChangeAccess(change) => self.change_access(change, key, applied).into(),
             LogRequest::Share(share) => self.share(share).into(),
             LogRequest::ChangeJob(change) => self.change_job(change, applied).into(),
             LogRequest::ImportKeys(seeds) => {
@@ -235,6 +250,10 @@ impl State {
     /// The caller with this key. `key` is zero for nodes and operators.
     pub fn caller(&self, key: ClientKey) -> Caller {
         self.directory.caller(key, self.stamp)
+    }
+
+    fn billing_clock(&self) -> BillingClock {
+        BillingClock { stamp: self.stamp, stalled_at: self.stalled_at }
     }
 
     /// Updates a job's dependencies after chunks of another job have ended. Returns the changes if this aborts chunks.
@@ -302,22 +321,29 @@ impl State {
     }
 
     /// Changes who may use the cluster. The jobs of a removed account are canceled.
-    fn change_access(&mut self, change: AccessChange, by: Caller, applied: &mut AppliedEntry<'_>) -> Changed {
+    fn change_access(&mut self, change: AccessChange, sender: ClientKey, applied: &mut AppliedEntry<'_>) -> Changed {
         let stamp = self.stamp;
         if let AccessChange::Invite(NewInvitation { key, .. }) | AccessChange::Join { key, .. } = change
             && self.nodes.values().any(|node| node.public_key == key)
         {
             return Err(RequestOutcome::not_allowed("this is the key of a node"));
         }
-        let changed = match (change, by) {
-            (AccessChange::Invite(invited), _) => self.directory.invite(&invited, stamp)?,
+        let changed = match (change, self.caller(sender)) {
+            (AccessChange::Invite(invited), _) => self.directory.invite(&invited, sender, stamp)?,
             (AccessChange::Join { key, node }, Caller::Invited(invitation)) => {
                 self.directory.join(invitation, key, node, stamp)?
             }
             (AccessChange::Join { .. }, _) => return Err(RequestOutcome::refused("this key is not an invitation")),
             (AccessChange::SetUnixUser { account, id, name }, _) => self.directory.set_unix_user(account, id, &name)?,
-            (AccessChange::Revoke { key }, _) => self.directory.revoke(key)?,
-            (AccessChange::AddToken(token), _) => self.directory.add_token(token, stamp)?,
+            (AccessChange::Revoke { key, with_joined }, _) => {
+                let mut masters = self.members.keys().filter_map(|node| self.nodes.get(node));
+                if let Some(master) = masters.find(|master| master.public_key == key) {
+                    let detail = format!("this is the key of {}: use zg node remove-master", master.name);
+                    return Err(RequestOutcome::not_allowed(detail));
+                }
+                self.directory.revoke(key, with_joined)?
+            }
+            (AccessChange::AddToken(token), _) => self.directory.add_token(token, sender, stamp)?,
             (AccessChange::Remove { heir, .. }, _) if heir != 0 && !self.directory.has(heir) => {
                 return Err(RequestOutcome::refused(format!("no account {}: see zg user list", Name(heir))));
             }
@@ -366,14 +392,14 @@ impl State {
         let ResultBatch { job: id, worker, boot, attempt, state, ref runs, .. } = *results;
         let job = self.jobs.get(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
         job.check_runs(runs)?;
-        let stamp = self.stamp;
+        let (stamp, clock) = (self.stamp, self.billing_clock());
         let (is_success, is_copy) = (state == StatusState::Succeeded, !job.settings.copy_of.is_nil());
         let memory_max = if state == StatusState::Failed { self.memory_max(job.owner) } else { 0 };
         if is_copy && results.changes_chunks() {
             self.jobs.get_mut(&id).expect("found above").keep_digests(runs);
         }
         let mut changes = self.change(id, |job| match is_success {
-            true => job.succeed(worker, attempt, runs, stamp),
+            true => job.succeed(worker, attempt, runs, clock),
             false if !results.changes_chunks() => JobChanges::default(),
             false => job.fail(worker, attempt, runs, memory_max, stamp),
         })?;
@@ -430,7 +456,7 @@ impl State {
 
     /// Memory of the largest worker that runs jobs of this account, in bytes.
     fn memory_max(&self, account: u64) -> u64 {
-        let serves = |node: &&NodeRecord| node.role == Role::Worker && (node.account == 0 || node.account == account);
+        let serves = |node: &&NodeRecord| node.role == Role::Worker && node.serves(account);
         self.nodes.values().filter(serves).map(|node| node.memory).max().unwrap_or(0)
     }
 
@@ -536,7 +562,7 @@ impl State {
             return;
         }
         self.jobs_ended.insert((known.finished_at, job));
-        let inputs = known.inputs();
+        let inputs = known.input_files().to_vec();
         self.begins.remove(&(known.control.begin_at, job));
         let protocol = (Name(known.payer), Name(known.settings.researcher));
         if let Some(jobs) = self.paid.get_mut(&protocol) {

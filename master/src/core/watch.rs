@@ -172,7 +172,7 @@ impl Watchers {
     ) -> Result<(), ErrorReply> {
         let job = JobId(fixed.uuid);
         let topic = match fixed.subject {
-            subject if subject == WatchSubject::Dispatch as u16 && by == Caller::Operator => Topic::Dispatch,
+            subject if subject == WatchSubject::Dispatch as u16 => Topic::Dispatch,
             subject if subject == WatchSubject::Job as u16 => {
                 if !source.state.jobs.get(&job).is_some_and(|job| may_see(by, job)) {
                     return Err(ErrorReply::unknown_job(job));

@@ -72,6 +72,7 @@ impl Builder {
         let now = Instant(1_000_000);
         let core = Core::new(self.config.clone(), self.disk.clone(), now).expect("the disk is undamaged");
         let mut master = Scenario {
+            set_back_us: 0,
             core,
             config: self.config,
             disk: self.disk,
@@ -91,6 +92,8 @@ impl Builder {
 }
 
 pub struct Scenario {
+    /// By how much the machine's clock has been set back.
+    pub set_back_us: u64,
     pub core: Core,
     config: CoreConfig,
     /// The durable data.
@@ -209,7 +212,7 @@ impl Scenario {
 
     pub fn step(&mut self, event: Event<'_>) -> Vec<(PeerId, Vec<u8>)> {
         let mut actions = Vec::new();
-        let wall = WallTime(WALL + self.now.0);
+        let wall = WallTime(WALL + self.now.0 - self.set_back_us);
         self.core.step(event, self.now, wall, &mut actions);
         if self.checks_invariants {
             self.core.check_invariants(&mut self.checked);

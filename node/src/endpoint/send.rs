@@ -1,6 +1,6 @@
 //! Sends messages, and queues those that libzmq does not accept at once.
 
-use wire::{Instant, PeerId};
+use wire::{ClientKey, Instant, Kind, PeerId};
 
 use super::Endpoint;
 use crate::error::SendError;
@@ -12,9 +12,22 @@ impl Endpoint {
     pub fn send(&mut self, to: PeerId, frames: impl Into<Frames>) -> Result<(), SendError> {
         let frames = frames.into();
         let (kind, bytes) = (frames.0.first().and_then(|frame| frame.first()).copied().unwrap_or(0), frames.size());
+        if kind != Kind::Error as u8 && self.is_revoked(to) {
+            return Err(SendError::Unreachable);
+        }
         self.send_frames(to, frames)?;
         self.traffic.note_sent(kind, bytes);
         Ok(())
+    }
+
+    /// True if the peer connected with a key that is no longer admitted. It may get errors, but no work and no data.
+    fn is_revoked(&mut self, peer: PeerId) -> bool {
+        let Some(inbound) = self.inbound.get_mut(peer) else { return false };
+        let key = inbound.identity.key;
+        match inbound.version == self.allow_list.version() {
+            true => inbound.grant.is_none(),
+            false => key != ClientKey::default() && self.allow_list.find(key).is_none(),
+        }
     }
 
     fn send_frames(&mut self, to: PeerId, mut frames: Frames) -> Result<(), SendError> {

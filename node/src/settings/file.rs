@@ -32,6 +32,16 @@ pub struct ProcessSettings {
     pub bulk_endpoint: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub receipt_key: String,
+    /// Workers: the CPUs that programs may use, the number of CPUs offered, and the memory offered in bytes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cpus: Vec<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slots: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory: Option<u64>,
+    /// Workers: `true` = it serves all accounts even if it cannot change its user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trust_all_accounts: Option<bool>,
     /// Workers: `false` = inputs are copied, not mounted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fuse: Option<bool>,

@@ -79,6 +79,7 @@ impl WorkerShell {
             masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
             load_balancers: identity.load_balancers.iter().map(server).collect(),
             receipt_age_max: LEASE / 2,
+            grace_max: Duration::from_secs(2),
             ..CoreConfig::new(identity.node, identity.boot, identity.slots)
         };
         let settings =
@@ -201,8 +202,8 @@ impl WorkerShell {
             Action::Start { run, job, chunk, attempt, slot: _, memory: _ } => {
                 self.start_program(run, job, chunk, attempt, context)
             }
-            // Simulated programs ignore warning signals.
-            Action::Signal { .. } => {}
+            // Simulated programs ignore warning signals, and their outputs are collected at once.
+            Action::Signal { .. } | Action::StopCollecting { .. } => {}
             Action::Terminate { run, slot: _ } => {
                 // Some programs ignore the signal.
                 if !context.random.happens(100) {

@@ -106,8 +106,8 @@ pub struct CoreConfig {
 #[derive(Clone, Debug)]
 pub enum Event<'a> {
     /// The first frame of a message, and the length of the second one in bytes (0 = none). The shell drops the second
-    /// frame after this event, unless an action uses it. `key` is the key of the sender's account, or zero for peers
-    /// with a certificate.
+    /// frame after this event, unless an action uses it. `key` is the key of an account or a worker, or zero for
+    /// other peers.
     Received { from: PeerId, key: ClientKey, frame: &'a [u8], payload: u64 },
     /// The disk has finished an order.
     Performed { ticket: DiskTicket, result: DiskResult },
@@ -303,8 +303,10 @@ impl Storage {
         let (sender, kind) = (message.header().sender(), message.kind());
         // `None` = all files.
         let mut readable = None;
-        if key != ClientKey::default() {
-            readable = self.readable(from, key, frame, &message);
+        let keyed = self.keyed_peer(key);
+        let (account, is_worker) = keyed.map_or((0, false), |keyed| (keyed.account, keyed.is_worker));
+        if let Some(keyed) = keyed {
+            readable = self.readable(from, keyed, frame, &message);
             if readable.is_none() {
                 return;
             }
@@ -314,19 +316,23 @@ impl Storage {
         let request = if let ToStorage::PutBlock(block, _) = message { block.upload } else { message.request() };
         let result = match message {
             ToStorage::HaveRequest(have, body) => self.on_have_request(from, &have, body, may_read),
-            ToStorage::PutBegin(..) if !may_read(MAY_WRITE) => {
+            ToStorage::PutBegin(..) if !is_worker && !may_read(MAY_WRITE) => {
                 Err(refusal(ErrorCode::NotAllowed, "this key does not allow storing files"))
             }
             ToStorage::PutBegin(begin, _) => {
-                self.on_put_begin((from, key), sender, &begin, may_read(FileId::of(begin.hash)))
+                self.on_put_begin((from, account), sender, &begin, may_read(FileId::of(begin.hash)))
             }
             ToStorage::PutBlock(block, _) => self.on_put_block(from, sender, &block, payload),
             ToStorage::PutCommit(commit, _) => {
                 self.on_put_commit(from, sender, &commit, may_read(FileId::of(commit.hash)))
             }
             ToStorage::FileRequest(request, _) if !may_read(request.file_uuid) => {
-                let unknown = StoreError::FileUnknown(request.file_uuid).into();
-                let frame = Ask::of(&request).refusal(self.config.node, &unknown);
+                // The job may just have ended. The worker must not conclude that the file is lost.
+                let why = match is_worker {
+                    true => refusal(ErrorCode::NotAllowed, "no live job of this worker needs the file"),
+                    false => StoreError::FileUnknown(request.file_uuid).into(),
+                };
+                let frame = Ask::of(&request).refusal(self.config.node, &why);
                 return self.actions.push(Action::Send { to: from, frame });
             }
             ToStorage::FileRequest(request, _) => return self.on_file_request(from, Ask::of(&request)),

@@ -1,16 +1,20 @@
-//! Checks which files an account may read. The masters decide, and their answers are cached for a short time.
+//! Checks which files an account or a worker may read. The masters decide, and their answers are cached for a short time.
 //!
 //! An account learns nothing about a file that it may not read, not even that it is stored. If it uploads the same
-//! content, it has to send all bytes.
+//! content, it has to send all bytes. A worker may read the files that live jobs need.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{Answer, ClientKey, Duration, ErrorCode, FileId, Instant, PeerId, Query, Subject, ToStorage, Writer, bit};
+use wire::{
+    Answer, ClientKey, Duration, ErrorCode, FileId, Instant, PeerId, Query, Role, Subject, ToStorage, Writer, bit,
+};
 
 use super::{Action, Storage};
 
 /// How long an answer stays in the cache.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
+/// The same for a worker. While no master leads, its answers do not expire, so that running programs go on reading.
+const WORKER_ANSWER_TIME: Duration = Duration::from_secs(60);
 /// Maximum number of messages that wait for an answer from the masters.
 const WAITING_MAX: usize = 4_096;
 /// Maximum number of files in one request of an account. All must fit into one query to the masters.
@@ -18,8 +22,12 @@ const FILES_MAX: usize = 65_536;
 
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// Cached answers: whether the key may read the file, and when the answer arrived.
-    known: BTreeMap<(ClientKey, FileId), (bool, Instant)>,
+    /// Files that a key may read, and until when. Refusals are not cached: access may be gained at any time.
+    allowed: BTreeMap<(ClientKey, FileId), Instant>,
+    /// When expired answers are dropped next.
+    sweep_at: Instant,
+    /// The refusals in the answer that is being handled.
+    refused: BTreeSet<FileId>,
     /// Messages that wait for an answer, keyed by the request number of the query.
     waiting: BTreeMap<u64, WaitingMessage>,
 }
@@ -27,19 +35,30 @@ pub(super) struct Readers {
 #[derive(Debug)]
 struct WaitingMessage {
     from: PeerId,
-    key: ClientKey,
+    sender: KeyedPeer,
     frame: Vec<u8>,
     /// The files in the query to the masters.
     files: Vec<FileId>,
     since: Instant,
 }
 
+/// A peer whose rights the masters decide.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct KeyedPeer {
+    key: ClientKey,
+    /// The account whose limits apply; 0 = none, for a worker that serves all accounts.
+    pub account: u64,
+    pub is_worker: bool,
+}
+
 /// A placeholder uuid that no file has. A query for it returns whether the account may store files.
 pub(super) const MAY_WRITE: FileId = FileId::NIL;
 
 /// The files that a message reads.
-fn files_of(message: &ToStorage<'_>) -> Vec<FileId> {
+fn files_of(message: &ToStorage<'_>, is_worker: bool) -> Vec<FileId> {
     match message {
+        // A worker always sends all bytes, so that its uploads need no master.
+        ToStorage::PutBegin(..) | ToStorage::PutCommit(..) if is_worker => Vec::new(),
         ToStorage::FileRequest(request, _) => vec![request.file_uuid],
         ToStorage::HaveRequest(_, body) => body.as_chunks::<16>().0.iter().map(|id| FileId(*id)).collect(),
         ToStorage::PutBegin(begin, _) if !begin.hash.is_nil() => vec![MAY_WRITE, FileId::of(begin.hash)],
@@ -57,19 +76,39 @@ fn files_of(message: &ToStorage<'_>) -> Vec<FileId> {
 }
 
 impl Storage {
+    /// The peer with this key. `None` if it may read and store everything.
+    pub(super) fn keyed_peer(&self, key: ClientKey) -> Option<KeyedPeer> {
+        if key == ClientKey::default() || self.config.masters.is_empty() {
+            return None;
+        }
+        // The masters sort their list. A key that it lacks counts with the operators' tokens.
+        let keys = self.masters.keys();
+        let listed = keys.binary_search_by_key(&key, |listed| listed.key).ok().map(|position| keys[position]);
+        let account = listed.map_or(u64::MAX, |listed| listed.account.get());
+        Some(KeyedPeer { key, account, is_worker: listed.is_some_and(|listed| listed.role == Role::Worker as u8) })
+    }
+
     /// Returns those files in a message that its sender may read. Returns `None` if the masters must be asked first;
     /// the message is then queued, or refused with `busy`.
     pub(super) fn readable(
         &mut self,
         from: PeerId,
-        key: ClientKey,
+        sender: KeyedPeer,
         frame: &[u8],
         message: &ToStorage<'_>,
     ) -> Option<BTreeSet<FileId>> {
-        let (now, files) = (self.now, files_of(message));
-        self.readers.known.retain(|_, (_, at)| now.since(*at) < ANSWER_TIME);
-        self.readers.waiting.retain(|_, waiting| now.since(waiting.since) < ANSWER_TIME);
-        let known = |file: &FileId| self.readers.known.get(&(key, *file)).map(|(may_read, _)| *may_read);
+        let (now, key, files) = (self.now, sender.key, files_of(message, sender.is_worker));
+        let has_leader = self.leader().is_some();
+        if now >= self.readers.sweep_at {
+            self.readers.sweep_at = now + ANSWER_TIME;
+            self.readers.allowed.retain(|_, until| now < *until || !has_leader);
+            self.readers.waiting.retain(|_, waiting| now.since(waiting.since) < ANSWER_TIME);
+        }
+        let is_current = |until: &Instant| now < *until || sender.is_worker && !has_leader;
+        let known = |file: &FileId| match self.readers.allowed.get(&(key, *file)).is_some_and(is_current) {
+            true => Some(true),
+            false => self.readers.refused.contains(file).then_some(false),
+        };
         // Sorted, without duplicates.
         let unknown: BTreeSet<FileId> = files.iter().filter(|file| known(file).is_none()).copied().collect();
         if unknown.is_empty() {
@@ -93,7 +132,7 @@ impl Storage {
         let query = Query { request, subject: Subject::Readable as u16, ..Query::DEFAULT };
         self.send(leader, &query, &body.bytes);
         let waiting =
-            WaitingMessage { from, key, frame: frame.to_vec(), files: unknown.into_iter().collect(), since: now };
+            WaitingMessage { from, sender, frame: frame.to_vec(), files: unknown.into_iter().collect(), since: now };
         self.readers.waiting.insert(request, waiting);
         None
     }
@@ -104,11 +143,16 @@ impl Storage {
         if bits.len() != waiting.files.len().div_ceil(8) {
             return;
         }
+        let KeyedPeer { key, is_worker, .. } = waiting.sender;
+        let until = self.now + if is_worker { WORKER_ANSWER_TIME } else { ANSWER_TIME };
         for (position, file) in waiting.files.into_iter().enumerate() {
-            self.readers.known.insert((waiting.key, file), (bit(bits, position), self.now));
+            if bit(bits, position) {
+                self.readers.allowed.insert((key, file), until);
+            } else {
+                self.readers.refused.insert(file);
+            }
         }
-        self.on_frame(waiting.from, waiting.key, &waiting.frame, 0);
-        // Do not cache refusals: the account may gain access at any time.
-        self.readers.known.retain(|_, (may_read, _)| *may_read);
+        self.on_frame(waiting.from, key, &waiting.frame, 0);
+        self.readers.refused.clear();
     }
 }

@@ -5,7 +5,7 @@
 
 use content::ServeRefusal;
 use wire::limit::BLOCK_SIZE;
-use wire::{ClientKey, ErrorCode, FileId, Hash, Kind, NodeId, PeerId, PutAck, PutBegin, PutBlock, PutCommit, PutGrant};
+use wire::{ErrorCode, FileId, Hash, Kind, NodeId, PeerId, PutAck, PutBegin, PutBlock, PutCommit, PutGrant};
 
 use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
 use super::pending::{AwaitedReceipts, PendingOrder, UploadKey};
@@ -24,7 +24,7 @@ impl Storage {
     /// `may_read` is true if the sender may learn that this file is stored. Otherwise it has to send all bytes.
     pub(super) fn on_put_begin(
         &mut self,
-        (from, account): (PeerId, ClientKey),
+        (from, account): (PeerId, u64),
         sender: NodeId,
         begin: &PutBegin,
         may_read: bool,
@@ -62,11 +62,14 @@ impl Storage {
             return Err(refusal(ErrorCode::TooLarge, detail));
         }
         let of_account = self.uploads.open.values().filter(|upload| upload.account == account).count();
-        // One account must not take all upload slots.
-        let is_crowded = account != ClientKey::default() && of_account >= (limits.uploads_max / 8).max(1);
-        if is_crowded || self.uploads.open.len() >= limits.uploads_max {
-            let detail = format!("the limit of {} simultaneous uploads is reached", limits.uploads_max);
-            return Err(busy(detail));
+        let (open, max) = (self.uploads.open.len(), limits.uploads_max);
+        let account_max = (max / 8).max(1);
+        if account != 0 && of_account >= account_max {
+            return Err(busy(format!("this account has {account_max} simultaneous uploads, which is the limit")));
+        }
+        // A tenth stays free for nodes, so that results can always be stored.
+        if open >= if account == 0 { max } else { max - max / 10 } {
+            return Err(busy(format!("the limit of {max} simultaneous uploads is reached")));
         }
         if !begin.hash.is_nil() && !self.renew_lease(FileId::of(begin.hash)) {
             return Err(busy(DELETING));

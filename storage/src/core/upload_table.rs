@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{ClientKey, FileId, Hash, Instant, PeerId};
+use wire::{FileId, Hash, Instant, PeerId};
 
 use super::disk::DiskOrder;
 use super::pending::UploadKey;
@@ -31,8 +31,8 @@ pub struct Upload {
     pub is_result: bool,
     /// The sender must not learn whether this content is stored already.
     pub is_secret: bool,
-    /// The key of the uploading account; zero = a node or operator.
-    pub account: ClientKey,
+    /// The account whose limit applies; 0 = none.
+    pub account: u64,
     pub state: UploadState,
     /// Length of the prefix that is on disk, in bytes.
     pub contiguous: u64,

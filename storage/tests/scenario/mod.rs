@@ -133,6 +133,11 @@ impl Scenario {
 
     /// Delivers a `node_welcome` with these account keys.
     pub fn learns_keys(&mut self, keys: &[ClientKey]) -> Vec<String> {
+        let listed = |key: &ClientKey| AdmittedKey { key: *key, role: Role::Client as u8, ..AdmittedKey::default() };
+        self.learns(&keys.iter().map(listed).collect::<Vec<AdmittedKey>>())
+    }
+
+    pub fn learns(&mut self, keys: &[AdmittedKey]) -> Vec<String> {
         self.is_welcomed(1, &[]);
         self.nodes_version += 1;
         let nodes_version = self.nodes_version;
@@ -140,9 +145,8 @@ impl Scenario {
         self.receives(M1, &heartbeat.frame(MASTER, &[]));
         let (request, num_keys) = (self.hello_request, keys.len() as u32);
         let welcome = NodeWelcome { request, nodes_version, num_keys, ..NodeWelcome::DEFAULT };
-        let listed = |key: &ClientKey| AdmittedKey { key: *key, role: Role::Client as u8, ..AdmittedKey::default() };
         let mut body = Writer::new();
-        body.plain(&keys.iter().map(listed).collect::<Vec<AdmittedKey>>()[..]);
+        body.plain(keys);
         self.receives(M1, &welcome.frame(MASTER, &body.bytes))
     }
 

@@ -25,7 +25,7 @@ encode_fields! {
         clocks_wrong, full;
     StateRecord: state, chunks;
     AccountRecord: account, created_at, user_id, user_name, keys;
-    KeyRecord: key, kind, role, scope, added_at, ends_at, uses_left, note;
+    KeyRecord: key, kind, role, scope, added_at, ends_at, uses_left, note, origins;
     EventRecord: at, account, text;
 }
 
@@ -54,12 +54,26 @@ pub struct NodeRecord {
     /// Endpoint for file transfers. For a master, the endpoint that other masters connect to. Empty = none.
     pub bulk_endpoint: String,
     pub placement: Placement,
-    /// Workers: the only account whose jobs the worker runs; 0 = it runs the jobs of all accounts.
+    /// Workers: the only account whose jobs the worker runs; 0 = it runs the jobs of all accounts; or
+    /// [`OPERATORS_ONLY`].
     pub account: u64,
     pub health: NodeHealth,
 }
 
+/// `NodeRecord::account` of a worker that runs only the jobs of operators. No name is packed into this number.
+pub const OPERATORS_ONLY: u64 = u64::MAX;
+
+/// True if a worker with this `NodeRecord::account` runs the jobs of `owner`; 0 = the operators.
+pub fn serves(account: u64, owner: u64) -> bool {
+    account == 0 || account == owner || (account, owner) == (OPERATORS_ONLY, 0)
+}
+
 impl NodeRecord {
+    /// True if this worker runs the jobs of `owner`; 0 = the operators.
+    pub fn serves(&self, owner: u64) -> bool {
+        serves(self.account, owner)
+    }
+
     /// Creates the record of a node that is up. All other values are zero or empty.
     pub fn new(node: NodeId, role: Role) -> Self {
         Self {
@@ -277,6 +291,8 @@ pub struct KeyRecord {
     pub uses_left: u32,
     /// The owner's description of a token.
     pub note: String,
+    /// The keys through which this one was made, nearest first: its invitation, the key that made that, and so on.
+    pub origins: Vec<ClientKey>,
 }
 
 /// An administrative change, or a refused request.

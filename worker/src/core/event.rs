@@ -28,6 +28,15 @@ pub enum RunEnd {
     },
 }
 
+/// Why a run did not get what it needs. If both apply, the later one counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Disturbance {
+    /// Trouble of the engine, such as unreachable storage. The chunk runs again without using a retry.
+    Temporary,
+    /// An input does not exist, or can never be provided. The chunk fails.
+    InputMissing,
+}
+
 /// Resources that a run used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
@@ -43,7 +52,7 @@ pub struct Parcel {
     pub run: u64,
     /// Where the outputs are stored. `None` = there were none.
     pub bundle: Option<Bundle>,
-    /// True if a declared output is missing or the outputs are too large: the chunk fails with cause `policy`.
+    /// True if something that should have been kept is missing: the chunk fails with cause `policy`.
     pub is_refused: bool,
 }
 
@@ -67,6 +76,12 @@ pub struct JobDetails {
 }
 
 impl JobDetails {
+    /// A job without a program file and without inputs, which runs as the worker's user.
+    pub fn of_spec(id: JobId, number: u64, spec: JobSpec) -> Self {
+        let (program, inputs, user_name) = (Vec::new(), Vec::new(), Vec::new());
+        Self { id, number, chunk_count: spec.array.count() as u32, program, inputs, spec, user_id: 0, user_name }
+    }
+
     /// The uuid that programs see. It is the same in all copies of a job.
     pub fn shown_id(&self) -> JobId {
         if self.spec.copy_of.is_nil() { self.id } else { self.spec.copy_of }
@@ -131,22 +146,25 @@ pub enum Event<'a> {
     Staged {
         job: JobId,
     },
-    /// The program or an input of the job could not be fetched. If the disk is full, they are fetched again later.
+    /// The program or an input of the job could not be fetched. If that is temporary, they are fetched again.
+    /// Otherwise the job's chunks are started, and the shell ends them at once with the reason.
     StageFailed {
         job: JobId,
-        is_disk_full: bool,
+        is_temporary: bool,
     },
     /// Statistics of input reads so far. Sent with the next heartbeat or result.
     InputsCounted {
         counts: InputCounts,
     },
-    /// The run could not read an input, or may have read wrong bytes.
-    InputMissed {
+    /// The run did not get what it needs, so its exit code says nothing.
+    Disturbed {
         run: u64,
+        by: Disturbance,
     },
-    /// Like `InputMissed`, but the affected run of the job is unknown.
-    InputUnreadable {
+    /// Like `Disturbed`, but the affected run of the job is unknown.
+    JobDisturbed {
         job: JobId,
+        by: Disturbance,
     },
     /// The program of a run ended at `at`, and none of its processes is left.
     Exited {
@@ -176,9 +194,14 @@ pub enum Event<'a> {
     /// Send a query to the masters. The shell chooses the request number.
     Ask {
         query: Query,
+        body: Vec<u8>,
     },
-    /// The worker is shutting down and must not start any more chunks.
+    /// The worker is shutting down. It starts no more chunks, and returns those that it has.
     Stop,
+    /// The process of this slot has received SIGTERM, so its programs probably have too.
+    SlotSignaled {
+        slot: SlotIndex,
+    },
     /// Handles due timers. The wall time `at` is recorded as the end time of chunks that have no program.
     Tick {
         at: WallTime,
@@ -301,6 +324,11 @@ pub enum Action {
         slot: SlotIndex,
         run: u64,
         take: Take,
+    },
+    /// Stop reading the run's files, and name the rest as left out.
+    StopCollecting {
+        slot: SlotIndex,
+        run: u64,
     },
     /// Upload the collected outputs, and retry until it succeeds. Answered by `Uploaded`.
     Upload {

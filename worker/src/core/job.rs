@@ -13,10 +13,12 @@ use super::{Timer, Worker};
 /// Whether the program and the inputs of a job are here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum StagingState {
-    /// Not requested, or the last attempt failed.
+    /// Not requested, or the last attempt failed for a temporary reason.
     Absent,
     Fetching,
     Ready,
+    /// The files cannot be fetched, so the queued chunks fail. The next ones to arrive try again.
+    Failed,
 }
 
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub(super) struct WorkerJob {
     pub(super) need: Need,
     pub(super) time_limit: Option<Duration>,
     pub(super) signal: Option<EarlySignal>,
+    /// Time between SIGTERM and SIGKILL.
+    pub(super) grace: Duration,
     pub(super) chunk_count: u32,
     pub(super) staging: StagingState,
     /// Chunks that are queued, running, or have an unconfirmed result.
@@ -110,6 +114,7 @@ impl Worker {
             need: Need { cpus_milli: spec.cpus_milli, memory: spec.memory },
             time_limit: (spec.time_limit_ms > 0).then(|| Duration::from_millis(spec.time_limit_ms)),
             signal: spec.signal,
+            grace: Duration::from_millis(spec.grace_ms).min(self.settings.grace_max),
             chunk_count: details.chunk_count,
             staging: if has_files { StagingState::Absent } else { StagingState::Ready },
             held: ChunkSet::new(),
@@ -134,7 +139,7 @@ impl Worker {
     /// Fetches the job's files if they are absent.
     pub(super) fn stage(&mut self, id: JobId, actions: &mut Vec<Action>) {
         let job = self.jobs.jobs.get_mut(&id).expect("only a known job is staged");
-        if job.staging == StagingState::Absent {
+        if matches!(job.staging, StagingState::Absent | StagingState::Failed) {
             job.staging = StagingState::Fetching;
             actions.push(Action::Stage { job: id });
         }
@@ -145,6 +150,13 @@ impl Worker {
         assert!(job.held.is_empty(), "job {id} is removed while its chunks {:?} are held", job.held);
         self.slots.stop_keeping(id);
         actions.push(Action::RemoveJob { job: id });
+    }
+
+    /// Removes the jobs that have no chunks here now, to free their disk space.
+    pub(super) fn remove_all_idle_jobs(&mut self, actions: &mut Vec<Action>) {
+        while let Some(idle) = self.jobs.longest_idle() {
+            self.remove_job(idle, actions);
+        }
     }
 
     /// Removes the jobs that have had no chunks here for `job_idle_max`.

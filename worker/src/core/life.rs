@@ -9,11 +9,11 @@ use wire::{
     limit::OUTPUT_READ_SIZE_MAX,
 };
 
-use super::event::{Action, JobDetails, RunEnd, SlotIndex, Take, Usage};
+use super::event::{Action, Disturbance, JobDetails, RunEnd, SlotIndex, Take, Usage};
 use super::job::{StagingState, WorkerJob};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
-use super::settings::{JOBS_MAX, UNCONFIRMED_MAX};
+use super::settings::{COLLECT_TIME_MAX, HELD_DURATION_MIN, JOBS_MAX, RESULT_HOLD, STOP_GRACE_MAX, UNCONFIRMED_MAX};
 use super::slots::{SlotRun, StopReason};
 use super::{Timer, Worker};
 
@@ -111,14 +111,17 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_stage_failed(&mut self, id: JobId, is_disk_full: bool, now: Instant, actions: &mut Vec<Action>) {
+    pub(super) fn on_stage_failed(&mut self, id: JobId, is_temporary: bool, now: Instant, actions: &mut Vec<Action>) {
         let Some(job) = self.jobs.at_mut(id) else { return };
-        // Staging is retried for the job's next chunk.
-        job.staging = StagingState::Absent;
-        if is_disk_full {
-            // A full disk must not fail the chunks. Load balancers retract them if it stays full.
-            self.stage_queued(actions);
-        } else {
+        if is_temporary {
+            // The engine's trouble must not fail the chunks. Load balancers retract them if the disk stays full.
+            job.staging = StagingState::Absent;
+            // Their copies of inputs may take the space that it needs.
+            self.remove_all_idle_jobs(actions);
+            return self.stage_queued(actions);
+        }
+        job.staging = StagingState::Failed;
+        if job.is_noop {
             self.fail_queued(id, Cause::InputMissing, now, actions);
         }
     }
@@ -137,7 +140,7 @@ impl Worker {
         for queued in self.queue.remove(id, ALL_CHUNKS) {
             let ended = EndedChunk::new(queued.attempt, queued.origin, None, result);
             for chunk in queued.range.chunks() {
-                self.end_chunk(id, chunk, ended, now, actions);
+                self.end_chunk(id, chunk, ended, None, now, actions);
             }
         }
         self.answer_kills(actions);
@@ -150,6 +153,7 @@ impl Worker {
             let Some(index) = self.first_ready(false) else { return };
             let job = self.jobs.at(self.queue.at(index).job).expect("a job with chunks is known");
             let (need, seed_peer) = (job.need, job.seed_peer);
+            let disturbance = (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
             // Smaller chunks must not overtake a large one, or it might never start.
             let Some(slot) = self.slots.fits(self.queue.at(index).job, need) else { return };
             let Queued { job, range, attempt, origin } = self.queue.take(index, 1);
@@ -164,7 +168,9 @@ impl Worker {
                 started_at: now,
                 stop: StopReason::No,
                 is_warned: false,
-                missed_input: false,
+                disturbance,
+                deadline: None,
+                held_until: None,
                 result: None,
             };
             self.slots.occupy(slot, run);
@@ -205,12 +211,12 @@ impl Worker {
         actions.extend(signal.map(|signal| Action::Signal { slot, run: run.run, signal }));
     }
 
-    /// Returns the position of the first queue entry whose job has all its files. `is_noop` selects jobs without a
+    /// Returns the position of the first queue entry whose job has been staged. `is_noop` selects jobs without a
     /// program; otherwise only jobs with a program are considered.
     fn first_ready(&self, is_noop: bool) -> Option<usize> {
         self.queue.entries().position(|entry| {
             let job = self.jobs.at(entry.job).expect("a job with chunks is known");
-            job.staging == StagingState::Ready && job.is_noop == is_noop
+            matches!(job.staging, StagingState::Ready | StagingState::Failed) && job.is_noop == is_noop
         })
     }
 
@@ -265,12 +271,20 @@ impl Worker {
         if run.stop != StopReason::Canceled && (run.stop, stop) != (StopReason::Overfull, StopReason::Requeued) {
             run.stop = stop;
         }
-        if was_stopped || run.result.is_some() {
-            return;
-        }
-        actions.push(Action::Terminate { slot, run: run.run });
+        let (number, has_ended) = (run.run, run.result.is_some());
+        let grace = self.jobs.at(run.job).expect("a job with chunks is known").grace;
+        let time_left = match has_ended {
+            true => COLLECT_TIME_MAX,
+            false if self.is_stopping => grace.min(STOP_GRACE_MAX),
+            false => grace,
+        };
+        let deadline = run.deadline.map_or(now + time_left, |deadline| deadline.min(now + time_left));
+        run.deadline = Some(deadline);
+        self.timers.set(Timer::Deadline(slot), deadline);
         self.stop_time_limit(slot);
-        self.timers.set(Timer::Grace(slot), now + self.settings.kill_grace);
+        if !was_stopped && !has_ended {
+            actions.push(Action::Terminate { slot, run: number });
+        }
     }
 
     /// Kills a run without a SIGTERM, so that it cannot fill the disk further.
@@ -286,23 +300,37 @@ impl Worker {
         actions.push(Action::Kill { slot, run });
     }
 
-    pub(super) fn on_grace_over(&mut self, slot: SlotIndex, actions: &mut Vec<Action>) {
-        if let Some(run) = self.slots.at(slot) {
-            actions.push(Action::Kill { slot, run: run.run });
+    pub(super) fn on_deadline(&mut self, slot: SlotIndex, actions: &mut Vec<Action>) {
+        match self.slots.at(slot) {
+            Some(SlotRun { run, result: None, .. }) => actions.push(Action::Kill { slot, run: *run }),
+            Some(SlotRun { run, result: Some(_), .. }) => actions.push(Action::StopCollecting { slot, run: *run }),
+            None => {}
         }
     }
 
     fn stop_timers(&mut self, slot: SlotIndex) {
         self.stop_time_limit(slot);
-        self.timers.stop(Timer::Grace(slot));
+        self.timers.stop(Timer::Deadline(slot));
         self.timers.stop(Timer::Save(slot));
     }
 
-    pub(super) fn on_exited(&mut self, run: u64, end: RunEnd, usage: Usage, at: WallTime, actions: &mut Vec<Action>) {
+    pub(super) fn on_exited(
+        &mut self,
+        run: u64,
+        end: RunEnd,
+        usage: Usage,
+        at: WallTime,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         let (slot, held) = self.slots.find(run).expect("a run exits once, and is in its slot until then");
         let job = self.jobs.at(held.job).expect("a job with chunks is known");
         let result = result(end, usage, at, held, job);
         held.result = Some(result);
+        let is_stopped = held.stop != StopReason::No;
+        let is_held = !is_stopped && job.seed_peer.is_none() && now.since(held.started_at) > HELD_DURATION_MIN;
+        held.held_until = is_held.then_some(now + RESULT_HOLD);
+        held.deadline = is_stopped.then_some(now + COLLECT_TIME_MAX);
         // The status message of the original protocol has no field for outputs.
         let take = if job.seed_peer.is_some() {
             Take::Nothing
@@ -313,14 +341,21 @@ impl Worker {
         } else {
             Take::of_failed(job.keep)
         };
-        self.stop_timers(slot);
+        // The time limit stays: it also bounds the reading of the run's files.
+        self.timers.stop(Timer::Signal(slot));
+        self.timers.stop(Timer::Save(slot));
+        if is_stopped {
+            self.timers.set(Timer::Deadline(slot), now + COLLECT_TIME_MAX);
+        }
         self.drop_save(run, actions);
         actions.push(Action::Collect { slot, run, take });
     }
 
     pub(super) fn on_collected(&mut self, run: u64, is_kept: bool, now: Instant, actions: &mut Vec<Action>) {
         let (slot, _) = self.slots.find(run).expect("a run is in its slot until its outputs are collected");
-        let SlotRun { job, chunk, attempt, origin, started_at, stop, result, .. } = self.slots.release(slot);
+        let SlotRun { job, chunk, attempt, origin, started_at, stop, disturbance, held_until, result, .. } =
+            self.slots.release(slot);
+        self.stop_timers(slot);
         self.pace.on_chunk(now.since(started_at));
         if stop == StopReason::Canceled {
             self.slots.stop_keeping(job);
@@ -330,18 +365,31 @@ impl Worker {
             self.jobs.release(job, ChunkRange::one(chunk), now);
             self.finish_seed_job(job, StatusState::Killed, actions);
         } else {
-            let result = result.expect("outputs are collected after the program has ended");
+            let mut result = result.expect("outputs are collected after the program has ended");
+            if let (Cause::None, Some(by)) = (result.cause, disturbance) {
+                // Its files could not be collected.
+                result.cause = cause_of(by);
+            }
             let ended = EndedChunk::new(attempt, origin, is_kept.then_some(run), result);
-            self.end_chunk(job, chunk, ended, now, actions);
+            self.end_chunk(job, chunk, ended, held_until.filter(|until| now < *until).zip(Some(slot)), now, actions);
         }
         self.answer_kills(actions);
     }
 
     /// Keeps the result of a chunk until the masters confirm it. The result of a seed job is sent at once instead.
-    fn end_chunk(&mut self, job: JobId, chunk: u32, ended: EndedChunk, now: Instant, actions: &mut Vec<Action>) {
+    /// `hold` is the time until which the result is held back, and the slot of its run.
+    fn end_chunk(
+        &mut self,
+        job: JobId,
+        chunk: u32,
+        ended: EndedChunk,
+        hold: Option<(Instant, SlotIndex)>,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
         let (count, state) = if ended.is_success() {
             (&mut self.ended.finished, StatusState::Succeeded)
-        } else if ended.result.cause == Cause::Canceled {
+        } else if matches!(ended.result.cause, Cause::Canceled | Cause::Requeued) {
             (&mut self.ended.canceled, StatusState::Killed)
         } else {
             (&mut self.ended.failed, StatusState::Failed)
@@ -351,7 +399,13 @@ impl Worker {
             self.jobs.release(job, ChunkRange::one(chunk), now);
             return self.finish_seed_job(job, state, actions);
         }
-        self.results.add(job, ChunkRange::one(chunk), ended);
+        match hold {
+            Some((until, slot)) => {
+                self.results.add_held(job, chunk, ended, until, slot);
+                self.timers.set_earlier(Timer::Holds, until);
+            }
+            None => self.results.add(job, ChunkRange::one(chunk), ended),
+        }
         if let Some(run) = ended.kept {
             actions.push(Action::Upload { job, run });
         }
@@ -362,6 +416,13 @@ impl Worker {
         let Some(peer) = self.jobs.at(id).and_then(|job| job.seed_peer) else { return };
         self.send_seed_status(peer, id, state, actions);
         self.remove_job(id, actions);
+    }
+}
+
+fn cause_of(disturbance: Disturbance) -> Cause {
+    match disturbance {
+        Disturbance::Temporary => Cause::Interrupted,
+        Disturbance::InputMissing => Cause::InputMissing,
     }
 }
 
@@ -390,6 +451,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
     let cause = match run.stop {
         // These causes apply even if the program exited before it was killed.
         StopReason::TimedOut => Cause::Timeout,
+        StopReason::Overfull if run.disturbance == Some(Disturbance::Temporary) => Cause::Interrupted,
         StopReason::Overfull => Cause::Policy,
         StopReason::Requeued => Cause::Requeued,
         StopReason::Canceled => Cause::Canceled,
@@ -397,7 +459,9 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
             RunEnd::OutOfMemory => Cause::Oom,
             RunEnd::OutputTooLarge => Cause::Policy,
             // Even a successful program may have computed its outputs from missing or wrong bytes.
-            RunEnd::Code(_) | RunEnd::NotStarted { .. } | RunEnd::Signal(_) if run.missed_input => Cause::InputMissing,
+            RunEnd::Code(_) | RunEnd::NotStarted { .. } | RunEnd::Signal(_) if let Some(by) = run.disturbance => {
+                cause_of(by)
+            }
             RunEnd::Code(0) => Cause::None,
             RunEnd::Code(_) | RunEnd::NotStarted { .. } => Cause::Exit,
             RunEnd::Signal(_) => Cause::Signal,

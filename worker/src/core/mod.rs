@@ -21,15 +21,17 @@ mod result;
 mod saves;
 mod settings;
 mod slots;
+mod stop;
 
 use wire::record::InputCounts;
 use wire::{
     ErrorCode, FixedPart, Instant, JobId, Kind, MasterLink, PeerId, Role, TimerTable, ToWorker, WallTime, WorkerStatus,
 };
 
-pub use event::{Action, Event, JobDetails, MasterAnswer, Parcel, RunEnd, SlotIndex, Take, Usage};
+pub use event::{Action, Disturbance, Event, JobDetails, MasterAnswer, Parcel, RunEnd, SlotIndex, Take, Usage};
 pub use settings::{
-    CoreConfig, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, ServerAddress, UNCONFIRMED_MAX,
+    COLLECT_TIME_MAX, CoreConfig, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, RESULT_HOLD,
+    ServerAddress, UNCONFIRMED_MAX,
 };
 
 use assignment::Assignment;
@@ -60,8 +62,12 @@ enum Timer {
     TimeLimit(SlotIndex),
     /// Sends the warning signal before the time limit to the run in this slot.
     Signal(SlotIndex),
-    /// Sends SIGKILL to the run in this slot if it has not ended after SIGTERM.
-    Grace(SlotIndex),
+    /// Sends SIGKILL to the run in this slot if it has not ended after SIGTERM, or stops the reading of its files.
+    Deadline(SlotIndex),
+    /// Releases results that were held back.
+    Holds,
+    /// Returns all chunks of a stopping worker.
+    Return,
     /// The next save of the outputs of the run in this slot.
     Save(SlotIndex),
 }
@@ -125,28 +131,34 @@ impl Worker {
     /// Handles one event, and appends the actions to perform, in order.
     pub fn step(&mut self, event: Event<'_>, now: Instant, actions: &mut Vec<Action>) {
         let leader = self.masters.leader();
+        let (has_left, first_action) = (self.load_balancers.has_left, actions.len());
         match event {
+            Event::Received { from, .. } if has_left && self.load_balancers.contains(from) => {}
             Event::ConnectingMaster { peer, address } => self.masters.on_connecting(peer, address.clone(), actions),
             Event::Connecting { peer, endpoint } => self.on_connecting(peer, endpoint, actions),
             Event::Connected { peer, endpoint } => self.on_connected(peer, endpoint, actions),
             Event::Received { from, frame } => self.on_frame(from, frame, now, actions),
             Event::Staged { job } => self.on_staged(job),
-            Event::StageFailed { job, is_disk_full } => self.on_stage_failed(job, is_disk_full, now, actions),
-            Event::Exited { run, end, usage, at } => self.on_exited(run, end, usage, at, actions),
+            Event::StageFailed { job, is_temporary } => self.on_stage_failed(job, is_temporary, now, actions),
+            Event::Exited { run, end, usage, at } => self.on_exited(run, end, usage, at, now, actions),
             Event::Collected { run, is_kept } => self.on_collected(run, is_kept, now, actions),
             Event::Uploaded { file, parcels } => {
                 self.results.on_uploaded(file, parcels, now);
                 self.on_saves_stored(file, parcels, now, actions);
             }
-            Event::Ask { query } => self.on_ask(query, actions),
-            Event::Stop => self.is_stopping = true,
+            Event::Ask { query, body } => self.on_ask(query, body, actions),
+            Event::Stop => self.on_stop(now, actions),
+            Event::SlotSignaled { slot } => self.return_runs(|other| other == slot, now, actions),
             Event::DiskLow { is_low } => {
+                if is_low {
+                    self.remove_all_idle_jobs(actions);
+                }
                 self.is_disk_low = is_low;
                 self.stage_queued(actions);
             }
             Event::InputsCounted { counts } => self.inputs = counts,
-            Event::InputMissed { run } => self.slots.mark_missed_input(|held| held.run == run),
-            Event::InputUnreadable { job } => self.slots.mark_missed_input(|held| held.job == job),
+            Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
+            Event::JobDisturbed { job, by } => self.slots.disturb(by, |held| held.job == job && held.result.is_none()),
             Event::Overfull { run } => self.on_overfull(run, actions),
             Event::Tick { at } => self.on_tick(at, now, actions),
         }
@@ -161,6 +173,12 @@ impl Worker {
         }
         self.start_chunks(now, actions);
         self.expect_noops(now);
+        if has_left {
+            // Any message would make a load balancer take this worker for a new one.
+            let is_for_balancer =
+                |action: &mut Action| matches!(action, Action::Send { to, .. } if self.load_balancers.contains(*to));
+            actions.extract_if(first_action.., is_for_balancer).count();
+        }
     }
 
     /// Returns the time at which the core needs its next `Tick`. Any event may change it.
@@ -189,6 +207,11 @@ impl Worker {
     /// Ended chunks whose results are not yet confirmed.
     pub fn unconfirmed_count(&self) -> usize {
         self.results.len()
+    }
+
+    /// True while outputs of ended chunks are being uploaded.
+    pub fn is_uploading(&self) -> bool {
+        self.results.is_uploading()
     }
 
     /// Returns the state and attempt number of a chunk if this worker holds it. Used by the simulator's checkers.
@@ -263,7 +286,9 @@ impl Worker {
                 Timer::Noops => self.end_noops(at),
                 Timer::TimeLimit(slot) => self.end_run(slot, StopReason::TimedOut, now, actions),
                 Timer::Signal(slot) => self.send_signal(slot, actions),
-                Timer::Grace(slot) => self.on_grace_over(slot, actions),
+                Timer::Deadline(slot) => self.on_deadline(slot, actions),
+                Timer::Holds => self.release_holds(now),
+                Timer::Return => self.return_all(actions),
                 Timer::Save(slot) => self.save_run(slot, at, now, actions),
             }
         }

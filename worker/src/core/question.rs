@@ -8,21 +8,21 @@ use wire::{Answer, Error, ErrorCode, Query, bytes_text};
 use super::Worker;
 use super::event::{Action, MasterAnswer};
 
-/// Unanswered queries, by number.
+/// Unanswered queries with their bodies, by number.
 #[derive(Debug, Default)]
-pub(super) struct Questions(BTreeMap<u64, Query>);
+pub(super) struct Questions(BTreeMap<u64, (Query, Vec<u8>)>);
 
 impl Worker {
-    pub(super) fn on_ask(&mut self, query: Query, actions: &mut Vec<Action>) {
-        self.questions.0.insert(query.request, query);
+    pub(super) fn on_ask(&mut self, query: Query, body: Vec<u8>, actions: &mut Vec<Action>) {
+        self.questions.0.insert(query.request, (query, body));
         self.send_questions(query.request, actions);
     }
 
     /// Sends the queries numbered `first` and higher.
     pub(super) fn send_questions(&self, first: u64, actions: &mut Vec<Action>) {
         let Some(leader) = self.masters.leader() else { return };
-        for query in self.questions.0.range(first..).map(|(_, query)| *query) {
-            self.send(leader, query, &[], actions);
+        for (_, (query, body)) in self.questions.0.range(first..) {
+            self.send(leader, *query, body, actions);
         }
     }
 

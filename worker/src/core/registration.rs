@@ -2,8 +2,8 @@
 
 use wire::record::NodeRecord;
 use wire::{
-    ChangeNode, ClientKey, FixedPart, INVENTORY_STOPPED, Instant, Inventory, MasterLink, NODE_LEAVE, NodeHello,
-    NodeNames, NodeWelcome, PeerId, Role, StatusState, WorkerStatus,
+    ChangeNode, ClientKey, FixedPart, Instant, MasterLink, NODE_LEAVE, NodeHello, NodeNames, NodeWelcome, PeerId, Role,
+    StatusState, WorkerStatus,
 };
 
 use super::event::Action;
@@ -28,6 +28,8 @@ struct Link {
 #[derive(Debug, Default)]
 pub(super) struct LoadBalancers {
     links: Vec<Link>,
+    /// True once this worker has returned its chunks. It then exchanges nothing more with load balancers.
+    pub(super) has_left: bool,
 }
 
 impl LoadBalancers {
@@ -91,6 +93,7 @@ pub(super) fn master_link(settings: &CoreConfig, now: Instant) -> MasterLink {
         memory: settings.memory,
         subject: settings.node,
         sandbox: settings.sandbox as u8,
+        serves_one_account: settings.serves_one_account.into(),
         ..NodeHello::DEFAULT
     };
     let names = NodeNames { name: settings.name.clone(), endpoint: settings.endpoint.clone(), ..NodeNames::default() };
@@ -107,9 +110,7 @@ impl Worker {
             return Vec::new();
         }
         let node = self.settings.node;
-        let stopped = Inventory { boot: self.settings.boot, flags: INVENTORY_STOPPED, ..Inventory::DEFAULT };
-        let balancers = self.load_balancers.links.iter().filter_map(|link| link.peer);
-        let mut messages: Vec<_> = balancers.map(|to| (to, stopped.frame(node, &[]))).collect();
+        let mut messages = self.stopped_notices();
         if self.running_count() == 0 && self.queued_count() == 0 && self.unconfirmed_count() == 0 {
             let leave = ChangeNode { request: 1, subject: node, change: NODE_LEAVE, ..ChangeNode::DEFAULT };
             messages.extend(self.masters.recipients().into_iter().map(|to| (to, leave.frame(node, &[]))));

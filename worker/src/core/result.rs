@@ -12,7 +12,7 @@ use wire::result::ChunkResult;
 use wire::run::{Run, encode_results};
 use wire::{Cause, ChunkRange, ChunkSet, Duration, FileId, Instant, JobId, StatusState};
 
-use super::event::{Action, Parcel};
+use super::event::{Action, Parcel, SlotIndex};
 use super::job::WorkerJobs;
 use super::queue::Origin;
 
@@ -37,6 +37,8 @@ pub(super) struct EndedChunk {
 pub(super) enum ResultState {
     /// Its outputs are being uploaded.
     Uploading,
+    /// It is complete, but is held back. See `Results::holds`.
+    Held,
     /// It can be sent with the next batch.
     Ready,
     Sent {
@@ -120,6 +122,8 @@ pub(super) struct Results {
     pub(super) ready_count: u64,
     /// The chunk of each run whose outputs are being uploaded.
     uploading: BTreeMap<u64, (JobId, u32)>,
+    /// The results that are held back, each with the end of its hold and the slot of its run. See `RESULT_HOLD`.
+    holds: BTreeMap<(JobId, u32), (Instant, SlotIndex)>,
     pub(super) batches: BTreeMap<u64, Batch>,
     pub(super) last_batch: u64,
     /// Time at which new results were last sent.
@@ -156,8 +160,45 @@ impl Results {
         }
     }
 
+    /// Like `add` for one chunk, but the result does not become ready before `release_holds` selects it.
+    pub(super) fn add_held(&mut self, job: JobId, chunk: u32, ended: EndedChunk, until: Instant, slot: SlotIndex) {
+        self.holds.insert((job, chunk), (until, slot));
+        if ended.kept.is_some() {
+            return self.add(job, ChunkRange::one(chunk), ended);
+        }
+        let known = self.ended.insert((job, chunk), EndedChunk { state: ResultState::Held, ..ended });
+        assert!(known.is_none(), "chunk {chunk} of job {job} ended twice");
+    }
+
+    /// Ends the holds that `is_selected` chooses by their end and slot. With `is_returned`, their chunks run again.
+    pub(super) fn release_holds(&mut self, is_selected: impl Fn(Instant, SlotIndex) -> bool, is_returned: bool) {
+        let released: Vec<_> = self.holds.extract_if(.., |_, (until, slot)| is_selected(*until, *slot)).collect();
+        for ((job, chunk), _) in released {
+            let ended = self.ended.get_mut(&(job, chunk)).expect("a hold is dropped with its result");
+            if is_returned {
+                ended.result.cause = Cause::Requeued;
+            }
+            if ended.state == ResultState::Held {
+                self.make_ready(job, chunk);
+            }
+        }
+    }
+
+    /// The earliest end of a hold.
+    pub(super) fn next_release(&self) -> Option<Instant> {
+        self.holds.values().map(|(until, _)| *until).min()
+    }
+
+    pub(super) fn is_uploading(&self) -> bool {
+        !self.uploading.is_empty()
+    }
+
     fn make_ready(&mut self, job: JobId, chunk: u32) {
         let ended = self.ended.get_mut(&(job, chunk)).expect("only an ended chunk becomes ready");
+        if self.holds.contains_key(&(job, chunk)) {
+            ended.state = ResultState::Held;
+            return;
+        }
         ended.state = ResultState::Ready;
         self.ready.entry(ended.key(job)).or_default().insert(ChunkRange::one(chunk));
         self.ready_count += 1;
@@ -204,7 +245,9 @@ impl Results {
 
     fn drop_chunk(&mut self, job: JobId, chunk: u32, actions: &mut Vec<Action>) {
         let ended = self.ended.remove(&(job, chunk)).expect("only an ended chunk has a result");
+        self.holds.remove(&(job, chunk));
         match ended.state {
+            ResultState::Held => {}
             ResultState::Uploading => {
                 self.uploading.remove(&ended.kept.expect("an upload has outputs"));
             }
@@ -343,12 +386,17 @@ impl Results {
 
     pub(super) fn check_invariants(&self) {
         let mut ready = 0;
+        let mut held = 0;
         let mut references: BTreeMap<FileId, u32> = BTreeMap::new();
         for ((job, chunk), ended) in &self.ended {
             match ended.state {
                 ResultState::Uploading => {
                     let run = ended.kept.expect("an upload has outputs");
                     assert_eq!(self.uploading.get(&run), Some(&(*job, *chunk)));
+                }
+                ResultState::Held => {
+                    assert!(self.holds.contains_key(&(*job, *chunk)));
+                    held += 1;
                 }
                 ResultState::Ready => ready += 1,
                 ResultState::Sent { batch } => assert!(self.batches[&batch].chunks.contains(*chunk)),
@@ -371,7 +419,7 @@ impl Results {
             assert!(batch.chunks.iter().all(is_in_batch), "batch {id} lists a chunk of another batch");
         }
         let sent: u64 = self.batches.values().map(|batch| batch.chunks.len()).sum();
-        assert_eq!(self.uploading.len() as u64 + ready + sent, self.ended.len() as u64);
+        assert_eq!(self.uploading.len() as u64 + held + ready + sent, self.ended.len() as u64);
         assert!(self.files.iter().all(|(id, file)| references.remove(id) == Some(file.references)));
         assert!(references.is_empty());
     }

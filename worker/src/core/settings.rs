@@ -13,6 +13,18 @@ pub const JOBS_MAX: usize = 512;
 /// Maximum number of unanswered kills.
 pub const KILLS_MAX: usize = 1024;
 
+/// How long the result of a run is held back, because its worker may be about to receive SIGTERM. Slurm and Kubernetes
+/// signal all processes at once, so a program can end just before its worker notices.
+pub const RESULT_HOLD: Duration = Duration::from_millis(250);
+/// The results of shorter runs are not held back.
+pub const HELD_DURATION_MIN: Duration = Duration::from_secs(1);
+/// Maximum time between SIGTERM and SIGKILL when the worker stops. Batch systems kill it after about 30 s.
+pub const STOP_GRACE_MAX: Duration = Duration::from_secs(20);
+/// How long a stopping worker waits for its last results before it returns all its chunks.
+pub const RETURN_DELAY_MAX: Duration = Duration::from_secs(1);
+/// How long the files of a run may still be read after it was canceled or has reached its time limit.
+pub const COLLECT_TIME_MAX: Duration = Duration::from_secs(60);
+
 /// A server to connect to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerAddress {
@@ -51,6 +63,8 @@ pub struct CoreConfig {
     pub containers: Option<Executor>,
     /// The sandbox level of programs that run without a container.
     pub sandbox: SandboxLevel,
+    /// True if it runs only the jobs of the account that invited it, even with an invitation for all accounts.
+    pub serves_one_account: bool,
     /// Connections to the masters listed in the settings, in the same order.
     pub masters: Vec<(PeerId, MasterAddress)>,
     pub load_balancers: Vec<ServerAddress>,
@@ -58,8 +72,8 @@ pub struct CoreConfig {
     /// Unconfirmed results are resent after this interval. It doubles each time, up to `resend_interval_max`.
     pub resend_interval_min: Duration,
     pub resend_interval_max: Duration,
-    /// Time between SIGTERM and SIGKILL.
-    pub kill_grace: Duration,
+    /// Maximum time between SIGTERM and SIGKILL, whatever a job asks for.
+    pub grace_max: Duration,
     /// Delay before a small increase of credit is sent to load balancers, so that several increases share a message.
     pub room_delay: Duration,
     /// Minimum time between batches of results, unless no more results are expected.
@@ -88,12 +102,13 @@ impl CoreConfig {
             memory: 4 << 30,
             containers: Some(Executor::Crun),
             sandbox: SandboxLevel::None,
+            serves_one_account: false,
             masters: Vec::new(),
             load_balancers: Vec::new(),
             heartbeat_interval: Duration::from_secs(1),
             resend_interval_min: Duration::from_secs(1),
             resend_interval_max: Duration::from_secs(5),
-            kill_grace: Duration::from_secs(2),
+            grace_max: Duration::from_secs(120),
             room_delay: Duration::from_millis(50),
             result_delay: Duration::from_millis(20),
             job_idle_max: Duration::from_secs(60),

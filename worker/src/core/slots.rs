@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use wire::result::ChunkResult;
 use wire::{ChunkRange, Instant, JobId};
 
-use super::event::SlotIndex;
+use super::event::{Disturbance, SlotIndex};
 use super::queue::Origin;
 
 /// Number of slots per CPU. More than one, because a chunk may need only a fraction of a CPU.
@@ -27,7 +27,7 @@ pub(super) enum StopReason {
     TimedOut,
     /// The disk was almost full, and this run used the most space.
     Overfull,
-    /// The job's owner requeued the chunk.
+    /// The job's owner requeued the chunk, or the worker returns it because it stops.
     Requeued,
     Canceled,
 }
@@ -45,8 +45,11 @@ pub(super) struct SlotRun {
     pub(super) stop: StopReason,
     /// True once the warning signal before the time limit was sent.
     pub(super) is_warned: bool,
-    /// True if the run could not read an input, or may have read wrong bytes.
-    pub(super) missed_input: bool,
+    pub(super) disturbance: Option<Disturbance>,
+    /// Time at which the run is killed, or at which the reading of its files is stopped.
+    pub(super) deadline: Option<Instant>,
+    /// Set if the program has ended and its result is held back until this time. See `RESULT_HOLD`.
+    pub(super) held_until: Option<Instant>,
     /// Set when the program has ended, while the outputs are collected and the slot is cleaned.
     pub(super) result: Option<ChunkResult>,
 }
@@ -146,10 +149,10 @@ impl Slots {
         self.runs[slot].as_mut().map(|run| (slot as SlotIndex, run))
     }
 
-    /// Sets `missed_input` on the selected runs whose programs are still running.
-    pub(super) fn mark_missed_input(&mut self, is_selected: impl Fn(&SlotRun) -> bool) {
-        for run in self.runs.iter_mut().flatten().filter(|run| run.result.is_none() && is_selected(run)) {
-            run.missed_input = true;
+    /// Records a disturbance of the selected runs.
+    pub(super) fn disturb(&mut self, by: Disturbance, is_selected: impl Fn(&SlotRun) -> bool) {
+        for run in self.runs.iter_mut().flatten().filter(|run| is_selected(run)) {
+            run.disturbance = run.disturbance.max(Some(by));
         }
     }
 

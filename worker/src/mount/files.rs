@@ -6,7 +6,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,10 +21,12 @@ use super::inodes::{InodeTable, Lookup};
 use super::input::{Content, InputTree, TreeBytes};
 use super::kernel::Kernel;
 use super::policy::{FileFacts, IdleFiles, OpenCounts, OpenMode};
+use super::waiting::WaitingRequests;
+use crate::core::Disturbance;
 use crate::listing::{Listing, PAGE_CHUNKS, StoredReader};
 use crate::lock;
-use crate::slot::{Ancestry, origin_of};
-use crate::supply::{Block, FileCache, Supplied, Supplier};
+use crate::slot::{Ancestry, is_ending, origin_of};
+use crate::supply::{Block, CachePin, FileCache, InputError, Supplied, Supplier};
 
 /// Time limit for opening a file and for looking up a file by id. It is short because a process cannot be killed while
 /// it waits for either.
@@ -70,7 +71,10 @@ pub(super) struct FileServer<K: Kernel> {
     /// Time limit of a read.
     read_timeout: Duration,
     /// Processes and jobs that missed an input or may have read wrong data. Bounded by the current runs and jobs.
-    pub(super) missed: Mutex<BTreeSet<Missed>>,
+    pub(super) missed: Mutex<BTreeMap<Missed, InputError>>,
+    waiting: WaitingRequests,
+    /// The number of evictions when the idle files were last closed.
+    evictions: AtomicU64,
     /// Locked while results are listed.
     listing: Mutex<()>,
     counts: Counts,
@@ -111,7 +115,7 @@ struct OpenFile {
     inode: u64,
     content: Content,
     /// Keeps the file in the cache while it is open.
-    _pin: Option<CachePin>,
+    _pin: Option<Pin>,
     /// The cache file with its state when it was opened; `None` if the file is empty.
     cached: Option<(Arc<Cached>, Observation)>,
     /// The mode under which it is counted in `OpenInode`; `None` if it is not counted.
@@ -120,24 +124,7 @@ struct OpenFile {
     is_changed: AtomicBool,
 }
 
-/// Keeps a file in the cache until dropped.
-struct CachePin {
-    cache: Arc<dyn FileCache>,
-    file: FileId,
-}
-
-impl CachePin {
-    fn new(cache: &Arc<dyn FileCache>, file: FileId) -> Self {
-        cache.pin(file);
-        Self { cache: cache.clone(), file }
-    }
-}
-
-impl Drop for CachePin {
-    fn drop(&mut self) {
-        self.cache.unpin(self.file);
-    }
-}
+type Pin = CachePin<Arc<dyn FileCache>>;
 
 impl<K: Kernel> FileServer<K> {
     pub(super) fn new(
@@ -152,6 +139,8 @@ impl<K: Kernel> FileServer<K> {
             supplier,
             read_timeout,
             missed: Mutex::default(),
+            waiting: WaitingRequests::default(),
+            evictions: AtomicU64::new(0),
             listing: Mutex::default(),
             counts: Counts::default(),
             allows_passthrough: AtomicBool::new(false),
@@ -173,14 +162,43 @@ impl<K: Kernel> FileServer<K> {
 
     /// Records that a program is about to receive an error for the file. `reader` is the process id reported by the
     /// kernel.
-    fn failed(&self, file: FileId, reader: u32, error: &dyn fmt::Display) {
+    fn failed(&self, file: FileId, reader: u32, error: InputError) {
         tracing::error!(%file, %error, "cannot read an input");
         Counts::add(&self.counts.failed, 1);
-        match origin_of(reader) {
-            Ancestry::Child(child) => drop(lock(&self.missed).insert(Missed::Process(child))),
-            Ancestry::Other => lock(&self.missed).extend(self.inodes().jobs_with(file).map(Missed::Job)),
+        let affected: Vec<Missed> = match origin_of(reader) {
+            Ancestry::Child(child) => vec![Missed::Process(child)],
+            Ancestry::Other => self.inodes().jobs_with(file).map(Missed::Job).collect(),
             // The process has ended and receives no error.
-            Ancestry::Ended => {}
+            Ancestry::Ended => Vec::new(),
+        };
+        let error = self.cache.overflow().map_or(error, InputError::from).about(format_args!("file {file}"));
+        let mut missed = lock(&self.missed);
+        for who in affected {
+            let known = missed.entry(who).or_insert_with(|| error.clone());
+            if known.kind == Disturbance::Temporary {
+                known.clone_from(&error);
+            }
+        }
+    }
+
+    pub(super) fn fail_reads_of_ending(&self, slot_processes: &[u32]) {
+        let is_in_ending_slot =
+            |reader| matches!(origin_of(reader), Ancestry::Child(it) if slot_processes.contains(&it));
+        self.waiting.fail_slow(|reader| is_ending(reader) || is_in_ending_slot(reader));
+    }
+
+    /// Closes all cache files that are registered for passthrough but not open, so that evicting them frees disk space.
+    pub(super) fn close_idle_files(&self) {
+        let mut open = lock(&self.open);
+        while let Some(inode) = open.idle.pop_over(0) {
+            open.remove_unused(inode);
+        }
+    }
+
+    fn close_idle_files_if_evicted(&self) {
+        let evictions = self.cache.evictions();
+        if self.evictions.swap(evictions, Ordering::Relaxed) != evictions {
+            self.close_idle_files();
         }
     }
 
@@ -214,9 +232,11 @@ impl<K: Kernel> FileServer<K> {
             if open_file.is_changed.swap(true, Ordering::Relaxed) {
                 return;
             }
-            missed.extend(jobs);
+            for job in jobs {
+                missed.entry(job).or_insert_with(|| InputError::temporary(format_args!("file {file} was changed")));
+            }
         }
-        tracing::error!(%file, "an input was changed while it was open: chunks that read it fail");
+        tracing::error!(%file, "an input was changed while it was open: chunks that read it run again");
         Counts::add(&self.counts.failed, 1);
         lock(&self.open).changed.insert(open_file.inode);
     }
@@ -232,18 +252,20 @@ impl<K: Kernel> FileServer<K> {
         if content.length == 0 {
             return self.opened(reply, OpenFile::new(inode, content, None, None, None), None);
         }
+        self.close_idle_files_if_evicted();
         // Pin the file before reading its state: an eviction would look like a change.
-        let pin = CachePin::new(&self.cache, content.file);
+        let pin = CachePin::new(self.cache.clone(), content.file);
         if content.is_whole()
-            && !self.cache.store().have(content.file)
-            && let Some(listing) = self.inodes().listing_with(content.file)
+            // A sparse result has to prove its hash even if it is cached.
+            && (!has_waited || !self.cache.store().have(content.file))
+            && let Some(listing) = self.inodes().listing_with(inode, content.file)
         {
             return self.open_restored(inode, reader, (listing, pin), reply);
         }
         let cached = match self.cache.store().cached(content.file, content.hash, content.file_length) {
             Ok(cached) => cached,
             Err(error) => {
-                self.failed(content.file, reader, &error);
+                self.failed(content.file, reader, error.into());
                 return K::fail_open(reply, libc::EIO);
             }
         };
@@ -268,7 +290,12 @@ impl<K: Kernel> FileServer<K> {
         let mut mode = open_inode.counts.decide(facts);
         if mode == OpenMode::Wait {
             drop(open_inode);
-            return self.open_when_complete(inode, reader, &content, reply);
+            // An open file of this size stays in the cache, so it must not take the last space of other runs.
+            if let Some(why) = self.cache.overflow() {
+                self.failed(content.file, reader, why.into());
+                return K::fail_open(reply, libc::EIO);
+            }
+            return self.open_when_complete(inode, reader, (&content, pin), reply);
         }
         if mode == OpenMode::Passthrough {
             match self.register_backing(&mut open_inode, &cached, facts.is_sealed, &reply) {
@@ -276,7 +303,7 @@ impl<K: Kernel> FileServer<K> {
                 Registration::Rejected => mode = OpenMode::Cached,
                 Registration::Conflict => {
                     drop(open_inode);
-                    self.failed(content.file, reader, &"the file was changed while it was open");
+                    self.failed(content.file, reader, InputError::temporary("it was changed while it was open"));
                     return K::fail_open(reply, libc::EIO);
                 }
             }
@@ -295,11 +322,21 @@ impl<K: Kernel> FileServer<K> {
     }
 
     /// Opens the file once it is complete, or after a timeout.
-    fn open_when_complete(self: &Arc<Self>, inode: u64, reader: u32, content: &Content, reply: K::OpenReply) {
+    fn open_when_complete(
+        self: &Arc<Self>,
+        inode: u64,
+        reader: u32,
+        (content, pin): (&Content, Pin),
+        reply: K::OpenReply,
+    ) {
         Counts::add(&self.counts.waited, 1);
         let server = self.clone();
         // If fetching fails, reading the file reports the error.
-        let then = move |_: Result<Supplied<'_>, &FetchError>| server.open(inode, reader, true, reply);
+        let then = move |_: Result<Supplied<'_>, &FetchError>| {
+            server.open(inode, reader, true, reply);
+            // Without the pin, a full cache would evict the file while it arrives.
+            drop(pin);
+        };
         self.supplier.request(wanted(content), NeededData::Whole, OPEN_TIMEOUT, then);
     }
 
@@ -308,18 +345,20 @@ impl<K: Kernel> FileServer<K> {
         self: &Arc<Self>,
         inode: u64,
         reader: u32,
-        (listing, pin): (Arc<Listing>, CachePin),
+        (listing, pin): (Arc<Listing>, Pin),
         reply: K::OpenReply,
     ) {
         let server = self.clone();
+        let reply = self.waiting.add(reader, reply, |reply| K::fail_open(reply, libc::EIO));
         // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
         // program gets an error.
         let started = thread::Builder::new().name("restoring".into()).spawn(move || {
-            let from = server.stored_reader();
-            match listing.restore(pin.file, &from) {
+            let restored = listing.restore(pin.file, &server.stored_reader());
+            let Some(reply) = reply.take() else { return };
+            match restored {
                 Ok(()) => server.open(inode, reader, true, reply),
                 Err(why) => {
-                    server.failed(pin.file, reader, &why);
+                    server.failed(pin.file, reader, why);
                     K::fail_open(reply, libc::EIO);
                 }
             }
@@ -447,11 +486,14 @@ impl<K: Kernel> FileServer<K> {
             }
         }
         let server = self.clone();
+        self.close_idle_files_if_evicted();
+        let reply = self.waiting.add(reader, reply, |reply| K::fail_read(reply, libc::EIO));
         let then = move |answer: Result<Supplied<'_>, &FetchError>| {
+            let Some(reply) = reply.take() else { return };
             let answer = match answer {
                 Ok(answer) => answer,
                 Err(why) => {
-                    server.failed(content.file, reader, why);
+                    server.failed(content.file, reader, why.into());
                     return K::fail_read(reply, libc::EIO);
                 }
             };
@@ -460,7 +502,7 @@ impl<K: Kernel> FileServer<K> {
                 Err(error) => Err((reply, io::Error::other(error))),
             };
             if let Err((reply, error)) = handed {
-                server.failed(content.file, reader, &error);
+                server.failed(content.file, reader, InputError::temporary(error));
                 K::fail_read(reply, libc::EIO);
             }
         };
@@ -532,9 +574,15 @@ impl<K: Kernel> FileServer<K> {
             return then(Ok(()));
         }
         let server = self.clone();
+        let then = self.waiting.add(reader, then, |then| then(Err(libc::EIO)));
         // Use a new thread, so that this one can answer other programs meanwhile. If the thread cannot be started, the
         // program gets an error.
-        let started = thread::Builder::new().name("listing".into()).spawn(move || then(server.list(inode, reader)));
+        let started = thread::Builder::new().name("listing".into()).spawn(move || {
+            let listed = server.list(inode, reader);
+            if let Some(then) = then.take() {
+                then(listed);
+            }
+        });
         if let Err(error) = started {
             tracing::error!(%error, "cannot list results");
         }
@@ -550,7 +598,7 @@ impl<K: Kernel> FileServer<K> {
         let range = ChunkRange::new(first, PAGE_CHUNKS.min(listing.count() - first));
         let tree = listing.tree(range, &from).and_then(|bytes| {
             let file = FileId::of(content::hash_bytes(&bytes));
-            InputTree::decode(file, TreeBytes(Arc::new(bytes))).map_err(|error| error.to_string())
+            InputTree::decode(file, TreeBytes(Arc::new(bytes))).map_err(|error| error.to_string().into())
         });
         match tree {
             Ok(tree) => {
@@ -558,7 +606,7 @@ impl<K: Kernel> FileServer<K> {
                 Ok(())
             }
             Err(why) => {
-                self.failed(listing.file, reader, &why);
+                self.failed(listing.file, reader, why);
                 Err(libc::EIO)
             }
         }
@@ -574,7 +622,7 @@ impl<K: Kernel> FileServer<K> {
             }
             Err(FetchError::FileUnknown(_)) => K::fail_lookup(reply, libc::ENOENT),
             Err(why) => {
-                server.failed(file, reader, why);
+                server.failed(file, reader, why.into());
                 K::fail_lookup(reply, libc::EIO);
             }
         };
@@ -582,14 +630,10 @@ impl<K: Kernel> FileServer<K> {
         self.supplier.request(wanted, NeededData::Length, OPEN_TIMEOUT, then);
     }
 
-    /// Cancels fetching these files unless a job needs them. Also closes all cache files that are registered for
-    /// passthrough but not open, so that evicting them frees disk space.
+    /// Cancels fetching these files unless something needs them.
     pub(super) fn forget(&self, files: &BTreeSet<FileId>) {
         files.iter().for_each(|file| self.cache.if_unneeded(*file, &|| self.supplier.forget(*file)));
-        let mut open = lock(&self.open);
-        while let Some(inode) = open.idle.pop_over(0) {
-            open.remove_unused(inode);
-        }
+        self.close_idle_files();
     }
 }
 
@@ -620,7 +664,7 @@ impl OpenFile {
     fn new(
         inode: u64,
         content: Content,
-        pin: Option<CachePin>,
+        pin: Option<Pin>,
         cached: Option<(Arc<Cached>, Observation)>,
         counted: Option<OpenMode>,
     ) -> Self {

@@ -216,9 +216,10 @@ impl InodeTable {
         (!pages.contains_key(&page)).then(|| (listing.clone(), page))
     }
 
-    /// Returns the listing that contains this sparse result.
-    pub fn listing_with(&self, file: FileId) -> Option<Arc<Listing>> {
-        let directories = self.jobs.values().flat_map(|job| &job.directories);
+    /// Returns the listing that contains this sparse result, among those of the user who owns `inode`.
+    pub fn listing_with(&self, inode: u64, file: FileId) -> Option<Arc<Listing>> {
+        let jobs = self.jobs.values().filter(|job| split(job.inode).0 == split(inode).0);
+        let directories = jobs.flat_map(|job| &job.directories);
         let listings = directories.filter_map(|directory| match self.inodes.get(directory) {
             Some(Inode::Listing { listing, .. }) => Some(listing),
             _ => None,

@@ -11,11 +11,11 @@ pub(super) trait Kernel: Sized + 'static {
     /// A cache file that the kernel reads directly until this is dropped.
     type Backing: Send + Sync;
     /// A pending open.
-    type OpenReply: Send;
+    type OpenReply: Send + 'static;
     /// A pending read.
-    type ReadReply: Send;
+    type ReadReply: Send + 'static;
     /// A pending lookup.
-    type LookupReply: Send;
+    type LookupReply: Send + 'static;
 
     /// Registers a cache file with the kernel for passthrough.
     fn register_backing(reply: &Self::OpenReply, file: &File) -> io::Result<Self::Backing>;

@@ -5,7 +5,7 @@
 //! heartbeat each second, and mounts again if another process has unmounted the file system. Threads of the worker
 //! never access paths below the mount, since they could wait for themselves.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -16,7 +16,7 @@ use wire::JobId;
 use wire::record::InputCounts;
 
 use crate::lock;
-use crate::supply::{FileCache, Supplier};
+use crate::supply::{FileCache, InputError, Supplier};
 
 mod files;
 mod inodes;
@@ -26,6 +26,7 @@ mod kernel;
 pub mod mount_table;
 mod policy;
 mod session;
+mod waiting;
 
 use files::FileServer;
 pub use files::Missed;
@@ -83,8 +84,19 @@ impl Mount {
 
     /// Returns the processes and jobs that could not read an input, or may have read wrong data, since the last call.
     /// Each is recorded before its program receives the error.
-    pub fn take_missed(&self) -> BTreeSet<Missed> {
+    pub fn take_missed(&self) -> BTreeMap<Missed, InputError> {
         std::mem::take(&mut lock(&self.server.missed))
+    }
+
+    /// Fails the reads that wait for storage although their programs are to end: those of killed processes, and those
+    /// below these children of the worker. A read fails if it has waited since the previous call.
+    pub fn fail_reads_of_ending(&self, slot_processes: &[u32]) {
+        self.server.fail_reads_of_ending(slot_processes);
+    }
+
+    /// Closes the cache files that no program has open, so that evicting them frees their space.
+    pub fn close_idle_files(&self) {
+        self.server.close_idle_files();
     }
 
     /// Counts of reads and opens by programs.

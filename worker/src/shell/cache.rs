@@ -1,18 +1,23 @@
-//! The cache of input files, and which jobs need them.
+//! The cache of input files.
 //!
-//! When the cache exceeds its size limit, files that no job needs and no program has open are evicted.
+//! Only files that are open or about to be used are pinned. When the cache exceeds its quota, or its disk gets short of
+//! space, the other files are evicted, and are fetched again if a program opens them. If that is not enough, the oldest
+//! blocks of the files that are being read are dropped. So a job can read far more than the disk holds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::io;
-use std::path::Path;
-use std::sync::{Mutex, MutexGuard};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use content::{Quota, Store, StoreError};
-use wire::limit::MIB;
+use content::{Cached, Quota, Store, StoreError};
+use node::disk::free_bytes;
+use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{FileId, Hash, JobId};
 
+use super::disk::mebibytes;
 use crate::lock;
+use crate::mount::AWAITED_SIZE_MAX;
 use crate::supply::FileCache;
 
 /// Bytes to evict at once when the disk is full.
@@ -20,29 +25,59 @@ const EVICT_SIZE_MIN: u64 = 64 * MIB as u64;
 /// Number of times that opening a file is tried if the file keeps changing.
 const OPEN_TRIES_MAX: u32 = 4;
 
+/// Number of recently fetched blocks that are never dropped. It covers what is fetched ahead of a few readers.
+const BLOCKS_KEPT_MIN: usize = 48;
+
+/// How much space the cache may use.
+#[derive(Clone, Debug)]
+pub(super) struct CacheLimits {
+    /// The quota, in bytes.
+    pub(super) size_max: u64,
+    /// A directory on the cache's disk.
+    pub(super) disk: PathBuf,
+    /// The cache gives way if fewer bytes are free on that disk.
+    pub(super) free_bytes_min: u64,
+}
+
 /// A content store whose files other processes may change.
 pub(super) struct Cache {
     pub(super) store: Store,
-    needs: Mutex<JobNeeds>,
+    limits: CacheLimits,
+    state: Mutex<CacheState>,
 }
 
-/// The files that each job needs.
-struct JobNeeds {
+struct CacheState {
     quota: Quota,
-    jobs: BTreeMap<JobId, BTreeSet<FileId>>,
+    /// The files that each job may read. Their fetches are not canceled.
+    needed: BTreeMap<JobId, BTreeSet<FileId>>,
+    /// The files that are pinned for a job because they cannot be fetched again.
+    kept: BTreeMap<JobId, BTreeSet<FileId>>,
+    /// Files that a thread needs completely, once for each such thread. Their blocks are not dropped.
+    awaited: Vec<FileId>,
+    /// The blocks of large files that were fetched, the oldest first.
+    filled: VecDeque<(Weak<Cached>, u64)>,
+    evictions: u64,
 }
 
 impl Cache {
-    /// Opens the cache that an earlier process left, and evicts files until it fits into `size_max` bytes.
-    pub(super) fn new(store: Store, size_max: u64) -> Result<Self, StoreError> {
+    /// Opens the cache that an earlier process left, and evicts files until it fits into its limits.
+    pub(super) fn new(store: Store, limits: CacheLimits) -> Result<Self, StoreError> {
         store.empty_trash(std::time::Duration::ZERO)?;
-        let mut quota = Quota::new(size_max, size_max / 10 * 9);
+        store.limit_preallocation(limits.size_max / 4);
+        let mut quota = Quota::new(limits.size_max, limits.size_max / 10 * 9);
         for (file, bytes) in store.usage()? {
             quota.set(file, bytes);
         }
-        let cache = Self { store, needs: Mutex::new(JobNeeds { quota, jobs: BTreeMap::new() }) };
-        cache.evict(&mut cache.needs());
+        let (needed, kept, awaited, filled) = Default::default();
+        let state = Mutex::new(CacheState { quota, needed, kept, awaited, filled, evictions: 0 });
+        let cache = Self { store, limits, state };
+        cache.evict(&mut cache.state());
         Ok(cache)
+    }
+
+    /// The quota, in bytes.
+    pub(super) fn size_max(&self) -> u64 {
+        self.limits.size_max
     }
 
     /// Returns true if the cache has the complete file. A file that may have been changed is hashed again, and
@@ -74,32 +109,51 @@ impl Cache {
     pub(super) fn seal(&self, file: FileId) -> Result<(), StoreError> {
         let stat = self.store.stat(file)?;
         assert!(self.store.cached(file, Some(stat.hash), stat.length)?.check()?, "a stored file is right");
-        let mut needs = self.needs();
-        needs.quota.set(file, self.store.size_on_disk(file));
-        self.evict(&mut needs);
+        let mut state = self.state();
+        state.quota.set(file, self.store.size_on_disk(file));
+        self.evict(&mut state);
         Ok(())
     }
 
     /// Disk space used by cached files, in bytes.
     pub(super) fn used(&self) -> u64 {
-        self.needs().quota.used()
+        self.state().quota.used()
     }
 
-    /// Keeps a file in the cache until the job is released. The file need not be cached yet.
-    pub(super) fn pin_for(&self, job: JobId, file: FileId) {
-        let mut needs = self.needs();
-        if needs.jobs.entry(job).or_default().insert(file) {
-            needs.quota.pin(file);
+    /// Records that a job may read a file, so that fetching it is not canceled. It may still be evicted.
+    pub(super) fn need_for(&self, job: JobId, file: FileId) {
+        self.state().needed.entry(job).or_default().insert(file);
+    }
+
+    /// Keeps a file that exists only in this cache until the job is released.
+    pub(super) fn keep_for(&self, job: JobId, file: FileId) {
+        let mut state = self.state();
+        if state.kept.entry(job).or_default().insert(file) {
+            state.quota.pin(file);
         }
+    }
+
+    /// Calls `use_it`, and meanwhile keeps every block of the file that is or gets into the cache.
+    pub(super) fn with_all_blocks<T>(&self, file: FileId, use_it: impl FnOnce() -> T) -> T {
+        self.pin(file);
+        self.state().awaited.push(file);
+        let used = use_it();
+        let mut state = self.state();
+        let position = state.awaited.iter().position(|other| *other == file).expect("added above");
+        state.awaited.swap_remove(position);
+        drop(state);
+        self.unpin(file);
+        used
     }
 
     /// Releases the files of a job, and evicts files if the cache is too large.
     pub(super) fn release(&self, job: JobId) {
-        let mut needs = self.needs();
-        for file in needs.jobs.remove(&job).unwrap_or_default() {
-            needs.quota.unpin(file);
+        let mut state = self.state();
+        state.needed.remove(&job);
+        for file in state.kept.remove(&job).unwrap_or_default() {
+            state.quota.unpin(file);
         }
-        self.evict(&mut needs);
+        self.evict(&mut state);
     }
 
     /// Calls `place` with the path of the cached file. Returns false if the file is missing or may have changed. The
@@ -127,24 +181,48 @@ impl Cache {
         Err(io::Error::other("the file keeps changing"))
     }
 
-    /// Evicts some files that no job needs. Returns false if there are none.
-    pub(super) fn remove_idle(&self) -> bool {
-        let mut needs = self.needs();
-        let gone = needs.quota.make_room(EVICT_SIZE_MIN);
-        let some = !gone.is_empty();
-        self.remove_all(gone);
-        some
+    /// Frees some space: evicts files that are not in use, or else drops old blocks. Returns false if that is not
+    /// possible.
+    pub(super) fn give_way(&self) -> bool {
+        let mut state = self.state();
+        let gone = state.quota.make_room(EVICT_SIZE_MIN);
+        let has_evicted = !gone.is_empty();
+        self.remove_all(&mut state, gone);
+        has_evicted || !self.drop_blocks(&mut state, EVICT_SIZE_MIN).is_empty()
     }
 
-    fn evict(&self, needs: &mut JobNeeds) {
-        self.remove_all(needs.quota.evict());
-        if needs.quota.is_full() {
-            tracing::warn!(bytes = needs.quota.used(), "the inputs of current jobs exceed cache_size_max");
+    /// Bytes by which the cache has to shrink.
+    fn excess(&self, state: &CacheState) -> u64 {
+        let lacking = self.limits.free_bytes_min.saturating_sub(free_bytes(&self.limits.disk));
+        lacking.max(state.quota.used().saturating_sub(self.limits.size_max))
+    }
+
+    fn evict(&self, state: &mut CacheState) {
+        let gone = state.quota.evict();
+        self.remove_all(state, gone);
+        let gone = state.quota.make_room(self.excess(state));
+        self.remove_all(state, gone);
+    }
+
+    /// Drops the oldest blocks of incomplete files until `bytes` are freed, and returns them.
+    fn drop_blocks(&self, state: &mut CacheState, bytes: u64) -> Vec<(FileId, u64)> {
+        let mut dropped = Vec::new();
+        while ((dropped.len() * BLOCK_SIZE) as u64) < bytes && state.filled.len() > BLOCKS_KEPT_MIN {
+            let (cached, block) = state.filled.pop_front().expect("it is not empty");
+            let Some(cached) = cached.upgrade().filter(|cached| !state.awaited.contains(&cached.file)) else {
+                continue;
+            };
+            if cached.drop_block(block).is_ok_and(|is_dropped| is_dropped) {
+                state.quota.set(cached.file, self.store.size_on_disk(cached.file));
+                dropped.push((cached.file, block));
+            }
         }
+        dropped
     }
 
-    fn remove_all(&self, files: Vec<FileId>) {
+    fn remove_all(&self, state: &mut CacheState, files: Vec<FileId>) {
         for file in files {
+            state.evictions += 1;
             match self.store.evict(file) {
                 Ok(bytes) => tracing::debug!(%file, bytes, "evicted a cached file"),
                 Err(error) => tracing::warn!(%file, %error, "cannot evict a cached file"),
@@ -153,15 +231,15 @@ impl Cache {
     }
 
     fn remove(&self, file: FileId) {
-        let mut needs = self.needs();
+        let mut state = self.state();
         match self.store.evict(file) {
-            Ok(_) => needs.quota.remove(file),
+            Ok(_) => state.quota.remove(file),
             Err(error) => tracing::warn!(%file, %error, "cannot evict a cached file"),
         }
     }
 
-    fn needs(&self) -> MutexGuard<'_, JobNeeds> {
-        lock(&self.needs)
+    fn state(&self) -> MutexGuard<'_, CacheState> {
+        lock(&self.state)
     }
 }
 
@@ -171,32 +249,58 @@ impl FileCache for Cache {
     }
 
     fn update_size(&self, file: FileId) {
-        let mut needs = self.needs();
-        needs.quota.set(file, self.store.size_on_disk(file));
-        self.evict(&mut needs);
+        let mut state = self.state();
+        state.quota.set(file, self.store.size_on_disk(file));
+        self.evict(&mut state);
+    }
+
+    fn on_filled(&self, cached: &Arc<Cached>, block: u64) -> Vec<(FileId, u64)> {
+        self.update_size(cached.file);
+        let mut state = self.state();
+        let is_settled = |cached: &Weak<Cached>| cached.upgrade().is_none_or(|it| it.is_whole() || it.is_evicted());
+        if state.filled.len() == state.filled.capacity() {
+            state.filled.retain(|(cached, _)| !is_settled(cached));
+        }
+        if cached.length > AWAITED_SIZE_MAX {
+            state.filled.push_back((Arc::downgrade(cached), block));
+        }
+        let excess = self.excess(&state);
+        self.drop_blocks(&mut state, excess)
+    }
+
+    fn evictions(&self) -> u64 {
+        self.state().evictions
+    }
+
+    fn overflow(&self) -> Option<String> {
+        let (used, free) = (self.used(), free_bytes(&self.limits.disk));
+        let is_cause =
+            free < (self.limits.free_bytes_min / 2).max(2 * BLOCK_SIZE as u64) && used > self.limits.size_max;
+        let [used, size_max] = [used, self.limits.size_max].map(mebibytes);
+        is_cause
+            .then(|| format!("the open inputs need more than {used}, but the cache of this worker holds {size_max}"))
     }
 
     fn pin(&self, file: FileId) {
-        self.needs().quota.pin(file);
+        self.state().quota.pin(file);
     }
 
     fn unpin(&self, file: FileId) {
-        let mut needs = self.needs();
-        needs.quota.unpin(file);
-        self.remove_all(needs.quota.evict());
+        let mut state = self.state();
+        state.quota.unpin(file);
+        let gone = state.quota.evict();
+        self.remove_all(&mut state, gone);
     }
 
     fn make_room(&self, file: FileId) {
-        let mut needs = self.needs();
-        needs.quota.pin(file);
-        let gone = needs.quota.make_room(EVICT_SIZE_MIN);
-        needs.quota.unpin(file);
-        self.remove_all(gone);
+        self.pin(file);
+        self.give_way();
+        self.state().quota.unpin(file);
     }
 
     fn if_unneeded(&self, file: FileId, cancel: &dyn Fn()) {
-        let needs = self.needs();
-        if !needs.jobs.values().any(|files| files.contains(&file)) {
+        let state = self.state();
+        if !state.quota.is_pinned(file) && !state.needed.values().any(|files| files.contains(&file)) {
             cancel();
         }
     }
@@ -213,7 +317,7 @@ mod tests {
 
     fn open(dir: &Path, size_max: u64) -> Cache {
         let store = Store::open(&dir.join("cache"), NodeId([1; 16])).expect("a store");
-        Cache::new(store, size_max).expect("a cache")
+        Cache::new(store, CacheLimits { size_max, disk: dir.to_owned(), free_bytes_min: 0 }).expect("a cache")
     }
 
     fn a_cache(dir: &Path) -> (Cache, FileId) {
@@ -334,12 +438,12 @@ mod tests {
         let cache = open(dir.path(), 5 << 19);
         let (job, other) = (JobId([1; 16]), JobId([2; 16]));
         let needed = fetch_large(&cache, 1);
-        cache.pin_for(job, needed);
-        cache.pin_for(other, needed);
+        cache.keep_for(job, needed);
+        cache.keep_for(other, needed);
         let idle = fetch_large(&cache, 2);
         let new = fetch_large(&cache, 3);
         assert_eq!([needed, idle, new].map(|file| cache.holds(file, None)), [true, false, true]);
-        cache.pin_for(job, new);
+        cache.keep_for(job, new);
         cache.release(other);
         let too_much = fetch_large(&cache, 4);
         assert_eq!([needed, new, too_much].map(|file| cache.holds(file, None)), [true, true, false]);
@@ -358,11 +462,14 @@ mod tests {
             cache.if_unneeded(file, &|| told.set(true));
             told.get()
         };
-        cache.pin_for(ended, file);
-        cache.pin_for(waits, file);
+        cache.need_for(ended, file);
+        cache.need_for(waits, file);
         cache.release(ended);
         assert!(!is_given_up());
         cache.release(waits);
+        cache.pin(file);
+        assert!(!is_given_up(), "a thread reads it");
+        cache.unpin(file);
         assert!(is_given_up());
     }
 
@@ -390,11 +497,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = open(dir.path(), 1 << 30);
         let files = [fetch_large(&cache, 1), fetch_large(&cache, 2), fetch_large(&cache, 3)];
-        cache.pin_for(JobId([1; 16]), files[0]);
+        cache.keep_for(JobId([1; 16]), files[0]);
         cache.make_room(files[1]);
         assert_eq!(files.map(|file| cache.holds(file, None)), [true, true, false]);
         cache.make_room(files[1]);
-        assert!(cache.holds(files[1], None) && cache.remove_idle() && !cache.remove_idle(), "only that one is left");
+        assert!(cache.holds(files[1], None) && cache.give_way() && !cache.give_way(), "only that one is left");
     }
 
     #[test]

@@ -1,240 +1,253 @@
-//! Collects the outputs of a run from its slot.
+//! Collects the outputs of a run from its slot: the streams directly, and the files through the packer.
 //!
-//! Output files are renamed into the outbox, where they wait for their upload, so that the slot's next program can
-//! start at once. Short standard output and error are read into memory instead. A run without output costs a few checks
-//! and no change on disk.
+//! The slot stays occupied until its packer has ended. Long streams are renamed into the outbox, and short ones are
+//! read into memory. A run that has left no files needs no packer: it costs a few checks and no change on disk.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 
+use node::remove::metadata;
 use wire::SandboxLevel;
 
-use super::container;
 use super::current_run::CurrentRun;
-use super::directory::{Directory, restore_mode};
+use super::directory::Directory;
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
-use super::program::ChunkRun;
-use super::remove::{metadata, move_away};
-use crate::core::Take;
+use super::program::{ChunkRun, links_inputs};
+use super::{Pending, Shell};
+use crate::core::{Disturbance, Parcel, SlotIndex, Take};
 use crate::directory_state::{DirState, directory_state};
+use crate::slot::{PackOrder, PackScope, WorkingDirectory, c_string};
 
-/// Moves the outputs that `take` selects to the outbox. Returns `None` if there are none. The slot must be cleaned
-/// afterwards. `is_untouched` means that the program left no files in the slot.
-pub(super) fn collect(
-    slot: &Path,
-    is_untouched: bool,
-    mut current: CurrentRun,
-    take: Take,
-    may_read: bool,
-    directory: &Directory,
-) -> Option<RunOutputs> {
-    // The program may have removed permissions that a worker without root needs to read the outputs. An error is
-    // ignored here, because reading the outputs then fails and reports it.
-    if !is_untouched {
-        let _ = restore_mode(&slot.join("zg"), 0o755);
-    }
-    if take == Take::Nothing {
-        return None;
-    }
-    let outbox = directory.outbox(current.run.id);
-    let read_size_max = if may_read { READ_SIZE_MAX } else { 0 };
-    let mut collector = Collector {
-        slot,
-        is_untouched,
-        hidden: &directory.hidden,
-        outbox: outbox.clone(),
-        has_outbox: false,
-        read_size_max,
-    };
-    let note = current.note.take();
-    let inputs = directory.files(current.run.job.id).join("zg/work");
-    let mut outputs = RunOutputs::new(current.run.clone(), outbox, inputs, take == Take::Everything);
-    outputs.slot = slot.join("zg");
-    if let Err(error) = collector.collect(&current, take, &mut outputs) {
-        // Most likely the disk is full. The chunk must not count as successful without its outputs.
-        tracing::error!(run = current.run.id, %error, "cannot collect outputs");
-        outputs.failure = Some(format!("cannot collect the outputs: {error}"));
-    }
-    outputs.stderr.extend(note.map(|note| message(&note)));
-    (!outputs.is_empty()).then_some(outputs)
+/// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
+const OUTBOX_MEMORY_MAX: usize = 64 << 20;
+
+/// What limits the outputs of runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OutputLimits {
+    /// Limit for the outputs of a chunk whose job sets none, in bytes.
+    pub(super) size_max: u64,
+    /// No pack grows while its disk has fewer free bytes.
+    pub(super) free_bytes_min: u64,
 }
 
-/// Collects the outputs that a running program has written so far, using `save` as their run number. Unchanged streams
-/// are skipped unless output files are saved too. The files stay in place: if the run ends before they are read, the
-/// save is dropped.
-pub(super) fn collect_so_far(
+impl Shell {
+    /// Collects the outputs of a run that has ended, and cleans its slot.
+    pub(super) fn collect(&mut self, index: SlotIndex, take: Take) {
+        let slot = self.slots.at(index);
+        slot.is_clean = false;
+        let is_untouched = slot.is_untouched();
+        let current = slot.current.as_mut().expect("the slot has a run");
+        current.has_started = false;
+        current.take = Some(take);
+        let Some(scope) = scope_of(&slot.path, is_untouched, current, take) else {
+            return self.finish_collecting(index, None);
+        };
+        let order = pack_order(&slot.path, current, current.run.id, scope, &self.directory, self.output_limits);
+        if let Err(why) = order.and_then(|order| self.slots.pack(index, order).map_err(|error| error.to_string())) {
+            self.finish_collecting(index, Some(Err(why)));
+        }
+    }
+
+    /// Uploads the outputs that a running program has written so far, using `save` as their run number. Unchanged
+    /// streams are skipped unless output files are saved too.
+    pub(super) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
+        let slot = self.slots.at(index);
+        let current = slot.current.as_mut().expect("only a run in a slot is saved");
+        let mut outputs = RunOutputs { is_live: true, ..RunOutputs::new(ChunkRun { id: save, ..current.run.clone() }) };
+        // Until the program has started, the spool files contain the output of the previous run.
+        if current.has_started {
+            let lengths = stream_lengths(&slot.path);
+            let has_files = has_files && has_something(&slot.path, "out");
+            if lengths != current.saved || has_files {
+                outputs.stdout = stream_in_slot(&slot.path, "stdout", lengths.0);
+                outputs.stderr = stream_in_slot(&slot.path, "stderr", lengths.1);
+                current.saving = Some((save, lengths));
+            }
+            if has_files {
+                let order = pack_order(&slot.path, current, save, PackScope::Save, &self.directory, self.output_limits);
+                outputs.pack = Some(self.directory.outbox(save, "pack"));
+                if !order.is_ok_and(|order| self.slots.pack(index, order).is_ok()) {
+                    self.pending.push_back(Pending::NotSaved { save });
+                }
+            }
+        }
+        let outputs = Arc::new(outputs);
+        self.outbox.insert(save, outputs.clone());
+        if outputs.pack.is_none() {
+            self.uploader.push(outputs);
+        }
+    }
+
+    /// Continues with a run or a save whose packer has ended.
+    pub(super) fn on_packed(&mut self, index: SlotIndex, number: u64, is_interrupted: bool) {
+        if self.slots.at(index).current.as_ref().is_some_and(|current| current.run.id == number) {
+            if is_interrupted {
+                self.pending.push_back(Pending::Disturbed { run: number, by: Disturbance::Temporary });
+            }
+            return self.finish_collecting(index, Some(Ok(())));
+        }
+        match self.outbox.get(&number) {
+            // A save replaces the one before it, so half of one is worse than none.
+            Some(_) if is_interrupted => {
+                tracing::warn!(slot = index, "cannot save all files of a running program: its previous save stays");
+                self.pending.push_back(Pending::NotSaved { save: number });
+            }
+            Some(outputs) => self.uploader.push(outputs.clone()),
+            // The run has ended meanwhile.
+            None => self.discard(&self.directory.outbox(number, "pack")),
+        }
+    }
+
+    /// Records which saves are stored, so that unchanged streams are not saved again.
+    pub(super) fn on_uploaded(&mut self, parcels: &[Parcel]) {
+        for parcel in parcels.iter().filter(|parcel| parcel.bundle.is_some()) {
+            self.slots.on_saved(parcel.run);
+        }
+    }
+
+    /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if no packer was
+    /// needed, and an error if none could be started.
+    fn finish_collecting(&mut self, index: SlotIndex, packed: Option<Result<(), String>>) {
+        let read_size_max = if self.outbox_memory < OUTBOX_MEMORY_MAX { READ_SIZE_MAX } else { 0 };
+        let slot = self.slots.at(index);
+        let current = slot.current.take().expect("the slot has a run");
+        let run = current.run.id;
+        let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
+        match packed {
+            None => {}
+            Some(Ok(())) => outputs.pack = Some(self.directory.outbox(run, "pack")),
+            Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
+        }
+        let is_kept = !outputs.is_empty();
+        if is_kept {
+            self.outbox_memory += outputs.memory();
+            self.outbox.insert(run, Arc::new(outputs));
+        }
+        self.free_slot(index, &current, is_kept);
+    }
+}
+
+/// Selects what the packer takes from a slot. Returns `None` if there is nothing to take. `is_untouched` means that the
+/// program left no files in the slot.
+pub(super) fn scope_of(slot: &Path, is_untouched: bool, current: &CurrentRun, take: Take) -> Option<PackScope> {
+    let scope = match take {
+        _ if current.not_started.is_some() => return None,
+        Take::Nothing | Take::Heads => return None,
+        Take::Streams => PackScope::ErrorFile,
+        Take::Remains => PackScope::Remains,
+        Take::Everything => PackScope::Results,
+    };
+    // Without permission to look, there may be one.
+    let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
+    let has_files = || {
+        let directories = if current.foreign_directory.is_some() { &["out"][..] } else { &["out", "work"] };
+        let is_declared = !current.run.job.spec.outputs.is_empty();
+        is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
+    };
+    (scope != PackScope::ErrorFile && has_files() || has_error_file()).then_some(scope)
+}
+
+/// True unless this directory in `/zg` is empty or gone.
+fn has_something(slot: &Path, name: &str) -> bool {
+    !matches!(directory_state(&slot.join("zg").join(name)), Ok(DirState::Empty | DirState::Absent))
+}
+
+/// The command that packs the files of a run, under the run's number or that of a save.
+pub(super) fn pack_order(
     slot: &Path,
-    current: &mut CurrentRun,
-    save: u64,
-    has_files: bool,
+    current: &CurrentRun,
+    number: u64,
+    scope: PackScope,
+    directory: &Directory,
+    limits: OutputLimits,
+) -> Result<PackOrder, String> {
+    let path = |path: &Path| c_string(path.as_os_str().as_bytes());
+    let working_directory = match &current.foreign_directory {
+        None => WorkingDirectory::Slot,
+        Some(foreign) if current.image.is_some() => WorkingDirectory::Container(path(foreign)?),
+        Some(foreign) => WorkingDirectory::Machine(path(foreign)?),
+    };
+    let has_links = links_inputs(current.level != SandboxLevel::None, current.image.as_deref());
+    let input_links = current.run.input_names().into_iter().filter(|_| has_links).map(c_string);
+    let (stdout, stderr) = stream_lengths(slot);
+    Ok(PackOrder {
+        number,
+        user: current.ids.clone(),
+        pack: path(&directory.outbox(number, "pack"))?,
+        scope,
+        directory: working_directory,
+        patterns: current.run.job.spec.outputs.iter().map(|pattern| c_string(&**pattern)).collect::<Result<_, _>>()?,
+        input_links: input_links.collect::<Result<_, _>>()?,
+        size_max: current.run.output_size_max(limits.size_max).saturating_sub(stdout + stderr),
+        free_bytes_min: limits.free_bytes_min,
+    })
+}
+
+/// Takes the streams of a run that has ended. Those up to `read_size_max` bytes are read into memory.
+pub(super) fn collect_streams(
+    slot: &Path,
+    current: &CurrentRun,
+    read_size_max: u64,
     directory: &Directory,
 ) -> RunOutputs {
-    let inputs = directory.files(current.run.job.id).join("zg/work");
-    let run = ChunkRun { id: save, ..current.run.clone() };
-    let mut outputs = RunOutputs { is_live: true, ..RunOutputs::new(run, directory.outbox(save), inputs, false) };
-    let stream = |name: &str| {
-        let path = slot.join("spool").join(name);
-        let length = metadata(&path).ok().flatten().filter(|file| file.is_file()).map_or(0, |file| file.len());
-        (length, (length > 0).then_some(Piece::File { path, length }))
-    };
-    // Until the program has started, the files contain the output of the previous run.
-    if !current.has_started {
+    let mut outputs = RunOutputs::new(current.run.clone());
+    let take = current.take.expect("the run has ended");
+    if take == Take::Nothing {
         return outputs;
     }
-    let ((stdout_length, stdout), (stderr_length, stderr)) = (stream("stdout"), stream("stderr"));
-    let lengths = (stdout_length, stderr_length);
-    let out = slot.join("zg/out");
-    if has_files && matches!(directory_state(&out), Ok(DirState::Filled)) {
-        outputs.out = Some(out);
+    outputs.note = current.not_started.clone().or_else(|| current.overfull.clone()).or_else(|| current.note.clone());
+    if current.not_started.is_some() {
+        // The spool files still belong to the previous run.
+        return outputs;
     }
-    if lengths != current.saved || outputs.out.is_some() {
-        (outputs.stdout, outputs.stderr) = (stdout.into_iter().collect(), stderr.into_iter().collect());
-        current.saving = Some((save, lengths));
+    let take_stream = |name: &str, length: u64| {
+        let from = slot.join("spool").join(name);
+        match length {
+            0 => Ok(Piece::default()),
+            _ if take == Take::Heads || length <= read_size_max => read_head(&from).map(Piece::Bytes),
+            _ => {
+                let path = directory.outbox(current.run.id, name);
+                fs::rename(from, &path).map(|()| Piece::File { path, length })
+            }
+        }
+    };
+    let lengths = stream_lengths(slot);
+    for (name, length, piece) in
+        [("stdout", lengths.0, &mut outputs.stdout), ("stderr", lengths.1, &mut outputs.stderr)]
+    {
+        match take_stream(name, length) {
+            Ok(taken) => *piece = taken,
+            Err(error) => {
+                // Most likely the disk is full. The chunk must not count as successful without its outputs.
+                tracing::error!(run = current.run.id, %error, "cannot collect outputs");
+                outputs.failure = Some(format!("cannot collect the outputs: {error}"));
+            }
+        }
     }
     outputs
 }
 
-/// A line that the worker adds to a program's standard error.
-fn message(text: &str) -> Piece {
-    Piece::Bytes(format!("zg: {text}\n").into_bytes())
+/// Lengths of the spool files of standard output and error, in bytes.
+fn stream_lengths(slot: &Path) -> (u64, u64) {
+    let length = |name: &str| {
+        let found = metadata(&slot.join("spool").join(name)).ok().flatten();
+        found.filter(|file| file.is_file()).map_or(0, |file| file.len())
+    };
+    (length("stdout"), length("stderr"))
 }
 
-struct Collector<'a> {
-    slot: &'a Path,
-    is_untouched: bool,
-    hidden: &'a [PathBuf],
-    /// The run's outbox directory, created when the first file is moved there.
-    outbox: PathBuf,
-    has_outbox: bool,
-    /// Files up to this size are read into memory, in bytes.
-    read_size_max: u64,
+fn stream_in_slot(slot: &Path, name: &str, length: u64) -> Piece {
+    if length == 0 { Piece::default() } else { Piece::File { path: slot.join("spool").join(name), length } }
 }
 
-impl Collector<'_> {
-    fn collect(&mut self, current: &CurrentRun, take: Take, outputs: &mut RunOutputs) -> io::Result<()> {
-        match take {
-            Take::Nothing => Ok(()),
-            Take::Heads => self.read_heads(current.overfull.as_deref().unwrap_or_default(), outputs),
-            Take::Streams => self.take_streams(current, outputs),
-            Take::Everything | Take::Remains => {
-                self.take_streams(current, outputs)?;
-                self.take_output_files(current, outputs)
-            }
-        }
-    }
-
-    fn take_streams(&mut self, current: &CurrentRun, outputs: &mut RunOutputs) -> io::Result<()> {
-        if let Some(why) = &current.not_started {
-            // The spool files still belong to the previous run.
-            outputs.stderr.push(message(why));
-            return Ok(());
-        }
-        outputs.stdout.extend(self.take_file("spool/stdout")?);
-        outputs.stderr.extend(self.take_file("spool/stderr")?);
-        // The contents of `$ZG_ERROR_FILE` follow standard error.
-        if !self.is_untouched {
-            outputs.stderr.extend(self.take_file("zg/error")?);
-        }
-        Ok(())
-    }
-
-    /// Keeps the first part of each stream, followed by the reason `why` the rest is missing.
-    fn read_heads(&self, why: &str, outputs: &mut RunOutputs) -> io::Result<()> {
-        outputs.stderr.push(message(why));
-        for (name, stream) in [("stderr", &mut outputs.stderr), ("stdout", &mut outputs.stdout)] {
-            let path = self.slot.join("spool").join(name);
-            if metadata(&path)?.is_some_and(|file| file.is_file()) {
-                stream.insert(0, Piece::Bytes(read_head(&path, READ_SIZE_MAX)?));
-            }
-        }
-        Ok(())
-    }
-
-    fn take_output_files(&mut self, current: &CurrentRun, outputs: &mut RunOutputs) -> io::Result<()> {
-        if self.is_filled("out")? {
-            outputs.out = Some(self.take_directory("out")?);
-        }
-        let is_declared = !current.run.job.spec.outputs.is_empty();
-        outputs.work = match &current.foreign_directory {
-            // Other programs may share this directory, so only declared outputs are taken.
-            Some(_) if !is_declared => None,
-            Some(foreign) if current.image.is_some() => Some(self.take_container_changes(foreign)?),
-            Some(foreign) => {
-                if current.level != SandboxLevel::None {
-                    outputs.hidden = self.hidden.to_vec();
-                }
-                Some(foreign.clone())
-            }
-            None if is_declared || self.is_filled("work")? => Some(self.take_work()?),
-            None => None,
-        };
-        Ok(())
-    }
-
-    /// True if the program has left something in this directory.
-    fn is_filled(&self, name: &str) -> io::Result<bool> {
-        Ok(!self.is_untouched && directory_state(&self.slot.join("zg").join(name))? == DirState::Filled)
-    }
-
-    /// Takes a file from the slot. A small file is read into memory, and a larger one is moved to the outbox. Returns
-    /// `None` if the file is empty or not a regular file.
-    fn take_file(&mut self, name: &str) -> io::Result<Option<Piece>> {
-        let from = self.slot.join(name);
-        let length = metadata(&from)?.filter(|file| file.is_file()).map_or(0, |file| file.len());
-        if length == 0 {
-            return Ok(None);
-        }
-        if length <= self.read_size_max {
-            return Ok(Some(Piece::Bytes(read_head(&from, self.read_size_max)?)));
-        }
-        let to = self.outbox()?.join(from.file_name().expect("it has a name"));
-        fs::rename(from, &to)?;
-        Ok(Some(Piece::File { path: to, length }))
-    }
-
-    fn take_directory(&mut self, name: &str) -> io::Result<PathBuf> {
-        let to = self.outbox()?.join(name);
-        move_away(&self.slot.join("zg").join(name), &to)?;
-        Ok(to)
-    }
-
-    /// Moves the working directory to the outbox. If the program has replaced it with a link, an empty directory is
-    /// used instead, because the link must not be followed outside the sandbox.
-    fn take_work(&mut self) -> io::Result<PathBuf> {
-        if matches!(directory_state(&self.slot.join("zg/work"))?, DirState::Empty | DirState::Filled) {
-            return self.take_directory("work");
-        }
-        let to = self.outbox()?.join("work");
-        fs::create_dir(&to)?;
-        Ok(to)
-    }
-
-    /// Moves the files that a container wrote to `directory` to the outbox. Creates an empty directory if there are
-    /// none.
-    fn take_container_changes(&mut self, directory: &Path) -> io::Result<PathBuf> {
-        let to = self.outbox()?.join("work");
-        match container::changes(self.slot, directory) {
-            Some(changes) => fs::rename(changes, &to)?,
-            None => fs::create_dir(&to)?,
-        }
-        Ok(to)
-    }
-
-    fn outbox(&mut self) -> io::Result<&Path> {
-        if !self.has_outbox {
-            fs::create_dir_all(&self.outbox)?;
-            self.has_outbox = true;
-        }
-        Ok(&self.outbox)
-    }
-}
-
-/// Reads the first `size_max` bytes of a file.
-fn read_head(path: &Path, size_max: u64) -> io::Result<Vec<u8>> {
+/// Reads the first `READ_SIZE_MAX` bytes of a file.
+fn read_head(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-    File::options().read(true).custom_flags(flags).open(path)?.take(size_max).read_to_end(&mut bytes)?;
+    File::options().read(true).custom_flags(flags).open(path)?.take(READ_SIZE_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)
 }

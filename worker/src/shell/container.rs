@@ -8,24 +8,27 @@ use std::ffi::{CStr, CString, OsStr};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, lchown, symlink};
-use std::path::{Component, Path, PathBuf};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
 use image::{BindMount, Container, Engine, Image, ImageError, PATH_DEFAULT, UnpackLimits, User, engine};
 use node::disk::free_bytes;
+use node::remove::remove_tree;
 use serde_json::Value;
-use wire::job::JobSpec;
 use wire::{Executor, FileId, JobId, NodeId};
 
 use super::directory::Directory;
-use super::remove::remove_tree;
+use super::program::ChunkRun;
 use super::sweep::Sweeper;
 use super::volumes::mount_point;
 use crate::core::RunEnd;
 use crate::lock;
-use crate::slot::{ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, WORKER_EXECUTABLE, c_string};
+use crate::slot::{
+    Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES, WORKER_EXECUTABLE, c_string,
+};
+use crate::supply::InputError;
 
 /// Limits of an unpacked image.
 const LIMITS: UnpackLimits = UnpackLimits { bytes_max: 256 << 30, entries_max: 4_000_000 };
@@ -98,8 +101,8 @@ impl Images {
         &self,
         job: JobId,
         file: FileId,
-        open: impl FnOnce() -> Result<File, String>,
-    ) -> Result<(), String> {
+        open: impl FnOnce() -> Result<File, InputError>,
+    ) -> Result<(), InputError> {
         let unpacked = {
             let mut entries = lock(&self.entries);
             let entry = entries.entry(file).or_default();
@@ -207,11 +210,12 @@ impl UnpackedImage {
     pub(super) fn contain(
         &self,
         start: StartProgram,
-        spec: &JobSpec,
+        run: &ChunkRun,
         name: &str,
         slot: &Path,
         directory: &Directory,
     ) -> Result<StartProgram, String> {
+        let spec = &run.job.spec;
         let runtime = self.runtime.as_ref().map_err(String::clone)?;
         let image = self.image.as_ref().map_err(|why| format!("cannot use the image: {why}"))?;
         // With inputs, crun starts with an overlay mounted here; see `slot::container`.
@@ -255,12 +259,22 @@ impl UnpackedImage {
             return Err("the image has no command of its own: specify one".into());
         }
         let working_directory = c_text(&start.directory)?;
-        // The container runs as the user of the job's account, but the runtime itself runs as the worker's user.
-        let user = match start.user_id {
-            0 => image.user.clone(),
-            uid => User { uid, gid: start.group_id, groups: Vec::new(), home: image.user.home.clone() },
-        };
-        let start = StartProgram { user_id: 0, group_id: 0, ..start };
+        // The container runs as the user of the job's account. Only operators' containers run as the image says.
+        let ids = start.user.clone().unwrap_or_else(|| {
+            let User { uid, gid, groups, .. } = image.user.clone();
+            Credentials { user: uid, group: gid, groups, is_of_cluster: false }
+        });
+        let user = User { uid: ids.user, gid: ids.group, groups: ids.groups.clone(), home: image.user.home.clone() };
+        if let Some(known) = &run.user {
+            let contents =
+                ids.added_to(image.user_files.each_ref().map(String::as_str), &String::from_utf8_lossy(&known.name));
+            for (path, content) in USER_FILES.into_iter().zip(contents) {
+                let source = slot.join(Path::new(path).file_name().expect("it has a name"));
+                write_for_all(&source, &content).map_err(|error| format!("{}: {error}", source.display()))?;
+                mounts.push(BindMount { source: text(source)?, path: path.into(), is_writable: false });
+            }
+        }
+        let start = StartProgram { user: Some(ids), is_runtime: true, ..start };
         let container = Container {
             name,
             arguments: &arguments,
@@ -431,6 +445,15 @@ fn slot_name(slot: &Path) -> String {
     slot.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
+/// Writes a file that everybody may read, unless it has this content already.
+fn write_for_all(path: &Path, content: &str) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|known| known == content.as_bytes()) {
+        return Ok(());
+    }
+    fs::write(path, content)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o644))
+}
+
 /// Makes the container's user the owner of a directory.
 fn give(path: &Path, user: &User) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
@@ -536,23 +559,6 @@ pub(super) fn usage(slot: &Path) -> Option<engine::ContainerUsage> {
     serde_json::from_slice(&fs::read(slot.join(CONTAINER).join(engine::USAGE)).ok()?).ok()
 }
 
-/// Returns the directory with the changes that a run made to `directory` of its container. Returns `None` if any
-/// component is a symbolic link, which could lead anywhere on this machine.
-pub(super) fn changes(slot: &Path, directory: &Path) -> Option<PathBuf> {
-    let mut at = slot.join(CONTAINER).join("upper");
-    for component in directory.components() {
-        match component {
-            Component::Normal(name) => at.push(name),
-            Component::RootDir | Component::CurDir => continue,
-            Component::ParentDir | Component::Prefix(_) => return None,
-        }
-        if !fs::symlink_metadata(&at).is_ok_and(|metadata| metadata.is_dir()) {
-            return None;
-        }
-    }
-    Some(at)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -589,21 +595,10 @@ mod tests {
         let start = StartProgram { arguments: vec![c"true".into()], ..StartProgram::default() };
         let unpacked = images.at(file).expect("known");
         let directory = Directory::open(dir.path()).expect("we own it");
-        let contained = unpacked.contain(start, &JobSpec::default(), "1.0.1", dir.path(), &directory);
+        let run =
+            ChunkRun::new(1, Arc::new(crate::core::JobDetails::of_spec(JobId([1; 16]), 1, Default::default())), 0, 1);
+        let contained = unpacked.contain(start, &run, "1.0.1", dir.path(), &directory);
         assert_eq!(contained.expect_err("nothing runs it"), "no crun");
-    }
-
-    #[test]
-    fn symbolic_links_in_a_container_are_not_followed() {
-        let slot = tempfile::tempdir().expect("a directory");
-        let upper = slot.path().join("container/upper");
-        fs::create_dir_all(upper.join("srv/data")).expect("created");
-        symlink("/etc", upper.join("link")).expect("created");
-        let changes = |directory: &str| changes(slot.path(), Path::new(directory));
-        assert_eq!(changes("/srv/data"), Some(upper.join("srv/data")));
-        for directory in ["/link", "/link/ssl", "/srv/../link", "/absent"] {
-            assert_eq!(changes(directory), None, "{directory}");
-        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Many programs start one thread for each CPU that they may use.
 
-/// The CPUs of this machine, each with its number and the load that runs put on it, in thousandths.
+/// The CPUs of this worker, each with its number and the load that runs put on it, in thousandths.
 #[derive(Debug)]
 pub(super) struct Cpus(Vec<(u32, u64)>);
 
@@ -11,12 +11,9 @@ impl Cpus {
         Self(numbers.into_iter().map(|number| (number, 0)).collect())
     }
 
-    /// Chooses CPUs for a run that needs `cpus_milli` thousandths of a CPU. Returns an empty list if it may use all.
+    /// Chooses CPUs for a run that needs `cpus_milli` thousandths of a CPU.
     pub(super) fn take(&mut self, cpus_milli: u32) -> Vec<u32> {
-        let count = cpus_milli.div_ceil(1000) as usize;
-        if count >= self.0.len() {
-            return Vec::new();
-        }
+        let count = (cpus_milli.div_ceil(1000) as usize).min(self.0.len());
         self.0.sort_by_key(|(number, load)| (*load, *number));
         let chosen = &mut self.0[..count];
         chosen.iter_mut().for_each(|(_, load)| *load += share(cpus_milli));
@@ -46,7 +43,7 @@ mod tests {
     fn runs_get_the_cpus_with_the_least_load() {
         let mut cpus = Cpus::new(0..4);
         assert_eq!([2000, 1000, 500, 500].map(|milli| cpus.take(milli)), [vec![0, 1], vec![2], vec![3], vec![3]]);
-        assert_eq!(cpus.take(4000), [0; 0], "all of them");
+        assert_eq!(cpus.take(5000), [0, 1, 2, 3]);
         cpus.give_back(&[0, 1], 2000);
         assert_eq!(cpus.take(1500), [0, 1]);
         cpus.give_back(&[2], 1000);

@@ -8,11 +8,19 @@ use wire::SandboxLevel;
 
 use super::container::UnpackedImage;
 use super::program::ChunkRun;
+use crate::core::Take;
+use crate::slot::Credentials;
 
 /// The run that occupies a slot.
 #[derive(Debug)]
 pub(super) struct CurrentRun {
     pub(super) run: ChunkRun,
+    /// The user that its program was started as; `None` = the worker's user.
+    pub(super) ids: Option<Credentials>,
+    /// Set once its program has ended, while its outputs are collected.
+    pub(super) take: Option<Take>,
+    /// True once it was sent SIGTERM or SIGKILL.
+    pub(super) is_ending: bool,
     /// The container image that it runs in.
     pub(super) image: Option<Arc<UnpackedImage>>,
     /// Working directory of the program, unless it is the slot's own; for a container, the path inside it.
@@ -49,6 +57,9 @@ impl CurrentRun {
     pub(super) fn new(run: ChunkRun, level: SandboxLevel) -> Self {
         Self {
             run,
+            ids: None,
+            take: None,
+            is_ending: false,
             image: None,
             foreign_directory: None,
             port: None,

@@ -12,9 +12,10 @@
 //! slot/<n>/overlay/           used by the kernel while inputs are shown there
 //! slot/<n>/container/         changes that a containerized run makes to its image, and the runtime's settings
 //! slot/<n>/spool/             standard output and error of the run
+//! slot/<n>/passwd, group      the user database that the run sees
 //! slot/<n>/run                the run in the slot; see `left.rs`
 //! volumes/<id>/               a volume of a reservation; see `volumes.rs`
-//! outbox/<run>/               outputs that are not confirmed yet
+//! outbox/<run>.*              outputs that are not confirmed yet: the pack with the files, and long streams
 //! previous/<run>/             files left by earlier attempts of the run's chunk
 //! left/                       the directory `slot` of the worker's earlier process, until its outputs are collected
 //! trash/<n>                   files to be deleted
@@ -23,15 +24,17 @@
 //! Only the identity, the cache, the volumes and the outputs of interrupted runs survive a restart. Everything else is
 //! deleted at the next start.
 
+use std::ffi::OsStr;
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{lgetxattr, lremovexattr};
+use node::remove::{metadata, remove_tree, set_directory_mode};
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, lgetxattr, lremovexattr, openat2, statat};
 use wire::{JobId, OutputStream};
 
-use super::remove::{metadata, remove_tree};
 use super::sweep::Sweeper;
 use crate::directory_state::{DEFAULT_ACL, DirState, directory_state};
 
@@ -41,15 +44,13 @@ pub(super) struct Directory {
     root: PathBuf,
     /// Mount point of the inputs, if they are mounted.
     pub(super) mount: Option<PathBuf>,
-    /// Files and directories that programs in a sandbox must not see.
-    pub(super) hidden: Vec<PathBuf>,
 }
 
 impl Directory {
     /// Deletes leftovers of the previous process and creates the directories. The path becomes absolute, because
     /// programs see it.
     pub(super) fn open(root: &Path) -> io::Result<Self> {
-        let directory = Self { root: root.canonicalize()?, mount: None, hidden: Vec::new() };
+        let directory = Self { root: root.canonicalize()?, mount: None };
         let left = directory.left();
         remove_tree(&left)?;
         match fs::rename(directory.root.join("slot"), &left) {
@@ -64,8 +65,10 @@ impl Directory {
             fs::create_dir(directory.mount_points().join(name))?;
         }
         fs::create_dir_all(directory.volumes())?;
-        // Keep other users out: a program that runs as root in a container could leave setuid programs there.
-        for private in ["volumes", "slot", "outbox", "previous", "trash"] {
+        fs::create_dir_all(directory.cache())?;
+        // Keep other users out. They must not read the files of jobs, nor change them while root works on them, and a
+        // program that runs as root in a container could leave setuid programs there.
+        for private in ["cache", "images", "jobs", "volumes", "slot", "outbox", "previous", "trash"] {
             fs::set_permissions(directory.root.join(private), Permissions::from_mode(0o700))?;
         }
         Ok(directory)
@@ -129,8 +132,14 @@ impl Directory {
         })
     }
 
-    pub(super) fn outbox(&self, run: u64) -> PathBuf {
-        self.root.join("outbox").join(run.to_string())
+    /// Disk space of the outputs that are not confirmed yet, in bytes.
+    pub(super) fn held_by_outbox(&self) -> u64 {
+        held_by_tree(&self.root.join("outbox"))
+    }
+
+    /// A file with outputs of a run. `part` is `pack`, `stdout` or `stderr`.
+    pub(super) fn outbox(&self, run: u64, part: &str) -> PathBuf {
+        self.root.join("outbox").join(format!("{run}.{part}"))
     }
 
     /// Directory with the files left by earlier attempts of a run's chunk.
@@ -154,34 +163,40 @@ const HELD_ENTRIES_MAX: usize = 100_000;
 
 /// Estimates the disk space of a directory tree, in bytes. The size of a file is divided among its hard links.
 pub(super) fn held_by_tree(path: &Path) -> u64 {
+    let Ok(root) = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else { return 0 };
     let mut held = 0;
-    let mut waiting = vec![path.to_owned()];
+    let mut waiting = vec![PathBuf::from(".")];
     let mut seen = 0;
     while let Some(path) = waiting.pop() {
-        // Unreadable and vanished directories count as empty.
-        for entry in fs::read_dir(&path).into_iter().flatten().flatten() {
+        // A running program may replace a directory with a link. Unreadable and vanished directories count as empty.
+        let (flags, resolve) = (OFlags::DIRECTORY | OFlags::CLOEXEC, ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV);
+        let Ok(directory) = openat2(&root, &path, flags, Mode::empty(), resolve) else { continue };
+        for entry in Dir::read_from(&directory).into_iter().flatten().flatten() {
             seen += 1;
             if seen > HELD_ENTRIES_MAX {
                 return held;
             }
-            let Ok(metadata) = entry.metadata() else { continue };
-            held += metadata.blocks() * 512 / metadata.nlink().max(1);
-            if metadata.is_dir() {
-                waiting.push(entry.path());
+            let name = OsStr::from_bytes(entry.file_name().to_bytes());
+            let found =
+                statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW).ok().filter(|_| name != "." && name != "..");
+            let Some(found) = found else { continue };
+            held += (i128::from(found.st_blocks) * 512 / i128::from(found.st_nlink).max(1)) as u64;
+            if FileType::from_raw_mode(found.st_mode).is_dir() {
+                waiting.push(path.join(name));
             }
         }
     }
     held
 }
 
-/// Restores a directory's mode and removes its default ACL.
+/// Restores a directory's mode and removes its default ACL. Follows no link.
 pub(super) fn restore_mode(path: &Path, mode: u32) -> io::Result<()> {
     // Checking for the ACL is cheaper than removing one that does not exist.
     if lgetxattr(path, DEFAULT_ACL, &mut [0_u8; 0]).is_ok() {
         let _ = lremovexattr(path, DEFAULT_ACL);
     }
     if metadata(path)?.is_some_and(|it| it.is_dir() && it.mode() & 0o7777 != mode) {
-        fs::set_permissions(path, Permissions::from_mode(mode))?;
+        set_directory_mode(CWD, path, mode)?;
     }
     Ok(())
 }

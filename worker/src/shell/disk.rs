@@ -31,10 +31,15 @@ impl DiskMonitor {
         self.free_bytes < self.free_bytes_min
     }
 
-    /// Minimum disk usage, in bytes, for which a run is killed. A run that uses less is unlikely to be the cause:
-    /// another process on the machine may be filling the disk. The minimum shrinks with the free space.
+    /// Minimum disk usage, in bytes, for which a run is killed. A run is ended only for its own bytes: they have to be a
+    /// good part of the space that must stay free. Otherwise something else is filling the disk.
     pub(super) fn held_bytes_min(&self) -> u64 {
-        (self.free_bytes / 8).max(1 << 20)
+        self.free_bytes_min / 4
+    }
+
+    /// True if writes are likely to fail.
+    pub(super) fn is_full(&self) -> bool {
+        self.free_bytes < 1 << 20
     }
 
     pub(super) fn measure(&mut self, now: Instant) {

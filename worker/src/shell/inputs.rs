@@ -13,7 +13,7 @@ use wire::record::InputCounts;
 use super::cache::Cache;
 use super::{Shell, ShellError};
 use crate::config::Config;
-use crate::core::{Event, SlotIndex};
+use crate::core::{Disturbance, Event, SlotIndex};
 use crate::mount::{Missed, Mount, MountSettings};
 use crate::slot::SlotEvent;
 use crate::supply::Supplier;
@@ -80,18 +80,20 @@ impl Shell {
             has_inputs |= current.mount.is_some();
             if current.mount.is_some() && current.mount != mount.current() {
                 // The run may have started without its inputs, or lost them.
-                missed.push(Event::InputMissed { run: current.run.id });
+                missed.push(Event::Disturbed { run: current.run.id, by: Disturbance::Temporary });
             }
         }
         if has_inputs {
             mount.check_open_files();
         }
-        for who in mount.take_missed() {
+        for (who, error) in mount.take_missed() {
             match who {
                 Missed::Process(process) => {
-                    missed.extend(self.slots.run_of(process).map(|run| Event::InputMissed { run }));
+                    let Some(current) = self.slots.run_of(process) else { continue };
+                    current.note = Some(format!("cannot read an input: {error}"));
+                    missed.push(Event::Disturbed { run: current.run.id, by: error.kind });
                 }
-                Missed::Job(job) => missed.push(Event::InputUnreadable { job }),
+                Missed::Job(job) => missed.push(Event::JobDisturbed { job, by: error.kind }),
             }
         }
         missed.into_iter().try_for_each(|event| self.step(event))

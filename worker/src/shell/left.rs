@@ -6,19 +6,24 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::thread;
 
+use node::channel::Outbox;
+use node::remove::remove_tree;
 use wire::job::{JobBody, JobSpec};
 use wire::{DecodeError, JobId, Reader, SandboxLevel, WallTime, Writer};
 
-use super::collect::collect;
+use super::collect::{OutputLimits, collect_streams, pack_order, scope_of};
 use super::current_run::CurrentRun;
 use super::directory::Directory;
-use super::outbox::RunOutputs;
+use super::outbox::{READ_SIZE_MAX, RunOutputs};
 use super::program::ChunkRun;
-use crate::core::{JobDetails, LeftRun, Take};
+use crate::core::{COLLECT_TIME_MAX, JobDetails, LeftRun, Take};
+use crate::slot::{Credentials, PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE, c_string};
 
 /// The file that names the run of a slot.
 #[derive(Debug)]
@@ -30,7 +35,8 @@ impl RunRecord {
         File::create(slot.join("run")).map(Self)
     }
 
-    pub(super) fn set(&self, run: &ChunkRun, started_at: WallTime) -> io::Result<()> {
+    pub(super) fn set(&self, current: &CurrentRun, started_at: WallTime) -> io::Result<()> {
+        let run = &current.run;
         let JobSpec { outputs, output_size_max, keep, cwd, .. } = &run.job.spec;
         // If the job has its own working directory on the machine, its outputs stay there and need not be collected.
         let outputs = if cwd.is_empty() { outputs.clone() } else { Vec::new() };
@@ -38,6 +44,8 @@ impl RunRecord {
         let mut to = Writer::new();
         to.raw(&[1]).plain(&run.job.id).varint(run.job.number).varint(run.chunk.into()).varint(run.attempt.into());
         to.varint(started_at.0).string(&JobBody::encode(b"", &[], &spec));
+        let ids = current.ids.iter().flat_map(|ids| [ids.user, ids.group].into_iter().chain(ids.groups.clone()));
+        to.string(&ids.flat_map(u32::to_le_bytes).collect::<Vec<u8>>());
         self.0.write_all_at(&to.bytes, 0)
     }
 
@@ -48,7 +56,7 @@ impl RunRecord {
 }
 
 /// Reads the run record of a slot. Returns `None` if the slot had no run.
-fn read(slot: &Path, number: u64) -> Result<Option<(ChunkRun, WallTime)>, DecodeError> {
+fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, DecodeError> {
     let bytes = fs::read(slot.join("run")).unwrap_or_default();
     let from = &mut Reader::new(&bytes);
     if from.is_empty() || from.raw(1)? != [1] {
@@ -58,41 +66,77 @@ fn read(slot: &Path, number: u64) -> Result<Option<(ChunkRun, WallTime)>, Decode
     let (job_number, chunk, attempt) = (from.varint()?, from.varint32()?, from.varint32()?);
     let started_at = WallTime(from.varint()?);
     let spec = JobSpec::decode(from.string()?)?;
-    let job = JobDetails {
-        id,
-        number: job_number,
-        chunk_count: 0,
-        program: Vec::new(),
-        inputs: Vec::new(),
-        spec,
-        user_id: 0,
-        user_name: Vec::new(),
-    };
-    let (memory, inputs, has_previous, user, node) = (job.spec.memory, job.id, false, None, "".into());
-    let job = Arc::new(job);
-    Ok(Some((ChunkRun { id: number, job, chunk, attempt, memory, inputs, has_previous, user, node }, started_at)))
+    let ids: Vec<u32> = from.string()?.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
+    let ids = ids.split_first_chunk().map(|([user, group], groups)| Credentials {
+        user: *user,
+        group: *group,
+        groups: groups.to_vec(),
+        is_of_cluster: false,
+    });
+    let take = Some(Take::of_failed(spec.keep));
+    let note = Some("the worker stopped while this program was running".to_owned());
+    let run = ChunkRun::new(number, Arc::new(JobDetails::of_spec(id, job_number, spec)), chunk, attempt);
+    Ok(Some((CurrentRun { ids, take, note, ..CurrentRun::new(run, SandboxLevel::None) }, started_at)))
 }
 
-/// Collects the outputs of all runs that the earlier process of this worker left. The runs are numbered from 1.
-pub(super) fn collect_left(directory: &Directory, now: WallTime) -> Vec<(LeftRun, RunOutputs)> {
+/// Returns the runs that the earlier process of this worker left, which are numbered from 1. For each of them, a thread
+/// sends the outputs to `done`. All slots of that process are deleted.
+pub(super) fn collect_left(
+    directory: &Directory,
+    limits: OutputLimits,
+    now: WallTime,
+    done: &Outbox<RunOutputs>,
+) -> io::Result<Vec<LeftRun>> {
     let mut found = Vec::new();
     for slot in fs::read_dir(directory.left()).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        let (run, started_at) = match read(&slot, found.len() as u64 + 1) {
-            Ok(Some(read)) => read,
-            Ok(None) => continue,
-            Err(error) => {
-                tracing::warn!(slot = %slot.display(), %error, "cannot read the run record of this slot");
-                continue;
-            }
-        };
-        let left = LeftRun { job: run.job.id, chunk: run.chunk, attempt: run.attempt, started_at, found_at: now };
-        let take = Take::of_failed(run.job.spec.keep);
-        let note = "the worker stopped while this program was running".to_owned();
-        let current = CurrentRun { note: Some(note), ..CurrentRun::new(run, SandboxLevel::None) };
-        if let Some(outputs) = collect(&slot, false, current, take, true, directory) {
-            tracing::info!(job = %left.job, chunk = left.chunk, attempt = left.attempt, "found outputs of an earlier run");
-            found.push((left, outputs));
+        let recorded = read(&slot, found.len() as u64 + 1).unwrap_or_else(|error| {
+            tracing::warn!(slot = %slot.display(), %error, "cannot read the run record of this slot");
+            None
+        });
+        if let Some((CurrentRun { run, .. }, started_at)) = &recorded {
+            let (job, chunk, attempt) = (run.job.id, run.chunk, run.attempt);
+            tracing::info!(%job, chunk, attempt, "found an earlier run");
+            found.push(LeftRun { job, chunk, attempt, started_at: *started_at, found_at: now });
         }
+        let (directory, done) = (directory.clone(), done.clone());
+        thread::Builder::new().name("left".into()).spawn(move || {
+            if let Some((current, _)) = recorded {
+                // An error means that the worker is stopping.
+                let _ = done.send(collect(&slot, &current, &directory, limits));
+            }
+            if let Err(error) = remove_tree(&slot) {
+                tracing::warn!(slot = %slot.display(), %error, "cannot delete a slot of the earlier process");
+            }
+        })?;
     }
-    found
+    Ok(found)
+}
+
+fn collect(slot: &Path, current: &CurrentRun, directory: &Directory, limits: OutputLimits) -> RunOutputs {
+    let scope = scope_of(slot, false, current, current.take.expect("the run has ended"));
+    let packed = scope.map(|scope| {
+        let order = pack_order(slot, current, current.run.id, scope, directory, limits)?;
+        pack(slot, order).map_err(|error| error.to_string())
+    });
+    let mut outputs = collect_streams(slot, current, READ_SIZE_MAX, directory);
+    match packed {
+        None => {}
+        Some(Ok(())) => outputs.pack = Some(directory.outbox(current.run.id, "pack")),
+        Some(Err(why)) => outputs.failure = Some(format!("cannot collect the outputs: {why}")),
+    }
+    outputs
+}
+
+/// Runs the packer in a slot process without a sandbox, and waits for it.
+fn pack(slot: &Path, order: PackOrder) -> io::Result<()> {
+    let directory = c_string(slot.as_os_str().as_bytes()).map_err(io::Error::other)?;
+    let settings = SlotSettings { level: SandboxLevel::None, directory, hidden: Vec::new(), group: Vec::new() };
+    let mut link = SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?;
+    let number = order.number;
+    link.pack(order).map_err(io::Error::other)?;
+    if link.recv_within(Some(COLLECT_TIME_MAX))?.is_none() {
+        link.stop_pack(number);
+        link.recv()?;
+    }
+    Ok(())
 }

@@ -14,12 +14,15 @@ use wire::{JobId, NodeId, SessionCommand};
 
 use super::container::UnpackedImage;
 use super::directory::{Directory, place_of};
-use super::user::{HOME, NAME, UnixUser};
+use super::user::{UnixUser, own_name};
 use crate::core::JobDetails;
-use crate::slot::{SLOT, StartProgram, c_string};
+use crate::slot::{CLUSTER_USER_HOME, SLOT, StartProgram, c_string};
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
 const INHERITED: &[(&str, &str)] = &[("PATH", "/usr/local/bin:/usr/bin:/bin"), ("HOME", "/"), ("LANG", "C.UTF-8")];
+
+/// Variables with the name of the user.
+const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
 
 /// `argv[0]` of a program without a name.
 const NAMELESS: &CStr = c"program";
@@ -54,6 +57,12 @@ pub(super) struct ChunkRun {
 }
 
 impl ChunkRun {
+    /// A run with the job's memory limit and inputs, as the worker's user.
+    pub(super) fn new(id: u64, job: Arc<JobDetails>, chunk: u32, attempt: u32) -> Self {
+        let (memory, inputs) = (job.spec.memory, job.id);
+        Self { id, job, chunk, attempt, memory, inputs, has_previous: false, user: None, node: "".into() }
+    }
+
     /// Number of the chunk in the job's array.
     fn chunk_number(&self) -> u64 {
         self.job.spec.array.number(self.chunk)
@@ -82,6 +91,12 @@ impl ChunkRun {
     pub(super) fn has_inputs(&self) -> bool {
         !self.job.spec.results.is_empty()
             || (0..self.job.inputs.len()).any(|position| self.input_name(position).is_some())
+    }
+
+    /// Limit for the run's outputs in bytes, given the limit of the worker.
+    pub(super) fn output_size_max(&self, of_worker: u64) -> u64 {
+        let of_job = self.job.spec.output_size_max;
+        if of_job > 0 { of_job } else { of_worker }
     }
 
     /// Replaces the placeholders in a path or variable of the job.
@@ -125,7 +140,9 @@ impl BaseEnvironment {
             let value = std::env::var_os(name).unwrap_or_else(|| (*default).into());
             (name.as_bytes().to_vec(), value.into_vec())
         });
-        Self { node: node.to_string(), name: name.into(), inherited: inherited.collect() }
+        let user = own_name().or_else(|| Some(std::env::var_os("USER")?.into_vec()));
+        let user = user.iter().flat_map(|user| USER_VARIABLES.map(|name| (name.to_vec(), user.clone())));
+        Self { node: node.to_string(), name: name.into(), inherited: inherited.chain(user).collect() }
     }
 
     /// Returns the command that starts this run. If the run uses an image, this also prepares the slot's container.
@@ -173,19 +190,15 @@ impl BaseEnvironment {
             previous: if run.has_previous { path(directory.previous(run.id))? } else { Default::default() },
             host_tmp: spec.host_tmp,
             changes: slot.changes,
-            user_id: run.user.as_ref().map_or(0, |user| user.id),
-            group_id: run.user.as_ref().map_or(0, |user| user.group),
+            user: run.user.as_ref().map(|user| user.ids.clone()),
             memory: run.memory,
-            output_size_max: if spec.output_size_max > 0 { spec.output_size_max } else { slot.output_size_max },
+            output_size_max: run.output_size_max(slot.output_size_max),
             cpus: slot.cpus.to_vec(),
             cpus_milli: spec.cpus_milli,
             ..StartProgram::default()
         };
-        // Without a sandbox there is no overlay, so the inputs are linked into the working directory. The same goes for
-        // a Docker Engine, which cannot mount the slot's overlay.
-        let has_engine = image.is_some_and(UnpackedImage::has_engine);
-        if run.has_inputs() && (has_engine || !slot.has_sandbox && image.is_none()) {
-            let from = if has_engine { Path::new("/zg/in").to_owned() } else { files.join("zg/work") };
+        if run.has_inputs() && links_inputs(slot.has_sandbox, image) {
+            let from = if image.is_some() { Path::new("/zg/in").to_owned() } else { files.join("zg/work") };
             let link = |name: Vec<u8>| {
                 let name = OsStr::from_bytes(&name);
                 match symlink(from.join(name), slot.path.join("zg/work").join(name)) {
@@ -200,7 +213,7 @@ impl BaseEnvironment {
         if let Some(image) = image {
             // The client displays the same name as `container_id` in a chunk's details.
             let name = format!("{}.{}.{}", job.number, run.chunk, run.attempt);
-            return image.contain(start, spec, &name, slot.path, directory);
+            return image.contain(start, run, &name, slot.path, directory);
         }
         if start.arguments.is_empty() {
             start.arguments.push(NAMELESS.into());
@@ -235,8 +248,8 @@ impl BaseEnvironment {
         variables.push(kind);
         let directory = c_string(working_directory(run, &zg, None)?.into_os_string().into_vec())?;
         let program = words.first().cloned().ok_or("the command is empty")?;
-        let (user_id, group_id) = run.user.as_ref().map_or((0, 0), |user| (user.id, user.group));
-        Ok(StartProgram { program, arguments: words, variables, directory, user_id, group_id, ..start })
+        let user = run.user.as_ref().map(|user| user.ids.clone());
+        Ok(StartProgram { program, arguments: words, variables, directory, user, ..start })
     }
 
     /// Returns the complete environment. `zg` is the slot's directory as the program sees it.
@@ -252,11 +265,12 @@ impl BaseEnvironment {
         // Containers do not inherit variables of this machine.
         let inherited = image.map_or(&self.inherited, |image| &image.variables);
         inherited.iter().for_each(|(name, value)| variables.set(name, value));
-        // The user's home directory on this machine does not exist in a container.
-        let home = run.user.as_ref().map(|user| if image.is_some() { HOME } else { &user.home });
-        home.into_iter().for_each(|home| variables.set(b"HOME", home));
-        if run.user.is_some() {
-            variables.set(b"USER", if run.job.user_name.is_empty() { NAME } else { &run.job.user_name });
+        if let Some(user) = &run.user {
+            // The user's home directory on this machine does not exist in a container.
+            variables.set(b"HOME", if image.is_some() { CLUSTER_USER_HOME.as_bytes() } else { &user.home });
+            for name in USER_VARIABLES {
+                variables.set(name, &user.name);
+            }
         }
         spec.environment.iter().for_each(|(name, value)| variables.set(name, value));
         let path = |path: &Path| path.as_os_str().as_bytes().to_vec();
@@ -304,6 +318,12 @@ impl BaseEnvironment {
         }
         variables.0.into_iter().map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat())).collect()
     }
+}
+
+/// True if the inputs are linked into the working directory. Without a sandbox there is no overlay, and a Docker Engine
+/// cannot mount the slot's overlay.
+pub(super) fn links_inputs(has_sandbox: bool, image: Option<&UnpackedImage>) -> bool {
+    image.map_or(!has_sandbox, UnpackedImage::has_engine)
 }
 
 /// Returns the working directory, as the program sees it. `zg` is the slot's directory.
@@ -371,9 +391,7 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let directory = Directory::open(root.path()).expect("we own it");
         let environment = BaseEnvironment::new(NodeId([2; 16]), "w1");
-        let (inputs, job) = (job.id, Arc::new(job));
-        let (memory, has_previous, user) = (0, false, None);
-        let run = ChunkRun { id: 1, job, chunk: 1, attempt: 2, memory, inputs, has_previous, user, node: "w1".into() };
+        let run = ChunkRun { node: "w1".into(), ..ChunkRun::new(1, Arc::new(job), 1, 2) };
         let path = Path::new("/slot/0");
         let slot = SlotPlace { path, has_sandbox, changes: 0, cpus: &[], output_size_max: 1 };
         environment.start(&run, &directory, &slot, None).expect("it has no NUL")

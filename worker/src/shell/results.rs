@@ -15,6 +15,7 @@ use super::masters::MasterQueries;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{Placed, StoredReader, compose, outputs_of, restore};
+use crate::supply::InputError;
 
 /// Interval at which the masters are polled until they have archived the chunk records of an array.
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
@@ -22,13 +23,13 @@ const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
 impl Stager {
     /// Returns the results of other jobs that are inputs of this job. If each chunk has its own inputs, `chunk` is the
     /// one about to start.
-    pub(super) fn result_files(&self, job: &JobDetails, chunk: Option<u32>) -> Result<Vec<InputFile>, String> {
+    pub(super) fn result_files(&self, job: &JobDetails, chunk: Option<u32>) -> Result<Vec<InputFile>, InputError> {
         let number = chunk.map(|chunk| job.spec.array.number(chunk));
         let file = |wanted: &ResultInput| {
             let masters = self.context.masters.as_ref().ok_or("this worker has no masters configured")?;
             let other = masters.job(wanted.job)?;
             self.result_file(masters, &other, wanted, number)
-                .map_err(|why| format!("{} of job {}: {why}", bytes_text(&wanted.to), other.number))
+                .map_err(|error| error.about(format_args!("{} of job {}", bytes_text(&wanted.to), other.number)))
         };
         job.spec.results.iter().map(file).collect()
     }
@@ -39,7 +40,7 @@ impl Stager {
         job: &JobRecord,
         wanted: &ResultInput,
         number: Option<u64>,
-    ) -> Result<InputFile, String> {
+    ) -> Result<InputFile, InputError> {
         let is_array = job.array.directory(0).is_some();
         let (number, path) = match number.filter(|_| wanted.is_same_chunk) {
             Some(number) => (number, &wanted.path[..]),
@@ -60,7 +61,7 @@ impl Stager {
             None => self.archived(masters, job, chunk)?,
         };
         if !record.state.is_terminal() {
-            return Err(format!("chunk {number} has not ended"));
+            return Err(format!("chunk {number} has not ended").into());
         }
         let bundle = record.result.and_then(|result| result.bundle);
         let reader = self.reader();
@@ -70,7 +71,7 @@ impl Stager {
             if let Some((_, entry, place)) = found.filter(|(_, entry, _)| entry.kind == EntryKind::File) {
                 let mut address = *place;
                 if place.is_none() || !entry.holes.is_empty() {
-                    self.context.cache.pin_for(self.job, FileId::of(entry.hash));
+                    self.context.cache.keep_for(self.job, FileId::of(entry.hash));
                     restore(entry, *place, &reader)?;
                     address = Some(FileAddress { file: FileId::of(entry.hash), piece: None });
                 }
@@ -83,32 +84,32 @@ impl Stager {
                 || outputs.iter().any(|(name, ..)| name.starts_with(&below));
             if !is_directory {
                 let state = if record.state == ChunkState::Finished { "" } else { " (the chunk did not finish)" };
-                return Err(format!("there is no file '{}'{state}", bytes_text(path)));
+                return Err(format!("there is no file '{}'{state}", bytes_text(path)).into());
             }
             let inner = |(name, entry, place): Placed| Some((name.strip_prefix(&below[..])?.to_vec(), entry, place));
             outputs = outputs.into_iter().filter_map(inner).collect();
         }
         for (_, entry, place) in outputs.iter().filter(|(_, entry, _)| !entry.holes.is_empty()) {
-            self.context.cache.pin_for(self.job, FileId::of(entry.hash));
+            self.context.cache.keep_for(self.job, FileId::of(entry.hash));
             restore(entry, *place, &reader)?;
         }
         Ok(InputFile::of_tree(compose(&outputs, &reader)?, place_of(&wanted.to)))
     }
 
     /// Reads the record of an archived chunk from its segment on storage.
-    fn archived(&self, masters: &MasterQueries, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, String> {
+    fn archived(&self, masters: &MasterQueries, job: &JobRecord, chunk: u32) -> Result<ChunkRecord, InputError> {
         let segments = masters.segments(job.job, chunk)?;
         let segment = segments.into_iter().find(|segment| segment.range.contains(chunk));
-        let segment = segment.ok_or("its record is being moved to storage")?;
+        let segment = segment.ok_or_else(|| InputError::temporary("its record is being moved to storage"))?;
         let address = FileAddress { file: segment.file, piece: Some((0, segment.length)) };
         let bytes = self.reader().read_all(&[address])?.pop().unwrap_or_default();
         let segment = Segment::decode(&bytes).map_err(|error| error.to_string())?;
         let record = segment.records.into_iter().find(|record| record.chunk == chunk);
-        record.ok_or_else(|| format!("the record of chunk {chunk} is missing"))
+        record.ok_or_else(|| format!("the record of chunk {chunk} is missing").into())
     }
 
     /// Returns an input with all results of an array. They are listed only when a program accesses them.
-    fn array_results(&self, masters: &MasterQueries, job: &JobRecord, to: &[u8]) -> Result<InputFile, String> {
+    fn array_results(&self, masters: &MasterQueries, job: &JobRecord, to: &[u8]) -> Result<InputFile, InputError> {
         let (mut known, mut waited) = (0, StdDuration::ZERO);
         while waited < self.context.timeout {
             let segments = masters.segments(job.job, 0)?;
@@ -122,10 +123,11 @@ impl Stager {
             thread::sleep(SEAL_PAUSE);
             waited += SEAL_PAUSE;
         }
-        Err(format!("the masters have not stored the records of job {} for {} s", job.number, waited.as_secs()))
+        let why = format!("the masters have not stored the records of job {} for {} s", job.number, waited.as_secs());
+        Err(InputError::temporary(why))
     }
 
-    fn reader(&self) -> StoredReader<'_> {
+    pub(super) fn reader(&self) -> StoredReader<'_> {
         let context = &self.context;
         StoredReader { supplier: &context.supplier, cache: &*context.cache, timeout: context.timeout }
     }

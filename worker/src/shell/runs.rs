@@ -1,25 +1,21 @@
-//! The life of a run in its slot: start, end, collection of outputs, and cleanup.
+//! The life of a run in its slot: start, end, and cleanup.
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use wire::{Duration, Instant, SandboxLevel};
 
-use super::collect::{collect, collect_so_far};
 use super::container;
 use super::current_run::CurrentRun;
 use super::left::RunRecord;
-use super::outbox::RunOutputs;
 use super::program::{ChunkRun, SlotPlace, working_directory};
+use super::slots::SlotNeeds;
 use super::stage::StageOrder;
 use super::user::UnixUser;
 use super::{Pending, Shell, ShellError};
-use crate::core::{Parcel, RunEnd, SlotIndex, Take, Usage};
+use crate::core::{Disturbance, Event, RunEnd, SlotIndex, Usage};
 use crate::slot::{ENGINE_AWAY, SLOT, SlotEvent, SlotReport, StartError};
-
-/// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
-const OUTBOX_MEMORY_MAX: usize = 64 << 20;
+use crate::supply::InputError;
 
 /// Number of retries if the machine lacks resources to start a program. The pauses double, and total 3 s.
 const TRIES_MAX: u32 = 5;
@@ -28,14 +24,14 @@ const TRY_PAUSE: Duration = Duration::from_millis(100);
 const ENGINE_TRIES_MAX: u32 = 25;
 /// Number of retries while the mount is missing. They span 30 s; the mount normally returns within a second.
 const MOUNT_TRIES_MAX: u32 = 300;
-/// How long a run waits for the files of earlier attempts.
-const PREVIOUS_WAIT: Duration = Duration::from_secs(3_600);
 /// Pause before a slot is prepared or cleaned again: disk space must be freed first.
 const READY_PAUSE: Duration = Duration::from_secs(1);
 
 /// An operation to retry on a slot.
 pub(super) enum Retry {
     Start,
+    /// Start the run once its files are staged.
+    Staging,
     /// Clean the directories of a run. The slot stays occupied until this succeeds.
     Clean {
         run: u64,
@@ -46,6 +42,10 @@ pub(super) enum Retry {
 impl Shell {
     pub(super) fn start(&mut self, index: SlotIndex, run: ChunkRun) {
         let slot = self.slots.open(index, &self.directory);
+        if let Some(why) = self.stage_failures.get(&run.job.id).cloned() {
+            slot.current = Some(CurrentRun::new(run, self.level));
+            return self.give_up(index, format!("cannot fetch the inputs: {why}"));
+        }
         // Never start a run without its image: the command would run directly on this machine.
         let image = run.job.spec.image_input.map(|position| {
             self.images.at(run.job.inputs[position as usize]).expect("the image of a staged job is unpacked")
@@ -63,15 +63,13 @@ impl Shell {
         let current = CurrentRun { image, foreign_directory, cpus, ..CurrentRun::new(run, level) };
         self.slots.at(index).current = Some(current);
         let Some(order) = order else { return self.try_start(index) };
-        // A program can start without the files of earlier attempts, but not without its inputs or volumes.
-        let wait = if needs_files { Duration::MAX } else { PREVIOUS_WAIT };
-        self.retries.insert(index, (self.now + wait, Retry::Start));
+        self.retries.insert(index, (self.now + Duration::MAX, Retry::Staging));
         self.run_stager.push(order);
     }
 
     /// Handles the result of staging a run: its files are ready, or its inputs could not be fetched.
-    pub(super) fn on_run_staged(&mut self, run: u64, result: Result<bool, String>) -> Result<(), ShellError> {
-        let waits = |slot: &SlotIndex| matches!(self.retries.get(slot), Some((_, Retry::Start)));
+    pub(super) fn on_run_staged(&mut self, run: u64, result: Result<bool, InputError>) -> Result<(), ShellError> {
+        let waits = |slot: &SlotIndex| matches!(self.retries.get(slot), Some((_, Retry::Staging)));
         let Some(slot) = self.slots.slot_of(run).filter(waits) else {
             self.discard(&self.directory.previous(run));
             return Ok(());
@@ -82,8 +80,9 @@ impl Shell {
                 self.slots.current(slot).run.has_previous = has_previous;
                 self.try_start(slot);
             }
-            Err(why) => {
-                self.pending.push_back(Pending::Missed { run });
+            Err(InputError { why, kind }) => {
+                self.discard(&self.directory.previous(run));
+                self.pending.push_back(Pending::Disturbed { run, by: kind });
                 self.give_up(slot, format!("cannot fetch the inputs: {why}"));
             }
         }
@@ -102,22 +101,30 @@ impl Shell {
                 return;
             }
             if current.mount.is_none() {
-                self.pending.push_back(Pending::Missed { run: current.run.id });
+                self.pending.push_back(Pending::Disturbed { run: current.run.id, by: Disturbance::Temporary });
                 return self.give_up(index, "its inputs cannot be mounted".to_owned());
             }
         }
         current.not_started = None;
-        let mount = current.mount;
-        if let Err(error) = self.slots.make_ready(index, level, mount, &mut self.sweeper) {
-            return self.start_later(index, &error);
+        let needs = SlotNeeds { level, mount: current.mount, account: Some(current.run.job.user_id) };
+        match self.slots.make_ready(index, needs, &mut self.sweeper) {
+            Ok(true) => {}
+            Ok(false) => {
+                self.retries.insert(index, (self.now + READY_PAUSE, Retry::Start));
+                return;
+            }
+            Err(error) => return self.start_later(index, &error),
         }
-        let slot = self.slots.at(index);
-        let run = &mut slot.current.as_mut().expect("the slot has a run").run;
-        match UnixUser::of_job(&run.job, level) {
-            Ok(user) => run.user = user,
+        let job = self.slots.current(index).run.job.clone();
+        // The user database may be slow, so it is read once for each job.
+        let user = match self.users.get(&job.id).map_or_else(|| UnixUser::of_job(&job, level), |user| Ok(user.clone()))
+        {
+            Ok(user) => self.users.entry(job.id).or_insert(user).clone(),
             Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
-        }
-        let user = run.user.as_ref().map(|user| (user.id, user.group));
+        };
+        let slot = self.slots.at(index);
+        slot.current.as_mut().expect("the slot has a run").run.user.clone_from(&user);
+        let user = user.map(|user| (user.ids.user, user.ids.group));
         if let Err(error) = slot.give_to(user) {
             return self.start_later(index, &error);
         }
@@ -130,11 +137,12 @@ impl Shell {
             has_sandbox: level != SandboxLevel::None,
             changes: slot.changes,
             cpus: &current.cpus,
-            output_size_max: self.output_size_max,
+            output_size_max: self.output_limits.size_max,
         };
         let why = match self.environment.start(&current.run, &self.directory, &place, current.image.as_deref()) {
             Ok(start) => {
                 let program = start.program.to_string_lossy().into_owned();
+                self.slots.current(index).ids.clone_from(&start.user);
                 match self.slots.start(index, start) {
                     Ok(true) => return,
                     Ok(false) => format!("cannot run {program}: its arguments and environment are too long"),
@@ -162,8 +170,9 @@ impl Shell {
 
     /// Ends a run that is waiting for a retry of its start.
     pub(super) fn cancel_start(&mut self, slot: SlotIndex, run: u64, signal: i32) {
-        if let Some((_, Retry::Start)) = self.retries.get(&slot) {
+        if let Some((_, Retry::Start | Retry::Staging)) = self.retries.get(&slot) {
             self.retries.remove(&slot);
+            self.slots.current(slot).not_started.get_or_insert_with(|| "the program was not started".to_owned());
             tracing::info!(slot, run, "the run was ended before its program started");
             self.pending.push_back(Pending::Exited { run, end: RunEnd::Signal(signal as u8), usage: Usage::default() });
         }
@@ -177,7 +186,7 @@ impl Shell {
             match self.retries.remove(&slot) {
                 Some((_, Retry::Start)) => self.try_start(slot),
                 Some((_, Retry::Clean { run, is_kept })) => self.clean(slot, run, is_kept),
-                None => {}
+                Some((_, Retry::Staging)) | None => {}
             }
             self.settle()?;
         }
@@ -204,11 +213,15 @@ impl Shell {
                 Ok(())
             }
             SlotEvent::Reported(SlotReport::Failed { run, error }) => self.on_start_failed(slot, run, error),
-            SlotEvent::Died { unfinished, status, died_before_ready: true, is_out_of_memory: _ } => {
+            SlotEvent::Reported(SlotReport::Packed { number, is_interrupted }) => {
+                self.on_packed(slot, number, is_interrupted);
+                self.settle()
+            }
+            SlotEvent::Reported(SlotReport::Signaled) => self.step(Event::SlotSignaled { slot }),
+            SlotEvent::Died { unfinished, .. } if unfinished.is_empty() => self.on_idle_process_ended(slot),
+            SlotEvent::Died { unfinished: _, status, died_before_ready: true, is_out_of_memory: _ } => {
                 tracing::error!(slot, %status, "a slot process died before it was ready");
-                if !unfinished.is_empty() {
-                    self.start_later(slot, &io::Error::other("the slot process died before it was ready"));
-                }
+                self.start_later(slot, &io::Error::other("the slot process died before it was ready"));
                 Ok(())
             }
             SlotEvent::Died { unfinished, status, died_before_ready: false, is_out_of_memory } => {
@@ -223,6 +236,11 @@ impl Shell {
                         self.note_out_of_memory(slot, 0);
                         RunEnd::OutOfMemory
                     } else {
+                        let current = self.slots.current(slot);
+                        // Only a program without a sandbox can kill its slot process.
+                        if current.level != SandboxLevel::None || current.image.is_some() {
+                            self.pending.push_back(Pending::Disturbed { run, by: Disturbance::Temporary });
+                        }
                         RunEnd::Signal(libc::SIGKILL as u8)
                     };
                     self.exited(run, end, Usage::default())?;
@@ -230,6 +248,26 @@ impl Shell {
                 Ok(())
             }
         }
+    }
+
+    /// Handles the end of a slot process that ran no program.
+    fn on_idle_process_ended(&mut self, index: SlotIndex) -> Result<(), ShellError> {
+        let slot = self.slots.at(index);
+        if slot.has_process() {
+            // An earlier event has started its successor already.
+            return Ok(());
+        }
+        if !std::mem::take(&mut slot.is_replaced) {
+            tracing::error!(slot = index, "a slot process died");
+        }
+        if let Some(run) = slot.current.as_ref().filter(|current| current.take.is_some()).map(|current| current.run.id)
+        {
+            self.on_packed(index, run, true);
+        } else if let Some((_, Retry::Start)) = self.retries.get(&index) {
+            self.retries.remove(&index);
+            self.try_start(index);
+        }
+        self.settle()
     }
 
     fn on_program_exited(
@@ -263,6 +301,13 @@ impl Shell {
         if end != RunEnd::Code(0) {
             // The run may have failed because it filled the disk.
             self.check_disk()?;
+            let is_full_by_others = |shell: &mut Self| {
+                shell.slots.at(index).held_bytes() < shell.disk.held_bytes_min()
+                    || shell.directory.held_by_outbox() >= shell.disk.free_bytes_min
+            };
+            if self.disk.is_full() && is_full_by_others(self) {
+                self.pending.push_back(Pending::Disturbed { run, by: Disturbance::Temporary });
+            }
         }
         self.exited(run, end, usage)
     }
@@ -288,6 +333,9 @@ impl Shell {
             return Ok(());
         }
         current.not_started = Some(message);
+        if errno == ENGINE_AWAY {
+            self.pending.push_back(Pending::Disturbed { run, by: Disturbance::Temporary });
+        }
         self.exited(run, RunEnd::NotStarted { exit_code }, Usage::default())
     }
 
@@ -304,55 +352,25 @@ impl Shell {
         current.note = Some(note);
     }
 
-    pub(super) fn collect(&mut self, index: SlotIndex, run: u64, take: Take) {
-        let may_read = self.outbox_memory < OUTBOX_MEMORY_MAX;
+    /// Releases what a run has used, once its outputs are collected, and cleans its slot.
+    pub(super) fn free_slot(&mut self, index: SlotIndex, current: &CurrentRun, is_kept: bool) {
+        let run = &current.run;
+        self.slots.cpus.give_back(&current.cpus, run.job.spec.cpus_milli);
         let slot = self.slots.at(index);
-        slot.is_clean = false;
-        let current = slot.current.take().expect("the slot has a run");
-        let (has_previous, is_recorded) = (current.run.has_previous, current.is_recorded);
-        let own_inputs = Some(current.run.inputs).filter(|inputs| *inputs != current.run.job.id);
-        self.slots.cpus.give_back(&current.cpus, current.run.job.spec.cpus_milli);
-        let slot = self.slots.at(index);
-        let is_untouched = slot.is_untouched();
-        let outputs = collect(&slot.path, is_untouched, current, take, may_read, &self.directory);
-        if outputs.as_ref().is_some_and(RunOutputs::has_files) {
-            slot.touch();
-        }
-        if is_recorded && let Some(Err(error)) = slot.record.as_ref().map(RunRecord::clear) {
+        if current.is_recorded
+            && let Some(Err(error)) = slot.record.as_ref().map(RunRecord::clear)
+        {
             tracing::warn!(%error, "cannot record the run of a slot");
             slot.record = None;
         }
-        let is_kept = outputs.is_some();
-        if let Some(outputs) = outputs {
-            self.outbox_memory += outputs.memory();
-            self.outbox.insert(run, Arc::new(outputs));
+        if run.has_previous {
+            self.discard(&self.directory.previous(run.id));
         }
-        if has_previous {
-            self.discard(&self.directory.previous(run));
+        if run.inputs != run.job.id {
+            self.release(run.inputs);
+            self.discard(&self.directory.job(run.inputs));
         }
-        if let Some(inputs) = own_inputs {
-            self.release(inputs);
-            self.discard(&self.directory.job(inputs));
-        }
-        self.clean(index, run, is_kept);
-    }
-
-    /// Uploads the outputs that a running program has written so far, using `save` as their run number.
-    pub(super) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
-        let slot = self.slots.at(index);
-        let current = slot.current.as_mut().expect("only a run in a slot is saved");
-        let outputs = collect_so_far(&slot.path, current, save, has_files, &self.directory);
-        let outputs = Arc::new(outputs);
-        self.outbox_memory += outputs.memory();
-        self.outbox.insert(save, outputs.clone());
-        self.uploader.push(outputs);
-    }
-
-    /// Records which saves are stored, so that unchanged streams are not saved again.
-    pub(super) fn on_uploaded(&mut self, parcels: &[Parcel]) {
-        for parcel in parcels.iter().filter(|parcel| parcel.bundle.is_some()) {
-            self.slots.on_saved(parcel.run);
-        }
+        self.clean(index, run.id, is_kept);
     }
 
     /// Cleans the slot and reports it to the core, or schedules a retry. The slot stays occupied until then.

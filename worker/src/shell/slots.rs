@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use image::Port;
+use node::remove::{metadata, remove_tree};
 use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
@@ -25,12 +26,11 @@ use super::current_run::CurrentRun;
 use super::directory::{Directory, held_by_tree, make_empty, make_empty_now, restore_mode};
 use super::left::RunRecord;
 use super::outbox::READ_SIZE_MAX;
-use super::remove::{metadata, remove_tree};
 use super::sweep::Sweeper;
 use crate::core::SlotIndex;
 use crate::directory_state::{Snapshot, is_untouched};
 use crate::lock;
-use crate::slot::{Groups, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string};
+use crate::slot::{Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string};
 
 /// Number of times in a row that a slot process may die before it is ready. After that the worker exits, because this
 /// machine cannot run anything, and other workers get its chunks. Deaths during a run do not count: otherwise a single
@@ -56,6 +56,10 @@ pub(super) struct Slot {
     clean_state: Option<Snapshot>,
     /// The owner of these directories. Valid while they match `clean_state`.
     owner: Option<u32>,
+    /// The user id of the account that has used the slot last. See `JobDetails::user_id`.
+    account: Option<u32>,
+    /// True while its process is exiting because the next run needs a new one.
+    pub(super) is_replaced: bool,
     /// Consecutive deaths of its process before it was ready for a run.
     deaths: u32,
     /// Which mount its process sees (see `Mount::current`). `None` if no run has needed one.
@@ -65,6 +69,18 @@ pub(super) struct Slot {
     /// Set if the slot process died during a container run: the container may still be running and writing here.
     pub(super) leftover_container: Option<Arc<UnpackedImage>>,
     pub(super) record: Option<RunRecord>,
+}
+
+/// What the next run needs from its slot.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SlotNeeds {
+    pub(super) level: SandboxLevel,
+    /// The number of the mount with its inputs, if it has any. A slot process sees only those mounts that existed when
+    /// it was started.
+    pub(super) mount: Option<u64>,
+    /// The user id of its account. Another account gets a new process and new directories, because a program can leave
+    /// things in both, and can keep a directory open from another slot.
+    pub(super) account: Option<u32>,
 }
 
 /// All slots that have been used, with one descriptor that is readable when any of them has an event.
@@ -83,9 +99,14 @@ pub(super) struct SlotPool {
 }
 
 impl SlotPool {
-    pub(super) fn new(gate: Arc<Mutex<()>>, hidden: &[PathBuf], groups: Groups) -> io::Result<Self> {
+    /// `chosen` are the CPUs that programs may use; empty = all that this process may use.
+    pub(super) fn new(gate: Arc<Mutex<()>>, hidden: &[PathBuf], chosen: &[u32], groups: Groups) -> io::Result<Self> {
         let usable = sched_getaffinity(None)?;
-        let cpus = Cpus::new((0..CpuSet::MAX_CPU).filter(|cpu| usable.is_set(*cpu)).map(|cpu| cpu as u32));
+        let usable: Vec<u32> = (0..CpuSet::MAX_CPU).filter(|cpu| usable.is_set(*cpu)).map(|cpu| cpu as u32).collect();
+        if let Some(cpu) = chosen.iter().find(|cpu| !usable.contains(cpu)) {
+            return Err(io::Error::other(format!("the setting `cpus` has {cpu}, but only {usable:?} can be used")));
+        }
+        let cpus = Cpus::new(if chosen.is_empty() { usable } else { chosen.to_vec() });
         let hidden = hidden.iter().map(|path| c_path(path)).collect::<io::Result<_>>()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         Ok(Self { epoll, slots: BTreeMap::new(), gate, hidden, cpus, groups })
@@ -93,10 +114,15 @@ impl SlotPool {
 
     /// Finds the best sandbox level that works on this machine by trying each in the slot at `index`. The slot process
     /// keeps running.
-    pub(super) fn find_level(&mut self, index: SlotIndex, sweeper: &mut Sweeper) -> io::Result<SandboxLevel> {
+    pub(super) fn find_level(
+        &mut self,
+        index: SlotIndex,
+        mount: Option<u64>,
+        sweeper: &mut Sweeper,
+    ) -> io::Result<SandboxLevel> {
         let best = if geteuid().is_root() { SandboxLevel::Full } else { SandboxLevel::User };
         for level in [best, SandboxLevel::None] {
-            self.make_ready(index, level, None, sweeper)?;
+            self.make_ready(index, SlotNeeds { level, mount, account: None }, sweeper)?;
             let link = self.at(index).link.as_mut().expect("it was just started");
             if link.wait_until_ready()? {
                 return Ok(level);
@@ -115,6 +141,8 @@ impl SlotPool {
             is_clean: false,
             clean_state: None,
             owner: None,
+            account: None,
+            is_replaced: false,
             deaths: 0,
             mount: None,
             changes: 0,
@@ -133,9 +161,15 @@ impl SlotPool {
     }
 
     /// Returns the run of the slot process with this process id.
-    pub(super) fn run_of(&self, slot_process: u32) -> Option<u64> {
-        let is_its = |slot: &&Slot| slot.link.as_ref().is_some_and(|link| link.pid() == slot_process);
-        self.slots.values().find(is_its).and_then(|slot| Some(slot.current.as_ref()?.run.id))
+    pub(super) fn run_of(&mut self, slot_process: u32) -> Option<&mut CurrentRun> {
+        let is_its = |slot: &&mut Slot| slot.link.as_ref().is_some_and(|link| link.pid() == slot_process);
+        self.slots.values_mut().find(is_its)?.current.as_mut()
+    }
+
+    /// The process ids of the slot processes whose runs were told to end.
+    pub(super) fn ending(&self) -> Vec<u32> {
+        let is_ending = |slot: &&Slot| slot.current.as_ref().is_some_and(|current| current.is_ending);
+        self.slots.values().filter(is_ending).filter_map(|slot| Some(slot.link.as_ref()?.pid())).collect()
     }
 
     /// The slot that a run occupies.
@@ -176,53 +210,72 @@ impl SlotPool {
         if busy().any(|(_, _, current)| current.overfull.is_some()) {
             return None;
         }
-        busy().map(|(index, slot, _)| (index, slot.held_bytes())).max_by_key(|(_, held)| *held)
+        let running = busy().filter(|(_, _, current)| current.take.is_none());
+        running.map(|(index, slot, _)| (index, slot.held_bytes())).max_by_key(|(_, held)| *held)
     }
 
-    /// Prepares the slot for a program at this sandbox level: cleans its directories and starts its process. `mount` is
-    /// the number of the mount with the program's inputs, if it has any. A slot process sees only those mounts that
-    /// existed when it was started.
-    pub(super) fn make_ready(
-        &mut self,
-        index: SlotIndex,
-        level: SandboxLevel,
-        mount: Option<u64>,
-        sweeper: &mut Sweeper,
-    ) -> io::Result<()> {
+    /// Prepares the slot for a run: cleans its directories and starts its process. Returns false if the previous process
+    /// has to exit first; `Died` follows then.
+    pub(super) fn make_ready(&mut self, index: SlotIndex, needs: SlotNeeds, sweeper: &mut Sweeper) -> io::Result<bool> {
         let slot = self.at(index);
-        if slot.link.as_ref().is_some_and(SlotLink::is_dying) {
-            return Err(io::Error::other("its process has died, and is still being cleaned up"));
+        let is_foreign = needs.account.zip(slot.account).is_some_and(|(next, last)| next != last);
+        let is_outdated = needs.mount.is_some() && slot.mount != needs.mount;
+        if let Some(link) = &slot.link
+            && (is_foreign || is_outdated || link.level() != needs.level || link.is_dying() || slot.is_replaced)
+        {
+            slot.is_replaced |= !link.is_dying();
+            link.close();
+            return Ok(false);
         }
         slot.remove_leftover_container().map_err(io::Error::other)?;
+        if is_foreign {
+            for name in ["zg", "overlay", CONTAINER] {
+                sweeper.discard(&slot.path.join(name))?;
+            }
+            slot.touch();
+            slot.is_clean = false;
+        }
+        slot.account = needs.account.or(slot.account);
         if !slot.is_clean {
             slot.clean(sweeper)?;
         }
-        let is_outdated = mount.is_some() && slot.mount != mount;
-        if is_outdated || slot.link.as_ref().is_none_or(|link| link.level() != level) {
-            slot.link = None;
-            slot.mount = mount;
+        if slot.link.is_none() {
             // The new process would not truncate the spool files of an earlier run.
             for name in ["stdout", "stderr"] {
                 remove_tree(&slot.path.join("spool").join(name))?;
             }
-            let directory = c_path(&slot.path)?;
-            let group = self.groups.slot(index)?;
-            let group = group.iter().flat_map(|group| group.directories()).map(|path| c_path(path));
-            let settings = SlotSettings {
-                level,
-                directory,
-                hidden: self.hidden.clone(),
-                group: group.collect::<io::Result<_>>()?,
-            };
-            let link = {
-                let _gate = lock(&self.gate);
-                SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?
-            };
-            // Closing the socket of the previous process has removed it from the epoll set.
-            epoll::add(&self.epoll, &link, epoll::EventData::new_u64(index.into()), epoll::EventFlags::IN)?;
-            self.at(index).link = Some(link);
+            slot.mount = needs.mount;
+            slot.is_replaced = false;
+            self.spawn(index, needs.level)?;
         }
+        Ok(true)
+    }
+
+    fn spawn(&mut self, index: SlotIndex, level: SandboxLevel) -> io::Result<()> {
+        let directory = c_path(&self.at(index).path)?;
+        let group = self.groups.slot(index)?;
+        let group = group.iter().flat_map(|group| group.directories()).map(|path| c_path(path));
+        let settings =
+            SlotSettings { level, directory, hidden: self.hidden.clone(), group: group.collect::<io::Result<_>>()? };
+        let link = {
+            let _gate = lock(&self.gate);
+            SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?
+        };
+        // Closing the socket of the previous process has removed it from the epoll set.
+        epoll::add(&self.epoll, &link, epoll::EventData::new_u64(index.into()), epoll::EventFlags::IN)?;
+        self.at(index).link = Some(link);
         Ok(())
+    }
+
+    /// Starts the packer of a slot. If the slot process has died with its sandbox, one without a sandbox does that.
+    pub(super) fn pack(&mut self, index: SlotIndex, order: PackOrder) -> io::Result<()> {
+        if self.at(index).link.is_none() {
+            self.spawn(index, SandboxLevel::None)?;
+            // It does not know the spool files of this run, so it must not start the next one.
+            self.at(index).is_replaced = true;
+        }
+        self.at(index).link.as_mut().expect("started above").pack(order).map_err(io::Error::other)?;
+        self.update_epoll(index)
     }
 
     /// Starts a run in its slot, which is ready. Returns false if the command is too long for any program.
@@ -308,6 +361,10 @@ impl AsFd for SlotPool {
 }
 
 impl Slot {
+    pub(super) fn has_process(&self) -> bool {
+        self.link.is_some()
+    }
+
     /// Records the slot's run on disk, in case the worker is killed.
     fn record(&mut self, at: WallTime) {
         let Some(current) = self.current.as_mut().filter(|current| current.has_started && !current.is_recorded) else {
@@ -318,14 +375,14 @@ impl Slot {
             Some(record) => Ok(record),
             None => RunRecord::create(&self.path),
         };
-        match record.and_then(|record| record.set(&current.run, at).map(|()| record)) {
+        match record.and_then(|record| record.set(current, at).map(|()| record)) {
             Ok(record) => self.record = Some(record),
             Err(error) => tracing::warn!(%error, "cannot record a run: its outputs are lost if this worker is killed"),
         }
     }
 
     /// Disk space that the run uses, in bytes.
-    fn held_bytes(&self) -> u64 {
+    pub(super) fn held_bytes(&self) -> u64 {
         let device = fs::symlink_metadata(&self.path).ok().map(|directory| directory.dev());
         let deleted = self.link.as_ref().zip(device).map_or(0, |(link, device)| link.deleted_open_bytes(device));
         held_by_tree(&self.path) + deleted
@@ -358,11 +415,27 @@ impl Slot {
     }
 
     pub(super) fn terminate(&mut self, run: u64) {
-        self.link.iter_mut().for_each(|link| link.terminate(run));
+        if let Some(link) = self.link_of_ending() {
+            link.terminate(run);
+        }
     }
 
     pub(super) fn kill(&mut self, run: u64) {
-        self.link.iter_mut().for_each(|link| link.kill(run));
+        if let Some(link) = self.link_of_ending() {
+            link.kill(run);
+        }
+    }
+
+    pub(super) fn stop_pack(&mut self, run: u64) {
+        if let Some(link) = self.link_of_ending() {
+            link.stop_pack(run);
+        }
+    }
+
+    /// Notes that the slot's run is to end, and returns the link to tell its process.
+    fn link_of_ending(&mut self) -> Option<&mut SlotLink> {
+        self.current.as_mut()?.is_ending = true;
+        self.link.as_mut()
     }
 
     /// Makes the next program's user (id and group) the owner of the slot's directories. `None` = the worker's user.
@@ -392,7 +465,7 @@ impl Slot {
     }
 
     /// Marks the slot's directories as changed by something other than a program, so that they are cleaned.
-    pub(super) fn touch(&mut self) {
+    fn touch(&mut self) {
         self.clean_state = None;
     }
 
@@ -435,7 +508,7 @@ impl Slot {
         self.owner = None;
         let zg = self.path.join("zg");
         let mut is_changed = false;
-        match fs::read_dir(&zg) {
+        match restore_mode(&zg, 0o755).and_then(|()| fs::read_dir(&zg)) {
             Ok(entries) => {
                 for entry in entries {
                     let name = entry?.file_name();

@@ -7,35 +7,38 @@ use std::ffi::OsStr;
 use std::fs::{self, File, FileTimes, Permissions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::UNIX_EPOCH;
 
-use content::{Cached, FetchError, Fetching, NeededData, SEALED_AT, Wanted};
+use content::{DirectoryEntry, DirectoryHandle, Fetching, NeededData, SEALED_AT, Wanted, write_tree};
 use node::channel;
 use node::channel::Outbox;
+use node::disk::free_bytes;
+use node::remove::remove_tree;
+use wire::array_results::ArrayResults;
+use wire::event::USER_ID_FIRST;
 use wire::limit::{BLOCK_SIZE, MIB};
-use wire::result::{Bundle, OutputEntry, OutputIndex};
-use wire::tree::{EntryTime, SIZE_MAX};
-use wire::{ChunkRange, Duration, EntryKind, FileAddress, FileId, Hash, JobId, SandboxLevel};
+use wire::tree::{SIZE_MAX, Tree, TreeFile};
+use wire::{ChunkRange, Duration, FileAddress, FileId, Hash, JobId, SandboxLevel};
 
 use super::cache::Cache;
 use super::container::Images;
-use super::directory::{Directory, place_of};
-use super::input_tree;
+use super::directory::{Directory, held_by_tree, place_of};
+use super::disk::mebibytes;
+use super::input_tree::CacheReader;
 use super::masters::MasterQueries;
 use super::program::{ChunkRun, program_name};
-use super::remove::remove_tree;
 use super::storage::StorageList;
 use super::user::{give, owner_of_inputs};
 use super::volumes;
-use crate::core::JobDetails;
-use crate::listing::{Listing, StoredReader};
+use crate::core::{Disturbance, JobDetails};
+use crate::listing::Listing;
 use crate::lock;
 use crate::mount::{AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes};
-use crate::supply::Supplier;
+use crate::supply::{CachePin, InputError, Supplier};
 
 /// Threads that stage jobs. One slow input must not delay all other jobs.
 pub(super) const JOB_STAGERS: usize = 2;
@@ -46,6 +49,11 @@ const ORDERS_MAX: usize = crate::core::JOBS_MAX;
 /// Maximum total size of the inputs that are fetched before the job's first chunk starts, in bytes. The rest is fetched
 /// while the job runs.
 const AWAITED_TOTAL_MAX: u64 = 64 * MIB as u64;
+/// Bytes of a piece that are fetched at once while it is copied.
+const COPY_SIZE: u64 = 16 * BLOCK_SIZE as u64;
+/// Pause before a temporary failure is reported, because the next attempt follows at once.
+const FAILURE_PAUSE: Duration = Duration::from_secs(1);
+
 /// An order to the stager threads.
 pub(super) enum StageOrder {
     Job(Arc<JobDetails>),
@@ -59,9 +67,7 @@ pub(super) struct StagingResult {
     pub(super) job: JobId,
     pub(super) run: Option<u64>,
     /// For a run: true if earlier attempts have left files.
-    pub(super) result: Result<bool, String>,
-    /// True if it failed while the disk was almost full.
-    pub(super) is_disk_full: bool,
+    pub(super) result: Result<bool, InputError>,
 }
 
 /// The data that all stager threads share.
@@ -100,8 +106,10 @@ impl StagingContext {
                         StageOrder::Job(job) => (job.id, None, stager.run(&job).map(|()| false)),
                         StageOrder::Run(run) => (run.job.id, Some(run.id), stager.prepare(&run)),
                     };
-                    let is_disk_full = result.is_err() && stager.context.is_disk_full();
-                    if done.send(StagingResult { job, run, result, is_disk_full }).is_err() {
+                    if result.as_ref().is_err_and(|error| error.kind == Disturbance::Temporary) {
+                        thread::sleep(FAILURE_PAUSE);
+                    }
+                    if done.send(StagingResult { job, run, result }).is_err() {
                         return;
                     }
                 }
@@ -109,16 +117,12 @@ impl StagingContext {
         }
         Ok(orders)
     }
-
-    fn is_disk_full(&self) -> bool {
-        node::disk::free_bytes(self.directory.root()) < self.free_bytes_min
-    }
 }
 
 /// One stager thread.
 pub(super) struct Stager {
     pub(super) context: StagingContext,
-    /// The id under which files are pinned in the cache: the job's id, or `ChunkRun::inputs` for a run's own inputs.
+    /// The id under which files are needed in the cache: the job's id, or `ChunkRun::inputs` for a run's own inputs.
     pub(super) job: JobId,
 }
 
@@ -138,21 +142,21 @@ pub(super) struct InputFile {
 
 impl Stager {
     /// Stages a job. The error says what could not be fetched.
-    fn run(&mut self, job: &JobDetails) -> Result<(), String> {
+    fn run(&mut self, job: &JobDetails) -> Result<(), InputError> {
         self.job = job.id;
         let directory = self.context.directory.job(job.id);
-        let in_directory = |error: io::Error| format!("{}: {error}", directory.display());
         // An earlier attempt may have been interrupted.
-        remove_tree(&directory).and_then(|()| fs::create_dir(&directory)).map_err(in_directory)?;
+        let created = remove_tree(&directory).and_then(|()| fs::create_dir(&directory));
+        created.map_err(|error| InputError::temporary(error).about(directory.display()))?;
         if !job.has_inputs_for_each() {
             self.show_inputs(job, None)?;
         }
-        self.write_program(job).map_err(|why| format!("the program: {why}"))?;
-        self.unpack_image(job).map_err(|why| format!("the image: {why}"))
+        self.write_program(job).map_err(|error| error.about("the program"))?;
+        self.unpack_image(job).map_err(|error| error.about("the image"))
     }
 
     /// Prepares the files of a run. Returns whether earlier attempts have left any.
-    fn prepare(&mut self, run: &ChunkRun) -> Result<bool, String> {
+    fn prepare(&mut self, run: &ChunkRun) -> Result<bool, InputError> {
         self.job = run.inputs;
         if run.job.has_inputs_for_each() {
             self.show_inputs(&run.job, Some(run.chunk))?;
@@ -161,78 +165,106 @@ impl Stager {
             volumes::provide(&self.context.directory, run.job.id, service)?;
         }
         self.job = run.job.id;
-        let previous = |masters: &MasterQueries| masters.previous(run.job.id, run.chunk, run.attempt);
-        let bundles = self.context.masters.as_ref().filter(|_| run.attempt > 1).map(previous);
-        let written = bundles.unwrap_or(Ok(Vec::new())).and_then(|bundles| {
-            if bundles.is_empty() {
-                return Ok(false);
+        match self.provide_previous(run) {
+            // Without its checkpoint, the program would start from the beginning.
+            Err(error) if error.kind == Disturbance::Temporary => Err(error.about("the files of earlier attempts")),
+            Err(error) => {
+                tracing::warn!(run = run.id, %error, "the files of earlier attempts are gone: the program starts without them");
+                Ok(false)
             }
-            self.write_previous(run.id, &bundles)?;
-            let path = self.context.directory.previous(run.id);
-            give(&path, self.owner(&run.job)).map_err(|error| error.to_string()).map(|()| true)
-        });
-        Ok(written.unwrap_or_else(|why| {
-            let run = run.id;
-            tracing::warn!(run, why, "cannot fetch the files of earlier attempts: the program starts without them");
-            false
-        }))
+            provided => provided,
+        }
     }
 
     /// Makes the inputs of a job, or of one of its chunks, available under the id `self.job`.
-    fn show_inputs(&self, job: &JobDetails, chunk: Option<u32>) -> Result<(), String> {
+    fn show_inputs(&self, job: &JobDetails, chunk: Option<u32>) -> Result<(), InputError> {
         let mut files = self.input_files(job);
+        for input in files.iter().filter(|input| input.is_tree) {
+            self.check_tree(job, input).map_err(|error| error.about(input.address))?;
+        }
         files.extend(self.result_files(job, chunk)?);
         match &self.context.mount {
-            _ if files.is_empty() => {}
-            Some(mount) => self.publish(job, files, mount)?,
+            _ if files.is_empty() => Ok(()),
+            Some(mount) => self.publish(job, files, mount),
             None => {
-                for file in files {
-                    self.write_input(&file).map_err(|why| format!("{}: {why}", file.address))?;
-                }
                 let staged = self.context.directory.staged_files(self.job);
-                if staged.exists() {
-                    give(&staged, self.owner(job)).map_err(|error| error.to_string())?;
-                }
+                let copied = self.copy_inputs(&files, &staged).and_then(|()| {
+                    give(&staged, self.owner(job))?;
+                    Ok(protect_standard_input(job, &staged)?)
+                });
+                // The space may be needed before the job is tried again.
+                copied.inspect_err(|_| drop(remove_tree(&staged)))
             }
         }
-        Ok(())
+    }
+
+    /// Refuses a stored tree or listing that names files which the job's owner may not read. Anyone can write one, and
+    /// the cache holds the files of all accounts.
+    fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
+        // Operators may read every file.
+        let is_of_account = job.user_id != 0 && job.user_id != USER_ID_FIRST;
+        let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else { return Ok(()) };
+        let bytes = self.read_tree(input)?;
+        if let Some(results) = ArrayResults::decode(&bytes) {
+            let results = results.map_err(|error| error.to_string())?;
+            let is_real = job.spec.uses.contains(&results.job) && masters.segments(results.job, 0)? == results.segments;
+            return if is_real {
+                Ok(())
+            } else {
+                Err("it is not the list of results of a job that this job uses".into())
+            };
+        }
+        let tree = Tree::decode(bytes).map_err(|error| error.to_string())?;
+        let files: Vec<FileId> = tree.files().iter().map(TreeFile::file).collect();
+        Ok(masters.check_shown(job.id, &files)?)
     }
 
     /// The user that owns the inputs.
-    fn owner(&self, job: &JobDetails) -> u32 {
+    pub(super) fn owner(&self, job: &JobDetails) -> u32 {
         let is_separated = self.context.has_sandbox && !job.spec.no_sandbox;
         owner_of_inputs(job, if is_separated { SandboxLevel::Full } else { SandboxLevel::None })
     }
 
     /// Publishes the inputs in the mount. Waits until small ones are fetched; larger ones are fetched when they are
     /// read.
-    fn publish(&self, job: &JobDetails, files: Vec<InputFile>, mount: &Mount) -> Result<(), String> {
-        let mut awaited = 0;
-        let mut is_awaited = Vec::with_capacity(files.len());
+    fn publish(&self, job: &JobDetails, files: Vec<InputFile>, mount: &Mount) -> Result<(), InputError> {
+        let cache = &*self.context.cache;
+        // Files that are fetched ahead must not evict each other.
+        let mut budget = cache.size_max() / 2;
+        let mut awaited_budget = AWAITED_TOTAL_MAX.min(budget);
+        let mut pins = Vec::with_capacity(files.len());
         for input in &files {
-            let length = input.file_length.unwrap_or(0);
-            let is_small = length <= AWAITED_SIZE_MAX && awaited + length <= AWAITED_TOTAL_MAX;
-            awaited += if is_small { length } else { 0 };
-            is_awaited.push(is_small);
-            let file = input.address.file;
-            self.context.cache.pin_for(self.job, file);
-            if length <= AWAITED_SIZE_MAX || job.spec.prefetch {
+            let (file, length) = (input.address.file, input.file_length.unwrap_or(0));
+            let is_awaited = length <= AWAITED_SIZE_MAX && spend(&mut awaited_budget, length);
+            pins.push(is_awaited.then(|| CachePin::new(cache, file)));
+            cache.need_for(self.job, file);
+            // A tree that was composed here is not stored, and a piece may be a small part of its file.
+            let is_whole = input.tree.is_none() && (input.file_length.is_some() || input.address.piece.is_none());
+            if is_whole && (length <= AWAITED_SIZE_MAX || job.spec.prefetch) && spend(&mut budget, length) {
                 // Request all of them first, so that they are fetched in parallel.
                 let wanted = Wanted { file, hash: input.hash, length: input.file_length };
                 self.context.supplier.want(wanted, Fetching::Whole);
             }
         }
         let mut inputs = Vec::with_capacity(files.len());
-        for (input, is_awaited) in files.into_iter().zip(is_awaited) {
-            let kind = self.describe(&input, is_awaited, job.spec.prefetch);
-            let kind = kind.map_err(|why| format!("{}: {why}", input.address))?;
+        for (input, pin) in files.into_iter().zip(&pins) {
+            let kind = self.describe(&input, pin.is_some()).map_err(|error| error.about(input.address))?;
+            if let InputKind::Tree(tree) = &kind {
+                for (file, hash, length) in tree.files() {
+                    cache.need_for(self.job, file);
+                    if job.spec.prefetch && spend(&mut budget, length) {
+                        let wanted = Wanted { file, hash: Some(hash), length: Some(length) };
+                        self.context.supplier.want(wanted, Fetching::Whole);
+                    }
+                }
+            }
             inputs.push(PublishedInput { path: input.path, kind });
         }
-        mount.publish(self.job, self.owner(job), inputs).map_err(|error| error.to_string())
+        Ok(mount.publish(self.job, self.owner(job), inputs).map_err(|error| error.to_string())?)
     }
 
     /// Describes an input for the mount.
-    fn describe(&self, input: &InputFile, is_awaited: bool, prefetch: bool) -> Result<InputKind, String> {
+    fn describe(&self, input: &InputFile, is_awaited: bool) -> Result<InputKind, InputError> {
         let (FileAddress { file, piece }, hash) = (input.address, input.hash);
         if input.is_tree {
             let bytes = self.read_tree(input)?;
@@ -240,23 +272,15 @@ impl Stager {
                 return Ok(InputKind::Listing(Arc::new(listing?)));
             }
             let tree = InputTree::decode(file, TreeBytes(Arc::new(bytes))).map_err(|error| error.to_string())?;
-            for (file, hash, length) in tree.files() {
-                self.context.cache.pin_for(self.job, file);
-                if prefetch {
-                    let wanted = Wanted { file, hash: Some(hash), length: Some(length) };
-                    self.context.supplier.want(wanted, Fetching::Whole);
-                }
-            }
             return Ok(InputKind::Tree(Arc::new(tree)));
         }
-        // If no storage node has the file, fail now rather than when a program reads it.
-        let need = if is_awaited { NeededData::Whole } else { NeededData::Length };
+        // If no storage node has the file, fail now rather than when a program reads it. A file of unknown length may be
+        // of any size.
+        let need = if is_awaited && input.file_length.is_some() { NeededData::Whole } else { NeededData::Length };
         let file_length = self.fetch(file, hash, input.file_length, need)?;
         let (offset, length) = piece.unwrap_or((0, file_length));
         if offset.checked_add(length).is_none_or(|end| end > file_length) {
-            return Err(format!(
-                "the file has {file_length} bytes, but {length} bytes at offset {offset} are requested"
-            ));
+            return Err(beyond_end(file_length, offset, length));
         }
         let content = Content { file, hash, file_length, offset, length };
         Ok(InputKind::File { content, is_executable: input.is_executable })
@@ -289,49 +313,113 @@ impl Stager {
         job.inputs.iter().enumerate().filter(is_seen).map(input_file).collect()
     }
 
-    /// Copies an input to the job's directory.
-    fn write_input(&self, input: &InputFile) -> Result<(), String> {
-        let path = self.context.directory.staged_files(self.job).join(OsStr::from_bytes(&input.path));
-        let parent = path.parent().expect("an input is below the job's directory");
-        fs::create_dir_all(parent).map_err(|error| error.to_string())?;
-        let (file, hash) = (input.address.file, input.hash);
-        if input.is_tree {
-            let StagingContext { cache, gate, supplier, timeout, .. } = &self.context;
-            let mut bytes = self.read_tree(input)?;
-            let from = StoredReader { supplier, cache: &**cache, timeout: *timeout };
-            let listing = Listing::decode(file, &bytes).transpose()?;
-            if let Some(listing) = &listing {
-                bytes = listing.tree(ChunkRange::new(0, listing.count()), &from)?;
-            }
-            let fetch = |file, hash| {
-                cache.pin_for(self.job, file);
-                listing.as_ref().map_or(Ok(()), |listing| listing.restore(file, &from))?;
-                self.fetch_whole(file, hash)
+    /// Copies inputs to the new directory `staged`.
+    fn copy_inputs(&self, files: &[InputFile], staged: &Path) -> Result<(), InputError> {
+        let mut trees = Vec::with_capacity(files.len());
+        let (mut total, mut largest) = (0_u64, 0);
+        for input in files {
+            let tree = input.is_tree.then(|| self.whole_tree(input)).transpose();
+            let tree = tree.map_err(|error| error.about(input.address))?;
+            let (length, cached) = match (&tree, input.address.piece) {
+                (Some((tree, _)), _) => {
+                    let lengths = tree.entries().iter().filter(|it| it.place().is_some()).map(|entry| entry.length());
+                    let cached = tree.files().iter().map(|file| file.length.get()).max();
+                    (lengths.fold(0, u64::saturating_add), cached.unwrap_or(0))
+                }
+                (None, Some((_, length))) => (length, 0),
+                (None, None) => (input.file_length.unwrap_or(0), input.file_length.unwrap_or(0)),
             };
-            return input_tree::write_out(cache, bytes, &path, gate, fetch);
+            (total, largest) = (total.saturating_add(length), largest.max(cached));
+            trees.push(tree);
         }
-        if let Some(piece) = input.address.piece {
-            return self.write_piece(input, &path, piece);
+        // Each file passes through the cache.
+        self.check_room("the inputs need", total.saturating_add(largest))?;
+        fs::create_dir_all(staged)?;
+        let root = DirectoryHandle::open(staged)?;
+        for (input, tree) in files.iter().zip(trees) {
+            let written = root.entry(&input.path).map_err(InputError::from).and_then(|to| match tree {
+                Some((tree, listing)) => self.write_tree(&tree, listing.as_ref(), &to, &input.path),
+                None => self.write_input(input, &to),
+            });
+            written.map_err(|error| error.about(input.address))?;
         }
-        self.fetch_whole(file, hash)?;
-        let copy = || {
-            let mut from = self.context.cache.open(file, hash)?;
-            self.write_file(&path, input.is_executable, |to| io::copy(&mut from, to).map(drop))
+        Ok(())
+    }
+
+    /// Fails for good if this worker could not provide so many bytes even with nothing else to do, and for now if the
+    /// space is taken by other runs.
+    pub(super) fn check_room(&self, what: &str, needed: u64) -> Result<(), InputError> {
+        let StagingContext { directory, cache, free_bytes_min, .. } = &self.context;
+        let free = || free_bytes(directory.root()).saturating_sub(*free_bytes_min);
+        if needed <= free() {
+            return Ok(());
+        }
+        let held = held_by_tree(directory.root());
+        let room = free_bytes(directory.root()).saturating_add(held).saturating_sub(*free_bytes_min);
+        if needed > room {
+            let [needed, room] = [needed, room].map(mebibytes);
+            return Err(format!("{what} {needed} on the disk of this worker, which has room for {room}").into());
+        }
+        while needed > free() && cache.give_way() {}
+        if needed <= free() { Ok(()) } else { Err(InputError::temporary("other runs use the disk of this worker")) }
+    }
+
+    /// Reads an input that is a tree. If it is the listing of an array's results, returns the listing too.
+    fn whole_tree(&self, input: &InputFile) -> Result<(Tree<Vec<u8>>, Option<Listing>), InputError> {
+        let mut bytes = self.read_tree(input)?;
+        let listing = Listing::decode(input.address.file, &bytes).transpose()?;
+        if let Some(listing) = &listing {
+            bytes = listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?;
+        }
+        Ok((Tree::decode(bytes).map_err(|error| error.to_string())?, listing))
+    }
+
+    fn write_tree(
+        &self,
+        tree: &Tree<Vec<u8>>,
+        listing: Option<&Listing>,
+        to: &DirectoryEntry,
+        name: &[u8],
+    ) -> Result<(), InputError> {
+        let open = |stored: &TreeFile| {
+            let _pin = CachePin::new(&*self.context.cache, stored.file());
+            listing.map_or(Ok(()), |listing| listing.restore(stored.file(), &self.reader()))?;
+            self.open_whole(stored.file(), Some(stored.hash)).map_err(|error| error.about(stored.file()))
         };
-        copy().map_err(|error: io::Error| error.to_string())
+        let mut from = CacheReader { gate: &self.context.gate, open };
+        write_tree(tree, &to.create_directory()?, Path::new(OsStr::from_bytes(name)), &mut from)
+    }
+
+    fn write_input(&self, input: &InputFile, to: &DirectoryEntry) -> Result<(), InputError> {
+        let Some((offset, length)) = input.address.piece else {
+            let mut from = self.open_whole(input.address.file, input.hash)?;
+            return Ok(self.write_file(to, input.is_executable, |to| io::copy(&mut from, to).map(drop))?);
+        };
+        let wanted = Wanted { file: input.address.file, hash: input.hash, length: input.file_length };
+        if !input.is_executable {
+            let mut file = to.create_file(0o666)?;
+            self.copy_range(wanted, offset, length, &mut file)?;
+            return Ok(file.set_times(FileTimes::new().set_modified(UNIX_EPOCH + SEALED_AT))?);
+        }
+        // Fetch it first: no slot process can start while an executable file is being written.
+        self.context.cache.with_all_blocks(wanted.file, || {
+            self.copy_range(wanted, offset, length, &mut io::sink())?;
+            let write = |to: &mut File| self.copy_range(wanted, offset, length, to).map_err(io::Error::other);
+            Ok(self.write_file(to, true, write)?)
+        })
     }
 
     /// Writes a new file. Its modification time is `SEALED_AT`, as for all inputs.
     fn write_file(
         &self,
-        path: &Path,
+        to: &DirectoryEntry,
         is_executable: bool,
         write: impl FnOnce(&mut File) -> io::Result<()>,
     ) -> io::Result<()> {
         // A process forked meanwhile would inherit the open file, and a file that is open for writing cannot be
         // executed.
         let _gate = is_executable.then(|| lock(&self.context.gate));
-        let mut file = File::create_new(path)?;
+        let mut file = to.create_file(0o666)?;
         write(&mut file)?;
         if is_executable {
             file.set_permissions(Permissions::from_mode(0o755))?;
@@ -340,123 +428,69 @@ impl Stager {
     }
 
     /// Reads a tree, or the listing of an array's results.
-    fn read_tree(&self, input: &InputFile) -> Result<Vec<u8>, String> {
+    fn read_tree(&self, input: &InputFile) -> Result<Vec<u8>, InputError> {
         if let Some(tree) = &input.tree {
             return Ok(tree.clone());
         }
-        let (file, hash) = (input.address.file, input.hash);
         let mut bytes = Vec::new();
-        self.fetch_whole(file, hash)?;
-        let read = self.context.cache.open(file, hash).and_then(|open| open.take(SIZE_MAX + 1).read_to_end(&mut bytes));
-        read.map_err(|error| error.to_string())?;
+        self.open_whole(input.address.file, input.hash)?.take(SIZE_MAX + 1).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
-    /// Fetches the whole file into the cache unless it is there.
-    fn fetch_whole(&self, file: FileId, hash: Option<Hash>) -> Result<(), String> {
-        self.context.cache.pin_for(self.job, file);
-        if self.context.cache.holds(file, hash) {
-            return Ok(());
-        }
-        self.fetch(file, hash, None, NeededData::Whole).map(drop)
+    /// Fetches the whole file into the cache unless it is there, and opens it. It stays readable if it is evicted.
+    fn open_whole(&self, file: FileId, hash: Option<Hash>) -> Result<File, InputError> {
+        let cache = &self.context.cache;
+        cache.with_all_blocks(file, || {
+            if !cache.holds(file, hash) {
+                let length = self.fetch(file, hash, None, NeededData::Length)?;
+                self.check_room("the file needs", length.saturating_sub(cache.store.size_on_disk(file)))?;
+                self.fetch(file, hash, None, NeededData::Whole)?;
+            }
+            cache.open(file, hash).map_err(InputError::temporary)
+        })
     }
 
     /// Waits until the cache has the required part of the file, and returns the length of the whole file.
-    fn fetch(&self, file: FileId, hash: Option<Hash>, length: Option<u64>, need: NeededData) -> Result<u64, String> {
+    fn fetch(
+        &self,
+        file: FileId,
+        hash: Option<Hash>,
+        length: Option<u64>,
+        need: NeededData,
+    ) -> Result<u64, InputError> {
         if !self.context.may_learn_storage && self.context.storage.addresses().is_empty() {
             return Err("this worker has no storage node configured".into());
         }
-        match self.context.supplier.fetch(Wanted { file, hash, length }, need, self.context.timeout) {
-            Ok(length) => Ok(length),
-            Err(FetchError::FileUnknown(_)) => Err("no storage node has the file".into()),
-            Err(error) => Err(error.to_string()),
-        }
+        let _pin = CachePin::new(&*self.context.cache, file);
+        Ok(self.context.supplier.fetch(Wanted { file, hash, length }, need, self.context.timeout)?)
     }
 
-    /// Writes a piece of a file. The rest of the file need not be cached.
-    fn write_piece(&self, input: &InputFile, path: &Path, (offset, length): (u64, u64)) -> Result<(), String> {
-        let (file, hash) = (input.address.file, input.hash);
-        self.context.cache.pin_for(self.job, file);
-        let need = NeededData::Range { offset, length };
-        let file_length = self.fetch(file, hash, input.file_length, need)?;
+    /// Copies a range of a stored file. The rest of the file need not be cached, nor all of the range at once.
+    pub(super) fn copy_range(
+        &self,
+        wanted: Wanted,
+        offset: u64,
+        length: u64,
+        to: &mut dyn Write,
+    ) -> Result<(), InputError> {
+        let Wanted { file, hash, .. } = wanted;
+        let _pin = CachePin::new(&*self.context.cache, file);
+        let file_length = self.fetch(file, hash, wanted.length, NeededData::Length)?;
         let end = offset.checked_add(length).filter(|end| *end <= file_length);
-        let end = end.ok_or_else(|| {
-            format!("the file has {file_length} bytes, but {length} bytes at offset {offset} are requested")
-        })?;
-        let cached = self.context.cache.store.cached(file, hash, file_length).map_err(|error| error.to_string())?;
-        let write = |to: &mut File| copy_range(&cached, offset, end, to);
-        self.write_file(path, input.is_executable, write).map_err(|error| error.to_string())
-    }
-
-    /// Writes the files that earlier attempts left. If names collide, the newest file wins.
-    fn write_previous(&self, run: u64, bundles: &[Bundle]) -> Result<(), String> {
-        let root = self.context.directory.previous(run);
-        let failed = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
-        fs::create_dir(&root).map_err(|error| failed(&root, error))?;
-        let mut links = Vec::new();
-        for bundle in bundles.iter().rev() {
-            let mut index = Vec::new();
-            self.read_range(bundle.file, bundle.offset, bundle.index_length, &mut index)?;
-            let index = OutputIndex::decode(&index).map_err(|error| error.to_string())?;
-            for (entry, place) in bundle.places(&index.outputs) {
-                let path = root.join(OsStr::from_bytes(&entry.name));
-                let parent = if entry.kind == EntryKind::Directory { &path } else { path.parent().unwrap_or(&root) };
-                // A newer attempt may have a file where an older one has a directory.
-                if fs::create_dir_all(parent).is_err() || fs::symlink_metadata(&path).is_ok() {
-                    continue;
-                }
-                match entry.kind {
-                    EntryKind::Directory => {}
-                    EntryKind::Symlink => links.push((path, entry.target.clone())),
-                    EntryKind::File => {
-                        self.write_output(entry, place, &path).map_err(|why| format!("{}: {why}", path.display()))?
-                    }
-                }
-            }
-        }
-        // Create links last, so that no file is written through one.
-        for (path, target) in links {
-            match symlink(OsStr::from_bytes(&target), &path) {
-                Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(failed(&path, error)),
-                Err(_) | Ok(()) => {}
-            }
+        let end = end.ok_or_else(|| beyond_end(file_length, offset, length))?;
+        let mut buffer = vec![0; length.min(COPY_SIZE) as usize];
+        for at in (offset..end).step_by(COPY_SIZE as usize) {
+            let bytes = &mut buffer[..(end - at).min(COPY_SIZE) as usize];
+            self.fetch(file, hash, wanted.length, NeededData::Range { offset: at, length: bytes.len() as u64 })?;
+            let cached = self.context.cache.store.cached(file, hash, file_length)?;
+            cached.read_at(bytes, at).map_err(InputError::temporary)?;
+            to.write_all(bytes)?;
         }
         Ok(())
     }
 
-    /// Restores an output file with its original holes, mode and modification time.
-    fn write_output(&self, entry: &OutputEntry, place: Option<FileAddress>, path: &Path) -> Result<(), String> {
-        let failed = |error: io::Error| error.to_string();
-        let mut to = File::create_new(path).map_err(failed)?;
-        if let Some((file, (mut from, _))) = place.and_then(|place| Some((place.file, place.piece?))) {
-            for (offset, length) in entry.stored_parts() {
-                to.seek(SeekFrom::Start(offset)).map_err(failed)?;
-                self.read_range(file, from, length, &mut to)?;
-                from += length;
-            }
-        }
-        let modified = content::entry_time(EntryTime {
-            s: (entry.modified_ns / 1_000_000_000) as i64,
-            ns: (entry.modified_ns % 1_000_000_000) as u32,
-        });
-        let finish = || {
-            to.set_len(entry.length)?;
-            to.set_permissions(Permissions::from_mode(entry.mode))?;
-            to.set_times(FileTimes::new().set_modified(modified))
-        };
-        finish().map_err(failed)
-    }
-
-    /// Copies a range of a stored file.
-    fn read_range(&self, file: FileId, offset: u64, length: u64, to: &mut dyn Write) -> Result<(), String> {
-        self.context.cache.pin_for(self.job, file);
-        let file_length = self.fetch(file, None, None, NeededData::Range { offset, length })?;
-        let cached = self.context.cache.store.cached(file, None, file_length).map_err(|error| error.to_string())?;
-        copy_range(&cached, offset, offset + length, to).map_err(|error| error.to_string())
-    }
-
     /// Unpacks the job's container image, if it uses one.
-    fn unpack_image(&self, job: &JobDetails) -> Result<(), String> {
+    fn unpack_image(&self, job: &JobDetails) -> Result<(), InputError> {
         let position = job.spec.image_input.map(|position| position as usize);
         let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.get(at)?)));
         let Some((file, input)) = input else { return Ok(()) };
@@ -464,48 +498,53 @@ impl Stager {
             return Err("the image is a piece of a file, not an archive".into());
         }
         let hash = (!input.hash.is_nil()).then_some(input.hash);
-        self.context.images.fetch(self.job, file, || {
-            self.fetch_whole(file, hash)?;
-            self.context.cache.open(file, hash).map_err(|error| error.to_string())
-        })
+        self.context.images.fetch(self.job, file, || self.open_whole(file, hash))
     }
 
     /// Writes the job's program file under its original name. Its bytes come from the request or from an input.
-    fn write_program(&self, job: &JobDetails) -> Result<(), String> {
+    fn write_program(&self, job: &JobDetails) -> Result<(), InputError> {
         let position = job.spec.program_input.map(|position| position as usize);
         let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.get(at)?)));
         if input.is_none() && job.program.is_empty() {
             return Ok(());
         }
         let directory = self.context.directory.program(job.id);
-        let path = directory.join(OsStr::from_bytes(program_name(&job.spec)));
-        fs::create_dir(&directory).map_err(|error| error.to_string())?;
+        fs::create_dir(&directory)?;
+        let to = DirectoryHandle::open(&directory)?.entry(program_name(&job.spec))?;
         let Some((file, input)) = input else {
-            let write = |to: &mut File| to.write_all(&job.program);
-            return self.write_file(&path, true, write).map_err(|error| error.to_string());
+            return Ok(self.write_file(&to, true, |to| to.write_all(&job.program))?);
         };
-        let hash = (!input.hash.is_nil()).then_some(input.hash);
-        self.fetch_whole(file, hash)?;
         let (offset, length) = input.piece.unwrap_or((0, u64::MAX));
-        let copy = || {
-            // Copy the program instead of running it from the mount: a process cannot be killed while it waits for its
-            // first page.
-            let mut cached = self.context.cache.open(file, hash)?;
-            cached.seek(SeekFrom::Start(offset))?;
-            self.write_file(&path, true, |to| io::copy(&mut cached.take(length), to).map(drop))
-        };
-        copy().map_err(|error: io::Error| error.to_string())
+        // Copy the program instead of running it from the mount: a process cannot be killed while it waits for its
+        // first page.
+        let mut cached = self.open_whole(file, (!input.hash.is_nil()).then_some(input.hash))?;
+        cached.seek(SeekFrom::Start(offset))?;
+        Ok(self.write_file(&to, true, |to| io::copy(&mut cached.take(length), to).map(drop))?)
     }
 }
 
-fn copy_range(from: &Cached, offset: u64, end: u64, to: &mut dyn Write) -> io::Result<()> {
-    let mut buffer = vec![0; BLOCK_SIZE];
-    let mut at = offset;
-    while at < end {
-        let size = (end - at).min(buffer.len() as u64) as usize;
-        from.read_at(&mut buffer[..size], at)?;
-        to.write_all(&buffer[..size])?;
-        at += size as u64;
+/// Makes the copy of a job's standard input read-only. All chunks share it, and could open it again for writing.
+fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
+    let Some(input) = job.spec.stdin_input.and_then(|at| job.spec.inputs.get(at as usize)) else { return Ok(()) };
+    // The path has no link in it: a job's standard input is a file, and is not below another input.
+    let path = staged.join(OsStr::from_bytes(&place_of(&input.path)));
+    // A file among the visible inputs belongs to the user, who may change it in the working directory.
+    if input.path.starts_with(b".zg/") {
+        std::os::unix::fs::lchown(&path, Some(rustix::process::geteuid().as_raw()), None)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o444))?;
     }
     Ok(())
+}
+
+/// Takes `bytes` from the budget if it has so many.
+fn spend(budget: &mut u64, bytes: u64) -> bool {
+    let is_covered = bytes <= *budget;
+    if is_covered {
+        *budget -= bytes;
+    }
+    is_covered
+}
+
+fn beyond_end(file_length: u64, offset: u64, length: u64) -> InputError {
+    format!("the file has {file_length} bytes, but {length} bytes at offset {offset} are requested").into()
 }

@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, io, thread};
 
 use node::channel::{self, Orders};
-
-use super::remove::{move_away, remove_tree};
+use node::remove::{move_away, remove_tree};
 
 /// Trees that may be queued for deletion. Further trees are deleted by the caller.
 const WAITING_MAX: usize = 1024;

@@ -22,7 +22,6 @@ use wire::record::StoredFile;
 use wire::result::Bundle;
 use wire::{Duration, ErrorCode, FileId, Hash, Instant, JobId};
 
-use super::directory::held_by_tree;
 use super::outbox::{PackedOutputs, RunOutputs};
 use super::storage::{Connections, StorageList};
 use crate::core::Parcel;
@@ -165,16 +164,11 @@ impl Uploader {
     /// Uploads the outputs that a running program has written so far. If that fails, the next save includes them.
     fn save(&mut self, outputs: &RunOutputs) -> Result<(), ()> {
         let run = outputs.run.id;
-        let size = outputs.out.as_ref().map_or(0, |out| held_by_tree(out));
-        let uploaded = if free_bytes(&self.disk.root) < self.disk.free_bytes_min.saturating_add(size) {
-            Err("the disk has no room for a copy of its output directory".to_owned())
-        } else {
-            let mut file = ResultFile::default();
-            file.add(outputs, self.output_size_max);
-            self.upload_file(file).map_err(|error| error.to_string())
-        };
-        let uploaded = uploaded.unwrap_or_else(|why| {
-            tracing::warn!(run, why, "cannot save the outputs of a running program");
+        let mut file = ResultFile::default();
+        file.add(outputs, self.output_size_max);
+        let uploaded = self.upload_file(file);
+        let uploaded = uploaded.unwrap_or_else(|error| {
+            tracing::warn!(run, %error, "cannot save the outputs of a running program");
             Uploaded { file: None, parcels: vec![Parcel { run, bundle: None, is_refused: false }] }
         });
         self.done.send(uploaded).map_err(drop)
@@ -207,12 +201,12 @@ impl Uploader {
                 }
                 tracing::error!(run, %error, "storage is full and so is this worker: outputs are dropped");
                 let why = "storage has no room for the outputs of this run, and its worker cannot keep them either";
-                self.upload_rest(run, outputs.pack_heads(why.to_owned()))
+                self.upload_rest(run, outputs.bundle_heads(why.to_owned()))
             }
             Err(error) => {
                 tracing::error!(run, %error, "cannot read outputs: they are lost");
                 let why = format!("cannot read the outputs: {error}");
-                self.upload_rest(run, outputs.pack_streams(why, self.output_size_max))
+                self.upload_rest(run, outputs.bundle_streams(why, self.output_size_max))
             }
         };
         self.done.send(uploaded).map_err(drop)
@@ -267,8 +261,7 @@ impl Uploader {
                 match put {
                     Ok(stored) => return Ok(stored),
                     Err(error @ PutError::Local { .. }) => return Err(error),
-                    // A process still writes to an output, for example through a hard link. Upload its current content
-                    // instead.
+                    // The spool file of a save has been reused by the next run. Upload its current content instead.
                     Err(error @ PutError::Refused { code: ErrorCode::HashMismatch, .. }) => {
                         changes += 1;
                         if changes > CHANGES_MAX {
@@ -317,7 +310,7 @@ struct ResultFile {
 
 impl ResultFile {
     fn add(&mut self, outputs: &RunOutputs, output_size_max: u64) {
-        self.add_packed(outputs.run.id, outputs.pack(output_size_max));
+        self.add_packed(outputs.run.id, outputs.bundle(output_size_max));
     }
 
     fn add_packed(&mut self, run: u64, packed: PackedOutputs) {

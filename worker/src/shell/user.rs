@@ -13,19 +13,16 @@ use wire::event::USER_ID_FIRST;
 use wire::{SandboxLevel, bytes_text};
 
 use crate::core::JobDetails;
+use crate::slot::{CLUSTER_USER_HOME, CLUSTER_USER_NAME, Credentials};
 
-/// Home directory of users that exist only in the cluster. It is the run's private `/tmp`.
-pub(super) const HOME: &[u8] = b"/tmp";
-/// The value of `USER` for these users. Without it, programs would look for a name in the user database and fail.
-pub(super) const NAME: &[u8] = b"ziggurat";
 /// Size of the buffer for an entry of the user database.
 const ENTRY_SIZE: usize = 16 * 1024;
 
 /// The user that a program runs as.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct UnixUser {
-    pub(super) id: u32,
-    pub(super) group: u32,
+    pub(super) ids: Credentials,
+    pub(super) name: Vec<u8>,
     pub(super) home: Vec<u8>,
 }
 
@@ -44,12 +41,13 @@ impl UnixUser {
             return if is_operator { Ok(None) } else { Err(why.into()) };
         }
         if job.user_name.is_empty() {
-            return Ok(Some(Self { id, group: id, home: HOME.to_vec() }));
+            let ids = Credentials { user: id, group: id, groups: Vec::new(), is_of_cluster: true };
+            return Ok(Some(Self { ids, name: CLUSTER_USER_NAME.into(), home: CLUSTER_USER_HOME.into() }));
         }
         let name = bytes_text(&job.user_name);
         match find(&job.user_name) {
-            Ok(Some(found)) if found.id == id => Ok(Some(found)),
-            Ok(Some(found)) => Err(format!("user {name} has id {} on this worker, not {id}", found.id)),
+            Ok(Some(found)) if found.ids.user == id => Ok(Some(found)),
+            Ok(Some(found)) => Err(format!("user {name} has id {} on this worker, not {id}", found.ids.user)),
             Ok(None) => Err(format!("there is no user {name} on this worker")),
             Err(error) => Err(format!("cannot look up user {name}: {error}")),
         }
@@ -59,10 +57,12 @@ impl UnixUser {
 /// The id of the user that owns the inputs of a job.
 pub(super) fn owner_of_inputs(job: &JobDetails, level: SandboxLevel) -> u32 {
     let user = UnixUser::of_job(job, level).ok().flatten();
-    user.map_or_else(|| geteuid().as_raw(), |user| user.id)
+    user.map_or_else(|| geteuid().as_raw(), |user| user.ids.user)
 }
 
 /// Changes the owner of a file, or of a directory and its contents. Does nothing if the user already owns it.
+///
+/// The tree must be one that no program can reach yet, because its names are resolved again for each file.
 pub(super) fn give(path: &Path, user: u32) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     if metadata.uid() != user {
@@ -76,15 +76,46 @@ pub(super) fn give(path: &Path, user: u32) -> io::Result<()> {
     Ok(())
 }
 
+/// The name of the user that this process runs as.
+pub(super) fn own_name() -> Option<Vec<u8>> {
+    // SAFETY: `look_up` passes pointers that are valid for the call, and the length of its buffer.
+    let own = look_up(|entry, buffer, found| unsafe {
+        libc::getpwuid_r(geteuid().as_raw(), entry, buffer.as_mut_ptr(), buffer.len(), found)
+    });
+    Some(own.ok()??.name)
+}
+
 /// Looks up a user of this machine.
 fn find(name: &[u8]) -> io::Result<Option<UnixUser>> {
     let name = CString::new(name)?;
+    // SAFETY: `look_up` passes pointers that are valid for the call, and the length of its buffer.
+    look_up(|entry, buffer, found| unsafe {
+        libc::getpwnam_r(name.as_ptr(), entry, buffer.as_mut_ptr(), buffer.len(), found)
+    })
+}
+
+/// The groups of a user of this machine, including its own `group`.
+fn groups_of(name: &CStr, group: u32) -> Vec<u32> {
+    let mut groups = vec![0; 64];
+    loop {
+        let mut count = groups.len() as i32;
+        // SAFETY: the list has room for `count` groups.
+        let is_complete = unsafe { libc::getgrouplist(name.as_ptr(), group, groups.as_mut_ptr(), &mut count) } >= 0;
+        groups.resize(count as usize, 0);
+        if is_complete {
+            return groups;
+        }
+    }
+}
+
+/// Reads an entry of the user database with a function such as `getpwnam_r`.
+fn look_up(
+    read: impl FnOnce(*mut libc::passwd, &mut [libc::c_char], *mut *mut libc::passwd) -> i32,
+) -> io::Result<Option<UnixUser>> {
     let mut entry = MaybeUninit::<libc::passwd>::uninit();
     let mut buffer = vec![0; ENTRY_SIZE];
     let mut found = ptr::null_mut();
-    // SAFETY: all pointers are valid for the call, and the length is that of the buffer.
-    let errno =
-        unsafe { libc::getpwnam_r(name.as_ptr(), entry.as_mut_ptr(), buffer.as_mut_ptr(), buffer.len(), &mut found) };
+    let errno = read(entry.as_mut_ptr(), &mut buffer, &raw mut found);
     if errno != 0 {
         return Err(io::Error::from_raw_os_error(errno));
     }
@@ -92,11 +123,13 @@ fn find(name: &[u8]) -> io::Result<Option<UnixUser>> {
         return Ok(None);
     }
     // SAFETY: the call has filled the entry, whose texts are in the buffer.
-    let (entry, home) = unsafe {
+    let (entry, name, home) = unsafe {
         let entry = entry.assume_init();
-        (entry, CStr::from_ptr(entry.pw_dir).to_bytes().to_vec())
+        (entry, CStr::from_ptr(entry.pw_name), CStr::from_ptr(entry.pw_dir).to_bytes().to_vec())
     };
-    Ok(Some(UnixUser { id: entry.pw_uid, group: entry.pw_gid, home }))
+    let groups = groups_of(name, entry.pw_gid);
+    let ids = Credentials { user: entry.pw_uid, group: entry.pw_gid, groups, is_of_cluster: false };
+    Ok(Some(UnixUser { ids, name: name.to_bytes().to_vec(), home }))
 }
 
 #[cfg(test)]
@@ -106,7 +139,7 @@ mod tests {
     #[test]
     fn users_are_found_by_name() {
         let root = find(b"root").expect("the database can be read").expect("root exists");
-        assert_eq!((root.id, root.group), (0, 0));
+        assert_eq!((root.ids.user, root.ids.group), (0, 0));
         assert_eq!(find(b"nobody-of-that-name").expect("the database can be read"), None);
     }
 }

@@ -14,6 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use node::Clock;
+use node::remove::remove_tree;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::mount::{UnmountFlags, unmount};
 use wire::job::{Service, Volume};
@@ -21,7 +22,6 @@ use wire::{JobId, JobState, WallTime};
 
 use super::directory::Directory;
 use super::masters::MasterQueries;
-use super::remove::remove_tree;
 
 /// How often to look for volumes that are no longer reserved.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);

@@ -201,16 +201,19 @@ impl Group {
     pub(super) fn leave(&self) {
         for directory in &self.0 {
             let Some(parent) = directory.parent() else { continue };
-            // Try both destinations. If the worker has moved to its own subgroup, the groups above it accept no
-            // processes. If it has not, that subgroup does not exist.
-            let mut outside =
-                [Some(parent.join(WORKER_GROUP)), parent.parent().map(Path::to_owned)].into_iter().flatten();
-            if outside.any(|outside| enter(&outside).is_ok()) {
+            if groups_outside(parent).any(|outside| enter(&outside).is_ok()) {
                 kill_and_remove(directory);
                 // Succeeds only for the last slot.
                 let _ = fs::remove_dir(parent);
             }
         }
+    }
+
+    /// Opens the way out of the group, for a process that no longer sees the control groups.
+    pub(super) fn exit(&self) -> GroupExit {
+        let open = |outside: PathBuf| fs::File::options().write(true).open(outside.join(MEMBERS)).ok();
+        let parents = self.0.iter().filter_map(|directory| directory.parent());
+        GroupExit(parents.filter_map(|parent| groups_outside(parent).find_map(open)).collect())
     }
 
     /// Kills all members of the group.
@@ -236,6 +239,25 @@ impl Group {
             }
         }
         Ok(None)
+    }
+}
+
+/// The groups that the worker itself may be in, given the parent of its slots' groups. If the worker has moved to its
+/// own subgroup, the groups above it accept no processes. If it has not, that subgroup does not exist.
+fn groups_outside(parent: &Path) -> impl Iterator<Item = PathBuf> {
+    [Some(parent.join(WORKER_GROUP)), parent.parent().map(Path::to_owned)].into_iter().flatten()
+}
+
+/// The open lists of members of the worker's own groups.
+#[derive(Debug)]
+pub(super) struct GroupExit(Vec<fs::File>);
+
+impl GroupExit {
+    /// Moves this process out of its slot's group. If that fails, the slot's limits still apply to it.
+    pub(super) fn leave(&self) {
+        for members in &self.0 {
+            let _ = write(members, "0");
+        }
     }
 }
 

@@ -23,6 +23,7 @@ use wire::SandboxLevel;
 
 use super::clock::now;
 use super::group::{Group, Memory};
+use super::pack::PackOrder;
 use super::process_tree as tree;
 use super::protocol::{
     RUNS_MAX, SlotCommand, SlotReport, SlotSettings, StartProgram, TooLong, first_frame, frame_size,
@@ -56,11 +57,12 @@ pub enum SlotEvent {
 }
 
 impl SlotEvent {
-    /// Returns true if the event ends one or more runs.
+    /// Returns true if the event ends one or more runs, or the packing of their files.
     pub fn is_end(&self) -> bool {
-        match self {
-            SlotEvent::Reported(SlotReport::Ready | SlotReport::Started { .. } | SlotReport::Joined { .. }) => false,
-            SlotEvent::Reported(SlotReport::Exited { .. } | SlotReport::Failed { .. }) | SlotEvent::Died { .. } => true,
+        let SlotEvent::Reported(report) = self else { return true };
+        match report {
+            SlotReport::Ready | SlotReport::Started { .. } | SlotReport::Joined { .. } | SlotReport::Signaled => false,
+            SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Packed { .. } => true,
         }
     }
 }
@@ -168,6 +170,16 @@ impl SlotLink {
         self.send(&SlotCommand::Join { session, start })
     }
 
+    /// Starts the packer. `Packed` reports its end, unless the slot process dies.
+    pub fn pack(&mut self, order: PackOrder) -> Result<(), TooLong> {
+        self.send(&SlotCommand::Pack(order))
+    }
+
+    /// Makes the packer finish with the files that it has read so far.
+    pub fn stop_pack(&mut self, number: u64) {
+        self.send(&SlotCommand::StopPack { number }).expect("a command without strings is never too long");
+    }
+
     /// Kills a session command.
     pub fn leave(&mut self, run: u64, session: u64) {
         self.send_if_unfinished(run, &SlotCommand::Leave { run, session });
@@ -221,7 +233,10 @@ impl SlotLink {
                     self.is_ready = true;
                     return self.try_recv();
                 }
-                SlotReport::Started { .. } | SlotReport::Joined { .. } => (),
+                SlotReport::Started { .. }
+                | SlotReport::Joined { .. }
+                | SlotReport::Packed { .. }
+                | SlotReport::Signaled => (),
                 SlotReport::Exited { run, end, .. } => {
                     self.unfinished.remove(run);
                     // Reset the count of out-of-memory kills, so that a later `Died` does not report this one again.
@@ -266,15 +281,22 @@ impl SlotLink {
 
     /// Waits for the next event. Returns `None` after `Died`.
     pub fn recv(&mut self) -> io::Result<Option<SlotEvent>> {
+        self.recv_within(None)
+    }
+
+    /// Like `recv`, but also returns `None` after the timeout.
+    pub fn recv_within(&mut self, timeout: Option<Duration>) -> io::Result<Option<SlotEvent>> {
+        let deadline = timeout.map(|timeout| now() + timeout);
         loop {
             if let Some(event) = self.try_recv() {
                 return Ok(Some(event));
             }
-            if self.state == LinkState::Reaped {
+            let left = deadline.map(|deadline| deadline.saturating_duration_since(now()));
+            if self.state == LinkState::Reaped || left.is_some_and(|left| left.is_zero()) {
                 return Ok(None);
             }
             let events = if self.wants_write() { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
-            wait_for(&self.socket, events, None)?;
+            wait_for(&self.socket, events, left)?;
         }
     }
 

@@ -6,14 +6,20 @@
 //! before it reports the end of a run. When the link closes, because the worker closed it or died, the slot process
 //! kills the current run and exits: `kill -9` of a worker leaves no orphans.
 //!
+//! A slot process serves one account. It does nothing with root's rights to a path that a job can influence: it opens
+//! such paths as the job's user (`credentials.rs`), and leaves the files of a run to the packer (`pack.rs`).
+//!
 //! The slot process finds the processes of a run by walking `/proc`. Where the machine allows it, it also runs in a
 //! control group of its own (`group.rs`), which limits memory and finds the processes even after the slot process was
 //! killed. The group belongs to the slot, because creating one per run would reduce the run rate by 25 to 35 %.
 
 mod clock;
 mod container;
+mod credentials;
+mod grace;
 pub mod group;
 mod link;
+mod pack;
 pub mod process;
 mod process_tree;
 mod protocol;
@@ -22,9 +28,12 @@ mod setup;
 mod spawn;
 mod streams;
 
+pub use credentials::Credentials;
+pub(crate) use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
 pub(crate) use group::TASKS_MAX;
 pub use group::{Group, Groups};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE};
-pub use process_tree::{Ancestry, origin_of};
+pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
+pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram, c_string};
-pub(crate) use sandbox::SLOT;
+pub(crate) use sandbox::{SLOT, USER_FILES};

@@ -1,8 +1,8 @@
 //! The main loop of a slot process: receives commands, starts programs, reaps processes, and sends reports.
 //!
 //! Running a short program costs one read, two pipes, one `posix_spawn`, calls of `wait4` until no child is left, and
-//! one write. `/proc` is walked only if processes remain after the main process has ended; they are killed before the
-//! end is reported.
+//! one write. `/proc` is walked only if processes remain after the main process has ended. They are killed before the
+//! end is reported, unless they have time left after a SIGTERM (`grace.rs`).
 //!
 //! If the mount of the inputs does not respond, opening a file or starting a program hangs, and no commands are read.
 //! The worker then aborts the mount. It has to do that anyway to end the programs that are stuck on it.
@@ -14,27 +14,32 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use libc::{pid_t, sigset_t};
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
 use rustix::process::{
-    Gid, Pid, Resource, Rlimit, Signal, Uid, WaitOptions, getpriority_process, getrlimit, kill_process_group, waitpid,
+    Gid, Pid, Resource, Rlimit, Signal, Uid, WaitOptions, getpriority_process, getrlimit, kill_process,
+    kill_process_group, waitpid,
 };
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use wire::SandboxLevel;
 
 use super::clock::now;
-use super::group::{CpuTime, Group, Memory, OomScore};
+use super::credentials::AsUser;
+use super::grace::{self, Grace};
+use super::group::{CpuTime, Group, GroupExit, Memory, OomScore};
+use super::pack::{self, PackOrder, PackScope};
 use super::process_tree::{self as tree, ProcessTree};
 use super::protocol::{
     ENGINE_AWAY, Malformed, RUNS_MAX, SlotCommand, SlotReport, StartError, StartProgram, first_frame, frame_size,
 };
 use super::sandbox::{Entered, Sandbox};
-use super::setup::{READ_SIZE, all_signals_but, prepare, receive_settings, wait_for};
-use super::spawn::{AsUser, EXIT_CODE_NOT_STARTABLE, Launcher, not_startable};
+use super::setup::{READ_SIZE, Terminations, all_signals_but, prepare, receive_settings, wait_for};
+use super::spawn::{EXIT_CODE_NOT_STARTABLE, Launcher, not_startable};
 use super::streams::{Overflow, Streams};
 use crate::core::{RunEnd, Usage};
 
@@ -51,6 +56,9 @@ const KILL_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Interval of checking for remaining processes after a kill.
 const KILL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Time that the packer has to finish its pack after it was asked to stop.
+const PACKER_STOP_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Time limit for `StartProgram::sweeper`. Shorter than the worker's timeout for a slot process to exit.
 const SWEEP_TIME_MAX: Duration = Duration::from_secs(4);
@@ -111,6 +119,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
     // Open the controller's files now: the sandbox hides them.
     let memory = group.as_ref().map_or(Ok(None), Group::memory)?;
     let cpu_time = group.as_ref().and_then(Group::cpu_time);
+    let exit = group.as_ref().map(Group::exit);
     let sandbox = match Sandbox::enter(&settings)? {
         Entered::Outside(child) => {
             // The worker must notice when the child closes its end.
@@ -123,7 +132,7 @@ fn open_slot(group: &mut Option<Group>) -> io::Result<i32> {
         // The process outside the sandbox is responsible for removing the group.
         *group = None;
     }
-    let mut slot = SlotProcess::new(link, incoming, memory, cpu_time, sandbox)?;
+    let mut slot = SlotProcess::new(link, incoming, memory, cpu_time, exit, sandbox)?;
     slot.report(&SlotReport::Ready);
     let served = slot.flush().and_then(|_| slot.serve());
     slot.kill_all();
@@ -142,6 +151,18 @@ struct RunningProgram {
     sweeper: Vec<CString>,
     /// How the main process ended.
     end: Option<RunEnd>,
+    /// Set once the processes of the run have received SIGTERM.
+    grace: Option<Grace>,
+}
+
+/// A packer that is at work.
+struct RunningPacker {
+    /// True if it saves the files of a program that is still running.
+    is_live: bool,
+    number: u64,
+    pid: pid_t,
+    /// Set once it was asked to stop.
+    kill_at: Option<Instant>,
 }
 
 impl RunningProgram {
@@ -163,7 +184,10 @@ struct SlotProcess {
     memory: Option<Memory>,
     /// `None` if CPU time is not limited here.
     cpu_time: Option<CpuTime>,
+    /// `None` without a control group.
+    exit: Option<GroupExit>,
     oom_score: Option<OomScore>,
+    terminations: Terminations,
     sandbox: Sandbox,
     streams: Streams,
     all_cpus: CpuSet,
@@ -182,6 +206,7 @@ struct SlotProcess {
     /// True once a program has changed settings that the next one would inherit. Only a new slot process can undo that.
     is_spoiled: bool,
     running: Option<RunningProgram>,
+    packer: Option<RunningPacker>,
     /// The running session commands, with their run and session numbers.
     joined: BTreeMap<pid_t, (u64, u64)>,
     waiting: VecDeque<StartProgram>,
@@ -197,6 +222,7 @@ impl SlotProcess {
         incoming: Vec<u8>,
         memory: Option<Memory>,
         cpu_time: Option<CpuTime>,
+        exit: Option<GroupExit>,
         sandbox: Sandbox,
     ) -> io::Result<SlotProcess> {
         Ok(SlotProcess {
@@ -206,7 +232,9 @@ impl SlotProcess {
             null: rustix::fs::open(c"/dev/null", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?,
             memory,
             cpu_time,
+            exit,
             oom_score: OomScore::open(),
+            terminations: Terminations::open()?,
             sandbox,
             streams: Streams::new()?,
             all_cpus: sched_getaffinity(None)?,
@@ -219,6 +247,7 @@ impl SlotProcess {
             cpus: Vec::new(),
             is_spoiled: false,
             running: None,
+            packer: None,
             joined: BTreeMap::new(),
             waiting: VecDeque::new(),
             unswept: Vec::new(),
@@ -236,22 +265,31 @@ impl SlotProcess {
             let has_delayed = !self.outgoing.is_empty();
             let is_new = self.streams.are_unwatched();
             let checks_memory = self.running.as_ref().is_some_and(|running| running.memory_max > 0);
-            let timeout = match (is_new, has_delayed, checks_memory) {
-                (true, _, _) => Some(OUTPUT_DELAY),
-                (false, true, _) => Some(STARTED_DELAY),
-                (false, false, true) => Some(MEMORY_CHECK_INTERVAL),
-                (false, false, false) => None,
-            };
-            let is_readable = self.wait(true, timeout)?;
+            let is_ending = self.running.as_ref().is_some_and(|running| running.grace.is_some())
+                || self.packer.as_ref().is_some_and(|packer| packer.kill_at.is_some());
+            let timeouts = [
+                (is_new, OUTPUT_DELAY),
+                (has_delayed, STARTED_DELAY),
+                (is_ending, grace::CHECK_INTERVAL),
+                (checks_memory, MEMORY_CHECK_INTERVAL),
+            ];
+            let timeout = timeouts.into_iter().find_map(|(applies, timeout)| applies.then_some(timeout));
+            let [is_readable, is_signaled] = self.wait(true, timeout)?;
+            if is_signaled && self.terminations.take() {
+                self.report(&SlotReport::Signaled);
+            }
             if is_readable && !self.receive()? {
                 return Ok(());
             }
             self.reap();
-            if is_new && self.running.as_ref().is_some_and(|running| running.end.is_none()) {
+            if is_new && self.running.as_ref().is_some_and(|running| running.end.is_none() || running.grace.is_some()) {
                 self.streams.watch()?;
             }
             if checks_memory && self.has_run_out_of_memory() || self.streams.take_alarm() {
                 self.kill_all();
+            }
+            if self.packer.as_ref().is_some_and(|packer| packer.kill_at.is_some_and(|at| at <= now())) {
+                self.kill_packer();
             }
             self.start_next();
             if (has_delayed && !is_new || self.is_urgent) && !self.flush()? || self.is_spoiled {
@@ -260,11 +298,12 @@ impl SlotProcess {
         }
     }
 
-    /// Waits until the link is readable, a child ends, output cannot be stored, or the timeout expires. Returns true if
-    /// the link is readable.
-    fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<bool> {
+    /// Waits until the link is readable, a child ends, output cannot be stored, or the timeout expires. Returns whether
+    /// the link is readable, and whether SIGTERM is pending.
+    fn wait(&self, for_link: bool, timeout: Option<Duration>) -> io::Result<[bool; 2]> {
         let pollfd = |fd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-        let mut files = [pollfd(self.link.as_raw_fd()), pollfd(self.streams.alarm().as_raw_fd())];
+        let mut files =
+            [self.link.as_raw_fd(), self.terminations.as_raw_fd(), self.streams.alarm().as_raw_fd()].map(pollfd);
         let count = if for_link { files.len() as libc::nfds_t } else { 0 };
         let timeout = timeout.map(|timeout| libc::timespec {
             tv_sec: timeout.as_secs() as libc::time_t,
@@ -275,9 +314,9 @@ impl SlotProcess {
         let ready = unsafe { libc::ppoll(files.as_mut_ptr(), count, timeout, &self.waiting_mask) };
         if ready < 0 {
             let error = io::Error::last_os_error();
-            return if error.kind() == ErrorKind::Interrupted { Ok(false) } else { Err(error) };
+            return if error.kind() == ErrorKind::Interrupted { Ok([false; 2]) } else { Err(error) };
         }
-        Ok(files[0].revents != 0)
+        Ok([files[0].revents != 0, files[1].revents != 0])
     }
 
     /// Reads once and executes all complete commands. Returns false if the worker has closed the link.
@@ -315,15 +354,14 @@ impl SlotProcess {
                 self.waiting.push_back(start);
             }
             SlotCommand::Terminate { run } => {
-                if self.is_running(run) {
-                    let mut tree = tree::descendants(tree::own_pid());
-                    tree.retain(|pid, _| !self.strays.contains_key(pid));
-                    tree::signal(&tree, Signal::TERM);
+                if self.has_run(run) {
+                    let grace = Grace::begin(&self.processes_of_run());
+                    self.running.as_mut().expect("checked above").grace = Some(grace);
                 }
                 self.drop_waiting(run, Signal::TERM);
             }
             SlotCommand::Kill { run } => {
-                if self.is_running(run) {
+                if self.has_run(run) {
                     self.kill_all();
                 }
                 self.drop_waiting(run, Signal::KILL);
@@ -333,6 +371,13 @@ impl SlotProcess {
                 if let Some((main, signal)) = main.zip(Signal::from_named_raw(number.into())) {
                     let only_main = || ProcessTree::from([(main, tree::own_pid())]);
                     tree::signal(&if is_for_children { tree::descendants(main) } else { only_main() }, signal);
+                }
+            }
+            SlotCommand::Pack(order) => self.pack(&order),
+            SlotCommand::StopPack { number } => {
+                if let Some(packer) = self.packer.as_mut().filter(|packer| packer.number == number) {
+                    packer.kill_at.get_or_insert(now() + PACKER_STOP_TIME_MAX);
+                    signal_child(packer.pid, pack::STOP);
                 }
             }
             SlotCommand::Join { session, start } => self.join(session, &start),
@@ -345,6 +390,46 @@ impl SlotProcess {
             }
         }
         Ok(())
+    }
+
+    /// Starts the packer.
+    fn pack(&mut self, order: &PackOrder) {
+        let is_live = order.scope == PackScope::Save;
+        let mut start = || {
+            if self.packer.is_some() || is_live != self.running.is_some() {
+                return Err(io::Error::other("the run has ended"));
+            }
+            // Leaving a control group takes milliseconds, so after a run its limit is lifted instead.
+            if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
+                memory.limit(0)?;
+            }
+            pack::start(order, self.sandbox.open_for_packer(order)?, self.exit.as_ref().filter(|_| is_live))
+        };
+        match start() {
+            Ok(pid) => self.packer = Some(RunningPacker { number: order.number, pid, is_live, kill_at: None }),
+            Err(error) => {
+                if !is_live {
+                    eprintln!("zg-worker slot: cannot start the packer: {error}");
+                }
+                self.report(&SlotReport::Packed { number: order.number, is_interrupted: true });
+            }
+        }
+    }
+
+    /// Kills the packer without waiting for it: it may be stuck on a file system that does not answer.
+    fn kill_packer(&mut self) {
+        let Some(packer) = self.packer.take() else { return };
+        signal_child(packer.pid, Signal::KILL);
+        self.strays.insert(packer.pid, tree::own_pid());
+        self.report(&SlotReport::Packed { number: packer.number, is_interrupted: false });
+    }
+
+    /// The processes of the current run and of its sessions.
+    fn processes_of_run(&self) -> ProcessTree {
+        let mut processes = tree::descendants(tree::own_pid());
+        let packer = self.packer.as_ref().map(|packer| packer.pid);
+        processes.retain(|pid, _| !self.strays.contains_key(pid) && packer != Some(*pid));
+        processes
     }
 
     /// Starts a session command alongside the running program.
@@ -372,13 +457,14 @@ impl SlotProcess {
             open("cannot write to", &self.sandbox, outputs[1], flags[1])?,
         ];
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
-        if start.user_id != 0 {
+        let user = start.user.as_ref().filter(|_| !start.is_runtime);
+        if let Some(user) = user {
             // The command reopens its terminal, so its user must own it.
-            let (user, group) = (Uid::from_raw(start.user_id), Gid::from_raw(start.group_id));
+            let (user, group) = (Uid::from_raw(user.user), Gid::from_raw(user.group));
             rustix::fs::fchown(&files[0], Some(user), Some(group)).map_err(as_user)?;
         }
         let launch = || {
-            let _acting = AsUser::of(start).map_err(as_user)?;
+            let _acting = AsUser::of(user).map_err(as_user)?;
             launcher.launch(start, &files)
         };
         OomScore::start_first_victim(self.oom_score.as_ref(), launch).inspect_err(|error| {
@@ -392,6 +478,11 @@ impl SlotProcess {
         self.running.as_ref().is_some_and(|running| running.run == run && running.end.is_none())
     }
 
+    /// True until the end of this run is reported.
+    fn has_run(&self, run: u64) -> bool {
+        self.running.as_ref().is_some_and(|running| running.run == run)
+    }
+
     /// Drops a waiting run and reports it as killed by this signal.
     fn drop_waiting(&mut self, run: u64, signal: Signal) {
         let Some(position) = self.waiting.iter().position(|start| start.run == run) else { return };
@@ -400,11 +491,11 @@ impl SlotProcess {
         self.report(&SlotReport::Exited { run, end, usage: Usage::default(), memory_peak_bytes: 0 });
     }
 
-    /// Finishes a run whose main process has ended, and starts the next one.
+    /// Finishes a run that is over, and starts the next one.
     fn start_next(&mut self) {
         loop {
             match &self.running {
-                Some(running) if running.end.is_none() => return,
+                Some(running) if !self.is_over(running) => return,
                 Some(_) => self.finish(),
                 None => {
                     let Some(start) = self.waiting.pop_front() else { return };
@@ -412,6 +503,14 @@ impl SlotProcess {
                 }
             }
         }
+    }
+
+    fn is_over(&self, running: &RunningProgram) -> bool {
+        let Some(grace) = &running.grace else { return running.end.is_some() };
+        let mut processes = self.processes_of_run();
+        // A shell of `zg job shell` ignores SIGTERM.
+        processes.retain(|pid, _| !self.joined.contains_key(pid));
+        grace.is_over(running.end.is_some(), &processes)
     }
 
     fn start(&mut self, start: &StartProgram) {
@@ -451,6 +550,7 @@ impl SlotProcess {
                     is_out_of_memory: false,
                     sweeper: start.sweeper.clone(),
                     end: None,
+                    grace: None,
                 });
                 self.report(&SlotReport::Started { run, pid: main.unsigned_abs() });
             }
@@ -467,7 +567,10 @@ impl SlotProcess {
             errno: error.raw_os_error().unwrap_or_default(),
             message: format!("cannot prepare the slot: {error}"),
         };
-        self.sandbox.prepare(start).map_err(in_slot)?;
+        self.sandbox.prepare(start).map_err(|error| match error.kind() {
+            ErrorKind::PermissionDenied => StartError { message: error.to_string(), ..in_slot(error) },
+            _ => in_slot(error),
+        })?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
         let stdin = match start.stdin.to_bytes() {
@@ -475,26 +578,32 @@ impl SlotProcess {
             _ => open("cannot read standard input from", &self.sandbox, &start.stdin, OFlags::RDONLY)?,
         };
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
-        // Create the pipes as the user, so that the program can reopen them as /dev/stdout.
-        let acting = AsUser::of(start).map_err(as_user)?;
+        let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
         let mut output = |what: &str, spool: &CStr, file: &CStr| {
+            // Create the pipes as the user, so that the program can reopen them as /dev/stdout.
             if file.is_empty() {
                 return self.streams.pipe_to(self.sandbox.host_path(spool)).map_err(in_slot);
             }
-            let append = OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND;
-            let what = format!("cannot write standard {what} to");
-            let opened = open(&what, &self.sandbox, file, append)?;
-            if self.sandbox.hides(&opened) { Err(not_startable(&what, file, Errno::ACCESS)) } else { Ok(opened) }
+            let opened = open_stream(&self.sandbox, file, start.is_runtime)
+                .map_err(|errno| not_startable(&format!("cannot write standard {what} to"), file, errno))?;
+            if start.is_runtime {
+                self.streams.pipe_to_open(opened.into(), start.user.clone()).map_err(in_slot)
+            } else {
+                Ok(opened)
+            }
         };
         let files = [
             stdin,
             output("output", &start.stdout, &start.stdout_file)?,
             output("error", &start.stderr, &start.stderr_file)?,
         ];
-        self.is_exposed = start.user_id == 0;
-        let started = OomScore::start_first_victim(self.oom_score.as_ref(), || self.launcher.launch(start, &files));
         drop(acting);
-        started
+        let user = start.user.as_ref().filter(|_| !start.is_runtime);
+        self.is_exposed = user.is_none();
+        OomScore::start_first_victim(self.oom_score.as_ref(), || {
+            let _acting = AsUser::of(user).map_err(as_user)?;
+            self.launcher.launch(start, &files)
+        })
     }
 
     /// Applies the next program's CPU affinity and CPU time limit to this process, from which the program inherits
@@ -572,7 +681,9 @@ impl SlotProcess {
                 eprintln!("zg-worker slot: cannot wait: {error}");
             }
         }
+        self.kill_packer();
         let Some(running) = &mut self.running else { return };
+        running.grace = None;
         if running.end.is_none() {
             running.set_end(RunEnd::Signal(libc::SIGKILL as u8));
         }
@@ -635,6 +746,11 @@ impl SlotProcess {
         if self.strays.remove(&pid).is_some() {
             return;
         }
+        if let Some(packer) = self.packer.take_if(|packer| packer.pid == pid) {
+            // It is not part of the run. If it exits with an error, its pack shows that, but a save is dropped.
+            let is_interrupted = libc::WIFSIGNALED(status) || packer.is_live && status != 0;
+            return self.report(&SlotReport::Packed { number: packer.number, is_interrupted });
+        }
         if let Some((run, session)) = self.joined.remove(&pid) {
             let exit_code = match libc::WIFSIGNALED(status) {
                 true => 128 + libc::WTERMSIG(status) as u8,
@@ -651,13 +767,20 @@ impl SlotProcess {
             } else {
                 RunEnd::Code(libc::WEXITSTATUS(status) as u8)
             });
+            if running.grace.is_none() && running.end == Some(RunEnd::Signal(libc::SIGTERM as u8)) {
+                running.grace = Some(Grace::expected());
+            }
         }
     }
 
     fn report(&mut self, report: &SlotReport) {
         match report {
             SlotReport::Ready | SlotReport::Started { .. } => (),
-            SlotReport::Exited { .. } | SlotReport::Failed { .. } | SlotReport::Joined { .. } => self.is_urgent = true,
+            SlotReport::Exited { .. }
+            | SlotReport::Failed { .. }
+            | SlotReport::Joined { .. }
+            | SlotReport::Packed { .. }
+            | SlotReport::Signaled => self.is_urgent = true,
         }
         report.append_to(&mut self.outgoing);
     }
@@ -676,11 +799,31 @@ impl SlotProcess {
     }
 }
 
-/// Opens a file of the machine for a standard stream.
+/// Opens a file that the worker has provided for a standard stream.
 fn open(what: &str, sandbox: &Sandbox, path: &CStr, flags: OFlags) -> Result<OwnedFd, StartError> {
-    let mode = Mode::RUSR | Mode::WUSR | Mode::RGRP | Mode::ROTH;
-    rustix::fs::open(&*sandbox.host_path(path), flags | OFlags::CLOEXEC | OFlags::NOCTTY, mode)
-        .map_err(|errno| not_startable(what, path, errno))
+    let flags = flags | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NOFOLLOW;
+    rustix::fs::open(&*sandbox.host_path(path), flags, Mode::empty()).map_err(|errno| not_startable(what, path, errno))
+}
+
+/// Opens the file of `--stdout` or `--stderr`. `is_copied` means that this process writes to it, which must not wait
+/// for a reader.
+fn open_stream(sandbox: &Sandbox, path: &CStr, is_copied: bool) -> Result<OwnedFd, Errno> {
+    let path = Path::new(OsStr::from_bytes(path.to_bytes()));
+    let file = sandbox.open_for_job(path, OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND)?;
+    if !is_copied {
+        rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;
+        return Ok(file);
+    }
+    let found = rustix::fs::fstat(&file)?;
+    let is_null = FileType::from_raw_mode(found.st_mode).is_char_device() && found.st_rdev == rustix::fs::makedev(1, 3);
+    // The kernel's own files have no blocks, and check the rights of each writer.
+    let is_plain = FileType::from_raw_mode(found.st_mode).is_file() && rustix::fs::fstatfs(&file)?.f_blocks > 0;
+    if is_null || is_plain { Ok(file) } else { Err(Errno::NOTSUP) }
+}
+
+fn signal_child(pid: pid_t, signal: Signal) {
+    // The id of a child is not reused before it is reaped.
+    let _ = kill_process(Pid::from_raw(pid).expect("a process id is positive"), signal);
 }
 
 fn timeval_us(time: libc::timeval) -> u64 {

@@ -160,6 +160,35 @@ pub fn origin_of(of: u32) -> Ancestry {
     Ancestry::Other
 }
 
+/// True if a process or thread has ended, or is about to be ended by a signal.
+pub fn is_ending(of: u32) -> bool {
+    let pid = of as pid_t;
+    // The kernel marks every thread of a process that a signal will end as killed.
+    let is_killed = ["SigPnd:", "ShdPnd:"].iter().any(|field| has_signal(pid, field, Signal::KILL));
+    of != 0 && (is_killed || !is_alive(pid))
+}
+
+/// True unless the process has ended. It may not have been reaped yet.
+pub(super) fn is_alive(pid: pid_t) -> bool {
+    stat_of(pid).is_some_and(|stat| !matches!(stat.state, b'Z' | b'X'))
+}
+
+/// True if the signal is in a set of the process, such as `SigCgt:` for the signals that it handles.
+pub(super) fn has_signal(pid: pid_t, field: &str, signal: Signal) -> bool {
+    let set = status_field(pid, field).and_then(|set| u64::from_str_radix(set.trim(), 16).ok());
+    set.is_some_and(|set| set >> (signal.as_raw() - 1) & 1 == 1)
+}
+
+/// True for process 1 of a container.
+pub(super) fn is_init(pid: pid_t) -> bool {
+    status_field(pid, "NSpid:").is_some_and(|ids| ids.split_ascii_whitespace().last() == Some("1"))
+}
+
+fn status_field(pid: pid_t, field: &str) -> Option<String> {
+    let text = fs::read(format!("/proc/{pid}/status")).ok()?;
+    String::from_utf8_lossy(&text).lines().find_map(|line| line.strip_prefix(field)).map(str::to_owned)
+}
+
 /// Returns the children of all threads of a process, or `None` if this kernel does not list them.
 fn children_of(parent: pid_t) -> Option<Vec<pid_t>> {
     let mut children = Vec::new();

@@ -7,7 +7,7 @@
 //! u32 length of what follows | u8 kind | u64 run | body
 //!   0 Open       u8 sandbox level | u32 hidden | u32 group | directory, hidden.., group.. (each string ends in a NUL;
 //!                the run is 0)
-//!   1 Start      u64 memory | u64 output_size_max | u64 changes | u8 host_tmp | u32 user_id | u32 group_id |
+//!   1 Start      u64 memory | u64 output_size_max | u64 changes | u8 host_tmp | u8 is_runtime | user |
 //!                u32 cpus_milli | u32 cpus | u32 arguments | u32 variables | u32 sweeper | u32 cpu.. |
 //!                program, directory, stdin, stdout, stderr, stdout_file, stderr_file, inputs, program_directory,
 //!                previous, container, arguments.., variables.., sweeper..
@@ -16,18 +16,27 @@
 //!   4 Join       u64 session | the body of Start
 //!   5 Leave      u64 session
 //!   6 Signal     u8 signal | u8 1 = for the children of the program
+//!   7 Pack       user | u8 scope | u8 kind of directory | u64 size_max | u64 free_bytes_min | u32 patterns |
+//!                u32 input_links | pack, directory, patterns.., input_links..
+//!   8 StopPack   -
 //!  16 Ready      - (the run is 0)
 //!  17 Started    u32 pid
 //!  18 Exited     u8 0 = exited, 1 = killed by a signal, 2 = out of memory, 3 = output too large |
 //!                i32 exit code, signal or 0 | u64 cpu_us | u64 rss_max_bytes | u64 duration_us | u64 memory_peak_bytes
 //!  19 Failed     i32 exit code | i32 errno | message (UTF-8, to the end)
 //!  20 Joined     u64 session | i32 exit code, or -1 while the command runs
+//!  21 Packed     u8 1 = the packer was interrupted
+//!  22 Signaled   - (the run is 0)
+//!
+//! user: u8 0 = none, or u8 1 = of the machine, 2 = of the cluster | u32 user | u32 group | u32 groups | u32 group..
 //! ```
 
 use std::ffi::{CStr, CString, NulError};
 
 use wire::{SandboxLevel, bytes_text};
 
+use super::credentials::Credentials;
+use super::pack::{PackOrder, PackScope, WorkingDirectory};
 use crate::core::{RunEnd, Usage};
 
 /// Maximum size of a frame in bytes. The kernel accepts at most 6 MiB of arguments and environment together.
@@ -45,9 +54,6 @@ pub const ENGINE_AWAY: i32 = libc::EHOSTDOWN;
 
 /// Size of a frame's length field.
 const LENGTH_SIZE: usize = 4;
-
-/// Size of the fixed part of a `Join` frame's body; that of a `Start` frame is smaller.
-const START_SIZE: usize = 9 + 8 + 3 * 8 + 1 + 7 * 4;
 
 /// Number of strings in a `StartProgram` before its arguments.
 const FIXED_STRINGS: usize = 11;
@@ -95,9 +101,11 @@ pub struct StartProgram {
     pub previous: CString,
     /// Show the machine's `/tmp` instead of a private one.
     pub host_tmp: bool,
-    /// The user and group that the program runs as; 0 = those of the slot process.
-    pub user_id: u32,
-    pub group_id: u32,
+    /// The user of the run; `None` = the user of the slot process.
+    pub user: Option<Credentials>,
+    /// True if `program` is a container runtime. It runs as the user of the slot process, and starts the run's program
+    /// as `user`. It gets only pipes for standard output and error.
+    pub is_runtime: bool,
     /// Incremented whenever the worker changes the slot's directory.
     pub changes: u64,
     /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and `root`; otherwise
@@ -124,7 +132,8 @@ pub enum SlotCommand {
     Open(SlotSettings),
     /// Start this program as soon as all earlier runs have ended.
     Start(StartProgram),
-    /// Send SIGTERM to all processes of a run. A waiting run is dropped.
+    /// Send SIGTERM to all processes of a run, which then lasts until the last of them has ended. A waiting run is
+    /// dropped.
     Terminate { run: u64 },
     /// Send SIGKILL to all processes of a run until none is left. A waiting run is dropped.
     Kill { run: u64 },
@@ -136,6 +145,10 @@ pub enum SlotCommand {
     Leave { run: u64, session: u64 },
     /// Send a signal to the program of a run, or to the processes that it has started.
     Signal { run: u64, number: u8, is_for_children: bool },
+    /// Copy the files of the run that has just ended, or of the current run, into a pack. Answered by `Packed`.
+    Pack(PackOrder),
+    /// Make the packer finish its pack with the files that it has read so far.
+    StopPack { number: u64 },
 }
 
 /// A report from a slot process to the worker: `Ready` first, then exactly one `Exited` or `Failed` for each run.
@@ -168,6 +181,14 @@ pub enum SlotReport {
         session: u64,
         exit_code: Option<u8>,
     },
+    /// The packer has ended. `is_interrupted` means that it could not start or was killed, which is no fault of the
+    /// run.
+    Packed {
+        number: u64,
+        is_interrupted: bool,
+    },
+    /// The slot has received SIGTERM from outside its sandbox, so the worker is probably being stopped.
+    Signaled,
 }
 
 /// The reason why a program could not be started.
@@ -223,8 +244,8 @@ fn append_frame(buffer: &mut Vec<u8>, kind: u8, run: u64, write: impl FnOnce(&mu
     buffer.push(kind);
     buffer.extend_from_slice(&run.to_le_bytes());
     write(buffer);
-    let length = u32::try_from(buffer.len() - start - LENGTH_SIZE)
-        .expect("the size of a command is checked before it is written");
+    // The caller removes a frame that is too long.
+    let length = u32::try_from(buffer.len() - start - LENGTH_SIZE).unwrap_or(u32::MAX);
     buffer[start..start + LENGTH_SIZE].copy_from_slice(&length.to_le_bytes());
 }
 
@@ -270,6 +291,16 @@ impl<'a> Fields<'a> {
         (0..count).map(|_| self.string()).collect()
     }
 
+    fn user(&mut self) -> Result<Option<Credentials>, Malformed> {
+        let is_of_cluster = match self.u8()? {
+            0 => return Ok(None),
+            kind => kind == 2,
+        };
+        let (user, group) = (self.u32()?, self.u32()?);
+        let groups = (0..self.u32()?).map(|_| self.u32()).collect::<Result<_, _>>()?;
+        Ok(Some(Credentials { user, group, groups, is_of_cluster }))
+    }
+
     fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }
@@ -297,21 +328,16 @@ impl StartProgram {
         fixed.into_iter().chain(&self.arguments).chain(&self.variables).chain(&self.sweeper)
     }
 
-    /// Appends a frame of this kind, or nothing if it is too long. The body begins with the bytes of `first`.
-    fn append_to(&self, buffer: &mut Vec<u8>, kind: u8, first: &[u8]) -> Result<(), TooLong> {
-        let size = self.strings().map(|string| string.count_bytes() + 1).sum::<usize>() + 4 * self.cpus.len();
-        if size > FRAME_SIZE_MAX - START_SIZE {
-            return Err(TooLong { size });
-        }
+    /// Appends a frame of this kind. The body begins with the bytes of `first`.
+    fn append_to(&self, buffer: &mut Vec<u8>, kind: u8, first: &[u8]) {
         append_frame(buffer, kind, self.run, |body| {
             body.extend_from_slice(first);
             for number in [self.memory, self.output_size_max, self.changes] {
                 body.extend_from_slice(&number.to_le_bytes());
             }
-            body.push(self.host_tmp.into());
-            for number in [self.user_id, self.group_id, self.cpus_milli] {
-                body.extend_from_slice(&number.to_le_bytes());
-            }
+            body.extend([u8::from(self.host_tmp), u8::from(self.is_runtime)]);
+            append_user(body, self.user.as_ref());
+            body.extend_from_slice(&self.cpus_milli.to_le_bytes());
             append_count(body, &self.cpus);
             for list in [&self.arguments, &self.variables, &self.sweeper] {
                 append_count(body, list);
@@ -319,12 +345,11 @@ impl StartProgram {
             self.cpus.iter().for_each(|cpu| body.extend_from_slice(&cpu.to_le_bytes()));
             append_strings(body, self.strings());
         });
-        Ok(())
     }
 
     fn decode(run: u64, fields: &mut Fields<'_>) -> Result<Self, Malformed> {
         let (memory, output_size_max, changes) = (fields.u64()?, fields.u64()?, fields.u64()?);
-        let (host_tmp, user_id, group_id) = (fields.u8()? != 0, fields.u32()?, fields.u32()?);
+        let (host_tmp, is_runtime, user) = (fields.u8()? != 0, fields.u8()? != 0, fields.user()?);
         let (cpus_milli, cpus) = (fields.u32()?, fields.u32()?);
         let (arguments, variables, sweeper) = (fields.u32()?, fields.u32()?, fields.u32()?);
         Ok(Self {
@@ -333,8 +358,8 @@ impl StartProgram {
             output_size_max,
             changes,
             host_tmp,
-            user_id,
-            group_id,
+            is_runtime,
+            user,
             cpus_milli,
             cpus: (0..cpus).map(|_| fields.u32()).collect::<Result<_, _>>()?,
             program: fields.string()?,
@@ -355,6 +380,50 @@ impl StartProgram {
     }
 }
 
+impl PackOrder {
+    const SCOPES: [PackScope; 4] = [PackScope::ErrorFile, PackScope::Save, PackScope::Remains, PackScope::Results];
+
+    fn encode(&self, body: &mut Vec<u8>) {
+        let (kind, directory) = match &self.directory {
+            WorkingDirectory::Slot => (0, CString::default()),
+            WorkingDirectory::Machine(path) => (1, path.clone()),
+            WorkingDirectory::Container(path) => (2, path.clone()),
+        };
+        append_user(body, self.user.as_ref());
+        body.extend([self.scope as u8, kind]);
+        body.extend_from_slice(&self.size_max.to_le_bytes());
+        body.extend_from_slice(&self.free_bytes_min.to_le_bytes());
+        append_count(body, &self.patterns);
+        append_count(body, &self.input_links);
+        append_strings(body, [&self.pack, &directory].into_iter().chain(&self.patterns).chain(&self.input_links));
+    }
+
+    fn decode(number: u64, fields: &mut Fields<'_>) -> Result<Self, Malformed> {
+        let user = fields.user()?;
+        let scope = *Self::SCOPES.get(usize::from(fields.u8()?)).ok_or(Malformed)?;
+        let kind = fields.u8()?;
+        let (size_max, free_bytes_min) = (fields.u64()?, fields.u64()?);
+        let (patterns, input_links) = (fields.u32()?, fields.u32()?);
+        let pack = fields.string()?;
+        let directory = match (kind, fields.string()?) {
+            (0, _) => WorkingDirectory::Slot,
+            (1, path) => WorkingDirectory::Machine(path),
+            (2, path) => WorkingDirectory::Container(path),
+            _ => return Err(Malformed),
+        };
+        let (patterns, input_links) = (fields.strings(patterns)?, fields.strings(input_links)?);
+        Ok(Self { number, user, pack, scope, directory, patterns, input_links, size_max, free_bytes_min })
+    }
+}
+
+fn append_user(body: &mut Vec<u8>, user: Option<&Credentials>) {
+    let Some(Credentials { user, group, groups, is_of_cluster }) = user else { return body.push(0) };
+    body.push(if *is_of_cluster { 2 } else { 1 });
+    for id in [*user, *group, groups.len() as u32].iter().chain(groups) {
+        body.extend_from_slice(&id.to_le_bytes());
+    }
+}
+
 fn append_strings<'a>(body: &mut Vec<u8>, strings: impl IntoIterator<Item = &'a CString>) {
     strings.into_iter().for_each(|string| body.extend_from_slice(string.to_bytes_with_nul()));
 }
@@ -372,9 +441,12 @@ impl SlotCommand {
     const JOIN: u8 = 4;
     const LEAVE: u8 = 5;
     const SIGNAL: u8 = 6;
+    const PACK: u8 = 7;
+    const STOP_PACK: u8 = 8;
 
     /// Appends the command's frame, or nothing if it is too long.
     pub fn append_to(&self, buffer: &mut Vec<u8>) -> Result<(), TooLong> {
+        let start = buffer.len();
         match self {
             SlotCommand::Open(SlotSettings { level, directory, hidden, group }) => {
                 append_frame(buffer, Self::OPEN, 0, |body| {
@@ -384,8 +456,8 @@ impl SlotCommand {
                     append_strings(body, [directory].into_iter().chain(hidden).chain(group));
                 });
             }
-            SlotCommand::Start(start) => start.append_to(buffer, Self::START, &[])?,
-            SlotCommand::Join { session, start } => start.append_to(buffer, Self::JOIN, &session.to_le_bytes())?,
+            SlotCommand::Start(start) => start.append_to(buffer, Self::START, &[]),
+            SlotCommand::Join { session, start } => start.append_to(buffer, Self::JOIN, &session.to_le_bytes()),
             SlotCommand::Leave { run, session } => {
                 append_frame(buffer, Self::LEAVE, *run, |body| body.extend_from_slice(&session.to_le_bytes()));
             }
@@ -394,6 +466,13 @@ impl SlotCommand {
             }
             SlotCommand::Terminate { run } => append_frame(buffer, Self::TERMINATE, *run, |_| ()),
             SlotCommand::Kill { run } => append_frame(buffer, Self::KILL, *run, |_| ()),
+            SlotCommand::Pack(order) => append_frame(buffer, Self::PACK, order.number, |body| order.encode(body)),
+            SlotCommand::StopPack { number } => append_frame(buffer, Self::STOP_PACK, *number, |_| ()),
+        }
+        let size = buffer.len() - start - LENGTH_SIZE;
+        if size > FRAME_SIZE_MAX {
+            buffer.truncate(start);
+            return Err(TooLong { size });
         }
         Ok(())
     }
@@ -423,6 +502,8 @@ impl SlotCommand {
             Self::SIGNAL => SlotCommand::Signal { run, number: fields.u8()?, is_for_children: fields.u8()? != 0 },
             Self::TERMINATE => SlotCommand::Terminate { run },
             Self::KILL => SlotCommand::Kill { run },
+            Self::PACK => SlotCommand::Pack(PackOrder::decode(run, &mut fields)?),
+            Self::STOP_PACK => SlotCommand::StopPack { number: run },
             _ => return Err(Malformed),
         };
         fields.end()?;
@@ -436,11 +517,17 @@ impl SlotReport {
     const EXITED: u8 = 18;
     const FAILED: u8 = 19;
     const JOINED: u8 = 20;
+    const PACKED: u8 = 21;
+    const SIGNALED: u8 = 22;
 
     /// Appends this report's frame.
     pub fn append_to(&self, buffer: &mut Vec<u8>) {
         match self {
             SlotReport::Ready => append_frame(buffer, Self::READY, 0, |_| ()),
+            SlotReport::Signaled => append_frame(buffer, Self::SIGNALED, 0, |_| ()),
+            SlotReport::Packed { number, is_interrupted } => {
+                append_frame(buffer, Self::PACKED, *number, |body| body.push((*is_interrupted).into()));
+            }
             SlotReport::Started { run, pid } => {
                 append_frame(buffer, Self::STARTED, *run, |body| body.extend_from_slice(&pid.to_le_bytes()));
             }
@@ -483,6 +570,8 @@ impl SlotReport {
         let run = fields.u64()?;
         let report = match kind {
             Self::READY => SlotReport::Ready,
+            Self::SIGNALED => SlotReport::Signaled,
+            Self::PACKED => SlotReport::Packed { number: run, is_interrupted: fields.u8()? != 0 },
             Self::STARTED => SlotReport::Started { run, pid: fields.u32()? },
             Self::EXITED => {
                 let (how, value) = (fields.u8()?, fields.small_i32()?);
@@ -538,8 +627,8 @@ mod tests {
             program_directory: string(b"/w/bin"),
             previous: string(b"/w/previous/7"),
             host_tmp: true,
-            user_id: 1001,
-            group_id: 100,
+            user: Some(Credentials { user: 1001, group: 100, groups: vec![100, 27], is_of_cluster: true }),
+            is_runtime: true,
             changes: 5,
             container: string(b"/tmp/container"),
             sweeper: vec![string(b"/bin/rm"), string(b"-rf"), string(b"/tmp/left")],
@@ -565,6 +654,18 @@ mod tests {
             SlotCommand::Kill { run: u64::MAX },
             SlotCommand::Join { session: 9, start: a_start() },
             SlotCommand::Leave { run: 8, session: 9 },
+            SlotCommand::Pack(PackOrder {
+                number: 3,
+                user: None,
+                pack: string(b"/w/outbox/3"),
+                scope: PackScope::Remains,
+                directory: WorkingDirectory::Container(string(b"/srv")),
+                patterns: vec![string(b"*.txt")],
+                input_links: vec![string(b"a"), string(b"b")],
+                size_max: 9,
+                free_bytes_min: 7,
+            }),
+            SlotCommand::StopPack { number: 3 },
             SlotCommand::Signal { run: 8, number: 10, is_for_children: true },
         ];
         for command in commands {
@@ -588,7 +689,8 @@ mod tests {
         let ends = [RunEnd::Code(255), RunEnd::Signal(9), RunEnd::OutOfMemory, RunEnd::OutputTooLarge].map(exited);
         let others = [SlotReport::Ready, SlotReport::Started { run: 1, pid: 99 }, SlotReport::Failed { run: 6, error }];
         let joined = [None, Some(2)].map(|exit_code| SlotReport::Joined { run: 6, session: 9, exit_code });
-        let reports = others.into_iter().chain(ends).chain(joined);
+        let rest = [SlotReport::Signaled, SlotReport::Packed { number: 4, is_interrupted: true }];
+        let reports = others.into_iter().chain(ends).chain(joined).chain(rest);
         for report in reports {
             let mut buffer = Vec::new();
             report.append_to(&mut buffer);

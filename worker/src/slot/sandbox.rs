@@ -7,7 +7,8 @@
 //! ```text
 //! /zg          the slot's directory: work/, out/, tmp/, and the mount points in/, bin/ and prev/
 //! /tmp         a link to /zg/tmp, so that programs can rename files between it and their outputs
-//! /proc, /dev/shm, /dev/pts   private to the sandbox
+//! /proc, /dev/shm, /dev/pts, /run/lock   private to the sandbox
+//! /etc/passwd, /etc/group   with an entry for the user, if the machine has none
 //! /.host       the machine's root directory, hidden below an empty one; only the slot process has it open
 //! ```
 //!
@@ -24,10 +25,10 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileTypeExt, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt, symlink};
+use std::path::{Component, Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, StatVfsMountFlags, fstat, statvfs};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, openat2, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MountPropagationFlags, UnmountFlags, fsconfig_create,
@@ -39,11 +40,19 @@ use rustix::thread::{
 };
 use wire::SandboxLevel;
 
+use super::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
+use super::pack::{PackFiles, PackOrder, WorkingDirectory};
 use super::protocol::{SlotSettings, StartProgram};
 use crate::directory_state::{DirState, Snapshot, directory_state};
 
 /// Where programs see the directory of their slot.
 pub(crate) const SLOT: &str = "/zg";
+/// The user database, in the order of `Credentials::added_to`.
+pub(crate) const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
+/// Directories that everybody may write to, and that are private file systems in memory.
+const MEMORY_DIRECTORIES: [&str; 2] = ["/dev/shm", "/run/lock"];
+/// Process ids below this are not used again after the ids have wrapped around.
+const PID_MIN: u32 = 300;
 /// The machine's root directory in a sandbox.
 const HOST: &str = "/.host";
 /// The new root directory is assembled here, because programs do not see the machine's `/tmp` anyway.
@@ -94,7 +103,13 @@ pub(super) struct Sandbox {
     /// The machine's root directory; `None` at level `none`.
     host: Option<OwnedFd>,
     queues: Option<QueueDirectory>,
-    /// Snapshot of `/dev/shm` when it was last empty.
+    /// The file that sets the last process id, and the number of ids. `None` if the kernel has no such file.
+    pids: Option<(fs::File, u32)>,
+    /// Device and inode of the files that cover `USER_FILES`.
+    user_files: Option<[(u64, u64); 2]>,
+    /// Those of `MEMORY_DIRECTORIES` that the machine has.
+    memory_directories: Vec<PathBuf>,
+    /// Snapshot of them when they were last empty.
     memory_state: Option<Snapshot>,
     view: SandboxMounts,
     /// The mount points for `view`, in the order in which they were mounted.
@@ -107,8 +122,6 @@ struct SandboxMounts {
     inputs: CString,
     program: CString,
     previous: CString,
-    /// The working directory if it is below the machine's `/tmp`, which the sandbox's private `/tmp` would hide.
-    directory: Option<PathBuf>,
     host_tmp: bool,
     /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the worker has changed the
     /// slot's directory below it.
@@ -126,6 +139,13 @@ impl Sandbox {
             hidden: hidden.iter().map(path).collect(),
             host: None,
             queues: None,
+            pids: None,
+            user_files: None,
+            memory_directories: MEMORY_DIRECTORIES
+                .iter()
+                .map(PathBuf::from)
+                .filter(|path| is_directory(path))
+                .collect(),
             memory_state: None,
             view: SandboxMounts::default(),
             mounted: Vec::new(),
@@ -143,7 +163,8 @@ impl Sandbox {
             return Ok(Entered::Outside(child));
         }
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        sandbox.host = Some(make_root(&sandbox.slot, &sandbox.hidden)?);
+        sandbox.host = Some(make_root(&sandbox.slot, &sandbox.hidden, &sandbox.memory_directories)?);
+        sandbox.pids = open_pids();
         sandbox.queues = QueueDirectory::open().ok();
         sandbox.try_overlay()?;
         // Setuid programs such as sudo must not grant privileges.
@@ -166,32 +187,94 @@ impl Sandbox {
         }
     }
 
+    /// Opens a path of the machine that a job has named. The caller has taken on the job's user. The call does not wait
+    /// for a pipe or a lease, and follows no link to the open files of a process.
+    pub(super) fn open_for_job(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
+        let flags = flags | OFlags::CLOEXEC;
+        let flags = if flags.contains(OFlags::PATH) { flags } else { flags | OFlags::NONBLOCK | OFlags::NOCTTY };
+        let mode = Mode::from_raw_mode(if flags.contains(OFlags::CREATE) { 0o644 } else { 0 });
+        let opened = match &self.host {
+            Some(host) => open_in_root(host, path, flags, mode)?,
+            None => openat2(CWD, path, flags, mode, ResolveFlags::NO_MAGICLINKS)?,
+        };
+        if self.hides(&opened) { Err(Errno::ACCESS) } else { Ok(opened) }
+    }
+
+    /// Opens the files that the packer starts with.
+    pub(super) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let pack = rustix::fs::open(&*self.host_path(&order.pack), flags, Mode::RUSR | Mode::WUSR)?.into();
+        let container = match order.directory {
+            WorkingDirectory::Container(_) => open_path(&self.on_host(&self.slot.join("container/upper"))).ok(),
+            WorkingDirectory::Slot | WorkingDirectory::Machine(_) => None,
+        };
+        let slot = open_path(&self.on_host(&self.slot.join("zg")))?;
+        Ok(PackFiles { pack, slot, container, is_in_sandbox: self.host.is_some() })
+    }
+
+    /// Makes the next process id a random one. Every sandbox counts for itself, and programs use their ids to name
+    /// temporary files in shared directories, or as seeds.
+    fn shuffle_pids(&self) {
+        let Some((last, count)) = &self.pids else { return };
+        let mut random = [0; 4];
+        if rustix::rand::getrandom(&mut random, rustix::rand::GetRandomFlags::empty()).is_ok() {
+            let pid = PID_MIN + u32::from_ne_bytes(random) % (count - PID_MIN);
+            let _ = last.write_at(pid.to_string().as_bytes(), 0);
+        }
+    }
+
+    /// Covers the user database with a copy that has this user. The kernel removes such a mount whenever the machine's
+    /// file is replaced, so each run checks for it.
+    fn add_user(&mut self, user: &Credentials) -> io::Result<()> {
+        let identify = || USER_FILES.map(|path| fs::metadata(path).map_or((0, 0), |file| (file.dev(), file.ino())));
+        if self.user_files == Some(identify()) {
+            return Ok(());
+        }
+        let [passwd, group] = USER_FILES.map(|path| fs::read_to_string(path).unwrap_or_default());
+        for (path, content) in USER_FILES.iter().zip(user.added_to([&passwd, &group], CLUSTER_USER_NAME)) {
+            let copy = self.on_host(&self.slot.join(Path::new(path).file_name().expect("it has a name")));
+            let _ = unmount(*path, UnmountFlags::DETACH);
+            fs::write(&copy, content)?;
+            fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
+            // A machine without the file has no place for the mount. Programs still have `USER`.
+            let _ = mount_bind_recursive(&copy, *path);
+        }
+        self.user_files = Some(identify());
+        Ok(())
+    }
+
     /// Creates the mounts for a run. Reuses those of the previous run if they are the same.
     pub(super) fn prepare(&mut self, start: &StartProgram) -> io::Result<()> {
         if self.host.is_none() {
             return Ok(());
+        }
+        self.shuffle_pids();
+        if let Some(user) = start.user.as_ref().filter(|user| user.is_of_cluster) {
+            self.add_user(user)?;
         }
         let directory = Path::new(OsStr::from_bytes(start.directory.to_bytes()));
         let view = SandboxMounts {
             inputs: start.inputs.clone(),
             program: start.program_directory.clone(),
             previous: start.previous.clone(),
-            directory: (!start.host_tmp && below_tmp(directory).is_some()).then(|| directory.to_owned()),
             host_tmp: start.host_tmp,
             changes: if start.inputs.is_empty() { 0 } else { start.changes },
         };
-        // A working directory below `/tmp` is always mounted again: the worker deletes its mount point after each run.
-        if self.view != view || view.directory.is_some() {
+        if self.view != view {
             self.hide()?;
             // This value matches no real view: if a mount fails, the next run must not reuse the incomplete mounts.
             self.view = SandboxMounts { changes: u64::MAX, ..SandboxMounts::default() };
-            self.show(&view)?;
+            self.show(&view, start.user.as_ref())?;
             self.view = view;
+        }
+        if !start.host_tmp && !directory.starts_with(SLOT) && self.show_below_tmp(directory, start.user.as_ref())? {
+            // The worker deletes the mount point after each run, so the next one starts afresh.
+            self.view.changes = u64::MAX;
         }
         Ok(())
     }
 
-    fn show(&mut self, view: &SandboxMounts) -> io::Result<()> {
+    fn show(&mut self, view: &SandboxMounts, user: Option<&Credentials>) -> io::Result<()> {
         if !view.inputs.is_empty() {
             self.mount_overlay(&view.inputs)?;
             self.bind(&with_suffix(&view.inputs, b"/work"), "/zg/in".into())?;
@@ -208,32 +291,42 @@ impl Sandbox {
             self.bind(&view.program, "/zg/bin".into())?;
         }
         if view.host_tmp {
-            self.show_below_tmp(Path::new("/tmp"))?;
-        }
-        if let Some(directory) = &view.directory {
-            self.show_below_tmp(directory)?;
+            self.show_below_tmp(Path::new("/tmp"), user)?;
         }
         Ok(())
     }
 
-    /// Mounts a directory of the machine that the private `/tmp` would hide. If the directory is missing or forbidden,
-    /// the error is reported when the program starts.
-    fn show_below_tmp(&mut self, directory: &Path) -> io::Result<()> {
-        let Ok(found) = open_path(&self.on_host(directory)) else { return Ok(()) };
-        if self.hides(&found) {
-            return Ok(());
-        }
-        let at = Path::new("/zg/tmp").join(below_tmp(directory).expect("other directories are visible"));
+    /// Mounts a directory of the machine if the private `/tmp` would hide it, and returns whether it did. If the
+    /// directory is missing or forbidden, the error is reported when the program starts.
+    fn show_below_tmp(&mut self, directory: &Path, user: Option<&Credentials>) -> io::Result<bool> {
+        let acting = AsUser::of(user)?;
+        let found = match self.open_for_job(directory, OFlags::PATH | OFlags::DIRECTORY) {
+            Ok(found) => found,
+            // In the sandbox, the directory would seem to be missing.
+            Err(Errno::ACCESS) if below_tmp(directory).is_some() => {
+                return Err(failed("enter", directory.display(), Errno::ACCESS));
+            }
+            Err(_) => return Ok(false),
+        };
+        let Some(real) = path_on_machine(&found) else { return Ok(false) };
+        // A link elsewhere may lead to a directory below `/tmp`.
+        let Some(below) = below_tmp(directory).or_else(|| below_tmp(&real)) else { return Ok(false) };
+        let at = Path::new("/zg/tmp").join(below);
         fs::create_dir_all(&at)?;
-        self.bind(&c_path(directory), at.clone())?;
-        // Cover the hidden paths inside the directory, using its real path because it may be a link. These mounts are
-        // removed together with the directory's mount.
-        let real = path_on_machine(&found).unwrap_or_else(|| directory.to_owned());
-        self.hidden.iter().filter_map(|path| path.strip_prefix(&real).ok()).try_for_each(|path| cover(&at.join(path)))
+        let point = openat2(CWD, &at, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
+        drop(acting);
+        mount_bind_recursive(descriptor_path(&found), descriptor_path(&point))
+            .map_err(|error| failed("mount", directory.display(), error))?;
+        self.mounted.push(at.clone());
+        // Cover the hidden paths inside the directory. These mounts are removed together with the directory's mount.
+        for path in self.hidden.iter().filter_map(|path| path.strip_prefix(&real).ok()) {
+            cover(&at.join(path))?;
+        }
+        Ok(true)
     }
 
     /// True if this open file of the machine is one that programs must not see.
-    pub(super) fn hides(&self, file: &OwnedFd) -> bool {
+    fn hides(&self, file: &OwnedFd) -> bool {
         path_on_machine(file).is_some_and(|path| self.hidden.iter().any(|hidden| path.starts_with(hidden)))
     }
 
@@ -302,17 +395,18 @@ impl Sandbox {
         PathBuf::from(OsStr::from_bytes(self.host_path(&c_path(path)).to_bytes()))
     }
 
-    /// Deletes files in `/dev/shm`, and the shared memory, semaphores and message queues of the last run.
+    /// Deletes files in `MEMORY_DIRECTORIES`, and the shared memory, semaphores and message queues of the last
+    /// run.
     pub(super) fn clean_memory(&mut self) -> io::Result<()> {
         if self.host.is_none() {
             return Ok(());
         }
         if !self.memory_state.as_ref().is_some_and(Snapshot::is_current) {
-            if has_entries(Path::new("/dev/shm")) {
-                unmount("/dev/shm", UnmountFlags::DETACH)?;
-                mount_shared_memory(Path::new("/dev/shm"))?;
+            for directory in self.memory_directories.iter().filter(|directory| has_entries(directory)) {
+                unmount(directory, UnmountFlags::DETACH)?;
+                mount_in_memory(directory)?;
             }
-            self.memory_state = Snapshot::take(["/dev/shm".into()]);
+            self.memory_state = Snapshot::take(self.memory_directories.clone());
         }
         if self.queues.as_ref().is_some_and(QueueDirectory::has_queues) || has_ipc_objects() {
             // SAFETY: only unsharing the descriptor table would be unsafe.
@@ -339,7 +433,7 @@ fn unshare(level: SandboxLevel) -> io::Result<()> {
 }
 
 /// Creates the new root directory and enters it. Returns the machine's root directory.
-fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
+fn make_root(slot: &Path, hidden: &[PathBuf], memory_directories: &[PathBuf]) -> io::Result<OwnedFd> {
     // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not appear on the machine.
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
     // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
@@ -356,9 +450,11 @@ fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
     fs::create_dir(root.join("proc"))?;
     mount("proc", root.join("proc"), "proc", PRIVATE | MountFlags::NOEXEC, None)
         .map_err(|error| failed("mount", "/proc", error))?;
-    if root.join("dev/shm").is_dir() {
-        mount_shared_memory(&root.join("dev/shm"))?;
+    for directory in memory_directories {
+        mount_in_memory(&root.join(directory.strip_prefix("/").expect("the path is absolute")))?;
     }
+    // It shows the message queues of the machine.
+    cover(&root.join("dev/mqueue"))?;
     if root.join("dev/pts").is_dir() {
         // Use private terminals: those of the machine would expose other users' input.
         let options = c"newinstance,ptmxmode=0666,mode=0620";
@@ -381,7 +477,7 @@ fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
         let _ = mount_remount(&at, MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOEXEC | PRIVATE, c"");
     }
     fs::create_dir(root.join("zg"))?;
-    let own = format!("/proc/self/fd/{}/zg", slot.as_raw_fd());
+    let own = format!("{}/zg", descriptor_path(&slot));
     mount_bind_recursive(own, root.join("zg")).map_err(|error| failed("mount", SLOT, error))?;
     for path in hidden {
         cover(&root.join(path.strip_prefix("/").unwrap_or(path)))?;
@@ -399,8 +495,29 @@ fn make_root(slot: &Path, hidden: &[PathBuf]) -> io::Result<OwnedFd> {
 /// Returns the path on the machine of a file that was opened through `HOST`. Returns `None` for other files, which
 /// programs can see anyway.
 fn path_on_machine(file: &OwnedFd) -> Option<PathBuf> {
-    let path = fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()?;
+    let path = fs::read_link(descriptor_path(file)).ok()?;
     Some(Path::new("/").join(path.strip_prefix(HOST).ok()?))
+}
+
+fn descriptor_path(file: &OwnedFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+/// Opens a path as if `root` were the root directory.
+fn open_in_root(root: &OwnedFd, path: &Path, flags: OFlags, mode: Mode) -> Result<OwnedFd, Errno> {
+    let open = || openat2(root, path, flags, mode, ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS);
+    // The kernel gives up on `..` if anything on the machine is renamed or mounted at the same moment.
+    std::iter::repeat_with(open).take(100).find(|opened| !matches!(opened, Err(Errno::AGAIN))).unwrap_or_else(open)
+}
+
+fn open_pids() -> Option<(fs::File, u32)> {
+    let count: u32 = fs::read_to_string("/proc/sys/kernel/pid_max").ok()?.trim().parse().ok()?;
+    let last = fs::File::options().write(true).open("/proc/sys/kernel/ns_last_pid").ok()?;
+    (count > PID_MIN).then_some((last, count))
+}
+
+fn is_directory(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir())
 }
 
 fn open_path(path: &Path) -> io::Result<OwnedFd> {
@@ -446,8 +563,8 @@ fn cover(path: &Path) -> io::Result<()> {
     covered.map_err(|error| io::Error::other(format!("cannot hide {}: {error}", path.display())))
 }
 
-fn mount_shared_memory(at: &Path) -> io::Result<()> {
-    mount("zg", at, "tmpfs", PRIVATE, c"mode=1777").map_err(|error| failed("mount", "/dev/shm", error))
+fn mount_in_memory(at: &Path) -> io::Result<()> {
+    mount("zg", at, "tmpfs", PRIVATE, c"mode=1777").map_err(|error| failed("mount", at.display(), error))
 }
 
 /// The POSIX message queue directory of this IPC namespace, as a detached mount.
@@ -489,9 +606,10 @@ fn has_ipc_objects() -> bool {
     }
 }
 
-/// Returns the path relative to `/tmp` or `/var/tmp` if it is below one of them.
+/// Returns the path relative to `/tmp` or `/var/tmp` if it is below one of them, and has no `..`.
 fn below_tmp(path: &Path) -> Option<&Path> {
-    ["/tmp", "/var/tmp"].iter().find_map(|tmp| path.strip_prefix(tmp).ok())
+    let below = ["/tmp", "/var/tmp"].iter().find_map(|tmp| path.strip_prefix(tmp).ok())?;
+    below.components().all(|component| matches!(component, Component::Normal(_))).then_some(below)
 }
 
 fn c_path(path: &Path) -> CString {

@@ -2,12 +2,15 @@
 
 use std::io::{self, ErrorKind, Read};
 use std::mem::MaybeUninit;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 use libc::sigset_t;
 use rustix::fs::{Mode, OFlags};
-use rustix::io::{fcntl_dupfd_cloexec, retry_on_intr};
-use rustix::process::{Pid, WaitOptions, chdir, getpid, nice, set_child_subreaper, setsid, waitpid};
+use rustix::io::fcntl_dupfd_cloexec;
+use rustix::process::{
+    Pid, Signal, WaitOptions, chdir, getpid, kill_process, nice, set_child_subreaper, setsid, waitpid,
+};
 use rustix::stdio::{dup2_stdin, dup2_stdout, stdin};
 
 use super::protocol::{Malformed, SlotCommand, SlotSettings, first_frame, frame_size};
@@ -31,6 +34,9 @@ pub(super) fn prepare() -> io::Result<UnixStream> {
     rustix::thread::set_name(c"zg-slot")?;
     // A failure is harmless.
     let _ = nice(NICENESS);
+    // Keys in the worker's session keyring would pass from one account to the next. Without keyrings, this fails.
+    // SAFETY: a null name is valid, and means a new keyring.
+    unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, std::ptr::null::<libc::c_char>()) };
     // A working directory would keep its file system from being unmounted.
     chdir(c"/")?;
     let link = fcntl_dupfd_cloexec(stdin(), 3)?;
@@ -43,10 +49,60 @@ pub(super) fn prepare() -> io::Result<UnixStream> {
     Ok(UnixStream::from(link))
 }
 
-/// Waits for the process in the sandbox, and returns its exit code.
+/// Waits for the process in the sandbox, and returns its exit code. Passes SIGTERM on to it.
 pub(super) fn wait_for(child: Pid) -> io::Result<i32> {
-    let status = retry_on_intr(|| waitpid(Some(child), WaitOptions::empty()))?;
-    Ok(status.and_then(|(_, status)| status.exit_status()).unwrap_or(1))
+    let awaited = signals(&[libc::SIGCHLD, libc::SIGTERM]);
+    loop {
+        if let Some((_, status)) = waitpid(Some(child), WaitOptions::NOHANG)? {
+            return Ok(status.exit_status().unwrap_or(1));
+        }
+        // SAFETY: the set outlives the call, which accepts a null pointer for the details.
+        if unsafe { libc::sigwaitinfo(&awaited, std::ptr::null_mut()) } == libc::SIGTERM {
+            kill_process(child, Signal::TERM)?;
+        }
+    }
+}
+
+/// The SIGTERMs that a slot process receives.
+pub(super) struct Terminations(OwnedFd);
+
+impl Terminations {
+    pub(super) fn open() -> io::Result<Self> {
+        // SAFETY: the set outlives the call, and nothing else owns the new descriptor.
+        unsafe {
+            let file = libc::signalfd(-1, &signals(&[libc::SIGTERM]), libc::SFD_CLOEXEC | libc::SFD_NONBLOCK);
+            Ok(Self(OwnedFd::from_raw_fd(check(file)?)))
+        }
+    }
+
+    /// Takes a pending SIGTERM. Returns true if it came from outside the sandbox, where no program runs.
+    pub(super) fn take(&self) -> bool {
+        // SAFETY: the structure consists of integers, and the call writes at most its size.
+        unsafe {
+            let mut signal: libc::signalfd_siginfo = std::mem::zeroed();
+            let length = libc::read(self.0.as_raw_fd(), (&raw mut signal).cast(), size_of_val(&signal));
+            // A process can forge the sender of a queued signal, but not the code of `kill`.
+            length > 0 && signal.ssi_pid == 0 && signal.ssi_code == libc::SI_USER
+        }
+    }
+}
+
+impl AsRawFd for Terminations {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+}
+
+fn signals(numbers: &[i32]) -> sigset_t {
+    let mut set = MaybeUninit::uninit();
+    // SAFETY: `sigemptyset` initialises the set.
+    unsafe {
+        libc::sigemptyset(set.as_mut_ptr());
+        for number in numbers {
+            libc::sigaddset(set.as_mut_ptr(), *number);
+        }
+        set.assume_init()
+    }
 }
 
 /// Reads the first command. Returns the bytes that follow it.

@@ -16,8 +16,6 @@ use std::ptr;
 use libc::{c_char, pid_t};
 use rustix::fs::{Access, CWD, Mode, OFlags, ResolveFlags, access, openat, openat2};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
-use rustix::process::{Gid, Uid};
-use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::container::{ContainerLaunch, LaunchStep};
 use super::link::WORKER_EXECUTABLE;
@@ -50,8 +48,7 @@ impl Launcher {
     pub(super) fn new(has_terminal: bool) -> io::Result<Launcher> {
         let mut attributes = Box::new(MaybeUninit::uninit());
         let group = if has_terminal { libc::POSIX_SPAWN_SETSID.into() } else { libc::POSIX_SPAWN_SETPGROUP };
-        // The program gets the real ids of this thread as its effective ones: see `AsUser`.
-        let flags = group | libc::POSIX_SPAWN_SETSIGMASK | libc::POSIX_SPAWN_RESETIDS;
+        let flags = group | libc::POSIX_SPAWN_SETSIGMASK;
         // SAFETY: `init` initialises the attributes, and the others change them; `sigemptyset` initialises the mask.
         unsafe {
             check(libc::posix_spawnattr_init(attributes.as_mut_ptr()))?;
@@ -143,45 +140,6 @@ impl Launcher {
     }
 }
 
-/// While this guard exists, the current thread, which runs as root, opens files with a user's rights, and the programs
-/// that it starts run as that user. They cannot regain privileges.
-pub(super) struct AsUser;
-
-impl AsUser {
-    /// `None` if the program runs as the user of the slot process.
-    pub(super) fn of(start: &StartProgram) -> Result<Option<AsUser>, Errno> {
-        if start.user_id == 0 {
-            return Ok(None);
-        }
-        let (user, group) = (Uid::from_raw(start.user_id), Gid::from_raw(start.group_id));
-        // Create the guard first, so that an error below restores the ids.
-        let acting = AsUser;
-        set_thread_groups(&[])?;
-        set_thread_res_gid(group, Gid::ROOT, Gid::ROOT)?;
-        set_thread_res_uid(user, Uid::ROOT, Uid::ROOT)?;
-        // SAFETY: both calls only change credentials of this thread. They report no errors: root may set any id.
-        unsafe {
-            libc::setfsgid(start.group_id);
-            libc::setfsuid(start.user_id);
-        }
-        Ok(Some(acting))
-    }
-}
-
-impl Drop for AsUser {
-    fn drop(&mut self) {
-        // `setfsuid(0)` is the only call that restores the thread's file privileges. The effective ids are still those
-        // of root, so nothing can fail.
-        // SAFETY: both calls only change credentials of this thread.
-        unsafe {
-            libc::setfsuid(0);
-            libc::setfsgid(0);
-        }
-        let _ = set_thread_res_uid(Uid::ROOT, Uid::ROOT, Uid::ROOT);
-        let _ = set_thread_res_gid(Gid::ROOT, Gid::ROOT, Gid::ROOT);
-    }
-}
-
 impl Drop for Launcher {
     fn drop(&mut self) {
         // SAFETY: initialised in `new`, not used afterwards.
@@ -208,6 +166,9 @@ impl FileActions {
                 check(libc::posix_spawn_file_actions_addopen(&mut *actions.0, 0, terminal, libc::O_RDWR, 0))?;
             }
             check(libc::posix_spawn_file_actions_addfchdir_np(&mut *actions.0, directory.as_raw_fd()))?;
+            // The kernel resolves the interpreter of a script before it closes descriptors, and some of ours lead out
+            // of the sandbox.
+            check(libc::posix_spawn_file_actions_addclosefrom_np(&mut *actions.0, 3))?;
             Ok(actions)
         }
     }

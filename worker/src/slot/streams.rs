@@ -20,6 +20,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, ioctl_fionbio, retry_on_intr};
 use rustix::pipe::{PipeFlags, pipe_with};
 
+use super::credentials::{AsUser, Credentials};
 use crate::lock;
 
 /// Bytes per read: the usual capacity of a pipe.
@@ -68,9 +69,12 @@ struct RunStreams {
 
 struct Pipe {
     reader: OwnedFd,
-    path: CString,
-    /// Opened when the first bytes arrive.
+    /// The spool file; `None` if `file` is one that the job has named.
+    path: Option<CString>,
+    /// A spool file is opened when the first bytes arrive.
     file: Option<File>,
+    /// The user with whose rights the file is written, so that quotas apply and a set-user-id bit is cleared.
+    user: Option<Credentials>,
 }
 
 impl Streams {
@@ -121,10 +125,24 @@ impl Streams {
 
     /// Returns the writing end of a new pipe whose content goes to the file at `path`.
     pub(super) fn pipe_to(&mut self, path: CString) -> io::Result<OwnedFd> {
+        self.add_pipe(Some(path), None, None)
+    }
+
+    /// Like `pipe_to`, for a file that is open already. Its bytes do not count towards the limit.
+    pub(super) fn pipe_to_open(&mut self, file: File, user: Option<Credentials>) -> io::Result<OwnedFd> {
+        self.add_pipe(None, Some(file), user)
+    }
+
+    fn add_pipe(
+        &mut self,
+        path: Option<CString>,
+        file: Option<File>,
+        user: Option<Credentials>,
+    ) -> io::Result<OwnedFd> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         ioctl_fionbio(&reader, true)?;
         let streams = self.current.as_mut().expect("a run has begun");
-        streams.pipes.push(Pipe { reader, path, file: None });
+        streams.pipes.push(Pipe { reader, path, file, user });
         Ok(writer)
     }
 
@@ -170,7 +188,7 @@ impl Streams {
         let mut streams = self.current.take().or_else(|| lock(&self.watched).take())?;
         streams.store(&mut self.buffer);
         let used = streams.pipes.into_iter().filter(|pipe| pipe.file.is_some());
-        self.used.extend(used.map(|pipe| pipe.path));
+        self.used.extend(used.filter_map(|pipe| pipe.path));
         streams.overflow
     }
 }
@@ -210,7 +228,9 @@ impl RunStreams {
 impl Pipe {
     /// Appends as many bytes as there is room for.
     fn append(&mut self, bytes: &[u8], room: &mut u64) -> Result<(), Overflow> {
+        let room = if self.path.is_some() { room } else { &mut { u64::MAX } };
         let kept = bytes.len().min(usize::try_from(*room).unwrap_or(usize::MAX));
+        let _acting = AsUser::of(self.user.as_ref()).map_err(|_| Overflow::Disk)?;
         self.open().and_then(|mut file| file.write_all(&bytes[..kept])).map_err(|error| {
             eprintln!("zg-worker slot: cannot store the output of a run: {error}");
             Overflow::Disk
@@ -220,11 +240,11 @@ impl Pipe {
     }
 
     fn open(&mut self) -> io::Result<&File> {
-        if self.file.is_none() {
+        if let Some(path) = self.path.as_ref().filter(|_| self.file.is_none()) {
             // Without a sandbox, a program may have put a FIFO there, which must not block.
             let flags =
                 OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-            self.file = Some(rustix::fs::open(&*self.path, flags, Mode::RUSR | Mode::WUSR)?.into());
+            self.file = Some(rustix::fs::open(&**path, flags, Mode::RUSR | Mode::WUSR)?.into());
         }
         Ok(self.file.as_ref().expect("just opened"))
     }

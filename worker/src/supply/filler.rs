@@ -1,5 +1,6 @@
 //! Threads that verify fetched blocks and write them to the cache.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,14 +16,39 @@ pub trait FileCache: Send + Sync + 'static {
     fn store(&self) -> &Store;
     /// Called when a file uses more disk space than before.
     fn update_size(&self, file: FileId);
+    /// Called when a block was written. Returns the blocks that were dropped to make room, with their files.
+    fn on_filled(&self, cached: &Arc<Cached>, block: u64) -> Vec<(FileId, u64)>;
+    /// Number of files that were evicted so far.
+    fn evictions(&self) -> u64;
+    /// Explains the failure of a read if the files that are in use exceed the space of the cache.
+    fn overflow(&self) -> Option<String>;
     /// Protects a file from eviction while it is in use. Each call must be matched by a call to `unpin`.
     fn pin(&self, file: FileId);
     fn unpin(&self, file: FileId);
     /// Evicts unneeded files, but not this one, because the disk is full. Concurrent callers wait.
     fn make_room(&self, file: FileId);
-    /// Calls `cancel` if no job needs the file. A job that starts to need the file meanwhile waits until `cancel`
+    /// Calls `cancel` if nothing needs the file. A job that starts to need the file meanwhile waits until `cancel`
     /// returns, so that its own request is not canceled.
     fn if_unneeded(&self, file: FileId, cancel: &dyn Fn());
+}
+
+/// Keeps a file in the cache until dropped.
+pub struct CachePin<C: Deref<Target: FileCache>> {
+    cache: C,
+    pub file: FileId,
+}
+
+impl<C: Deref<Target: FileCache>> CachePin<C> {
+    pub fn new(cache: C, file: FileId) -> Self {
+        cache.pin(file);
+        Self { cache, file }
+    }
+}
+
+impl<C: Deref<Target: FileCache>> Drop for CachePin<C> {
+    fn drop(&mut self) {
+        self.cache.unpin(self.file);
+    }
 }
 
 /// A task for a filler.
@@ -38,11 +64,14 @@ pub(super) struct FillerOrder {
 /// The result of a task.
 pub(super) struct FinishedTask {
     pub(super) work: SupplyTaskId,
+    pub(super) file: FileId,
     pub(super) outcome: Outcome,
     /// The file, if the task opened it.
     pub(super) opened: Option<Arc<Cached>>,
     /// The verified block, if the task stored one.
     pub(super) block: Option<Arc<Block>>,
+    /// The blocks that were dropped to make room for it.
+    pub(super) dropped: Vec<(FileId, u64)>,
 }
 
 /// A thread that verifies and writes blocks.
@@ -65,15 +94,18 @@ impl Filler {
 
     fn perform(&self, order: FillerOrder) -> FinishedTask {
         let FillerOrder { work, task, cached, bytes } = order;
-        let mut stored = None;
-        let result = match (task, cached) {
+        let (mut stored, mut dropped) = (None, Vec::new());
+        let cached = match (task, cached) {
             (SupplyTask::Open(wanted), _) => return self.open(work, wanted),
-            (_, None) => unreachable!("a file is opened before it is used"),
-            (SupplyTask::Fill { block, .. }, Some(cached)) => {
+            (_, cached) => cached.expect("a file is opened before it is used"),
+        };
+        let result = match task {
+            SupplyTask::Open(_) => unreachable!("handled above"),
+            SupplyTask::Fill { block, .. } => {
                 let written = self.with_room(&cached, || cached.fill(block, &bytes));
                 if written.is_ok() {
                     self.bytes_fetched.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-                    self.cache.update_size(cached.file);
+                    dropped = self.cache.on_filled(&cached, block);
                     let offset = block * wire::limit::BLOCK_SIZE as u64;
                     let block = Arc::new(Block { file: cached.file, offset, bytes });
                     self.recent.add(block.clone());
@@ -81,9 +113,9 @@ impl Filler {
                 }
                 written
             }
-            (SupplyTask::Check { block }, Some(cached)) => cached.recheck(block),
-            (SupplyTask::Outline { .. }, Some(cached)) => Ok(cached.take_outline(&bytes).is_ok()),
-            (SupplyTask::Seal, Some(cached)) => {
+            SupplyTask::Check { block } => cached.recheck(block),
+            SupplyTask::Outline { .. } => Ok(cached.take_outline(&bytes).is_ok()),
+            SupplyTask::Seal => {
                 let sealed = self.with_room(&cached, || self.cache.store().seal(&cached));
                 self.cache.update_size(cached.file);
                 sealed
@@ -94,7 +126,7 @@ impl Filler {
             Ok(false) | Err(StoreError::Mismatch(_)) => Outcome::Wrong,
             Err(error) => Outcome::Failed(error.to_string()),
         };
-        FinishedTask { work, outcome, opened: None, block: stored }
+        FinishedTask { work, file: cached.file, outcome, opened: None, block: stored, dropped }
     }
 
     fn open(&self, work: SupplyTaskId, wanted: Wanted) -> FinishedTask {
@@ -111,7 +143,7 @@ impl Filler {
                 has_outline: cached.outline().is_some(),
             },
         };
-        FinishedTask { work, outcome, opened: opened.ok(), block: None }
+        FinishedTask { work, file: wanted.file, outcome, opened: opened.ok(), block: None, dropped: Vec::new() }
     }
 
     /// Calls `write`. If the disk is full, evicts unneeded files and retries once. The retry happens even if this call

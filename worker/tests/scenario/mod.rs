@@ -336,6 +336,7 @@ impl Scenario {
             }
             Action::Signal { slot, signal, .. } => format!("signal {} to {slot}", signal.number),
             Action::Terminate { slot, .. } => format!("terminate {slot}"),
+            Action::StopCollecting { slot, run } => format!("stop collecting r{run} in slot {slot}"),
             Action::Kill { slot, .. } => format!("kill {slot}"),
             Action::Collect { slot, take, .. } => format!("collect {slot} {take:?}"),
             Action::Upload { run, .. } => format!("upload {}", self.chunk_of(*run)),

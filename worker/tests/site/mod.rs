@@ -150,7 +150,7 @@ impl Site {
         let sandbox = if more.contains("sandbox") { "" } else { "sandbox = false" };
         let settings = format!(
             "dir = 'data'\nname = 'w'\nnode = '{node}'\ncertificate = 'worker.key_secret'\nslots = 2\n\
-             kill_grace_ms = 300\n{sandbox}\n{more}\n"
+             grace_max_ms = 300\n{sandbox}\n{more}\n"
         );
         std::fs::write(self.path("worker.toml"), settings).expect("written");
         let mut child = Command::new(env!("CARGO_BIN_EXE_zg-worker"))

@@ -127,7 +127,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         &[edit(
             "master/src/core/mod.rs",
             "ToMaster::Query(..) =>",
-            "ToMaster::Query(fixed, body) if BUG => self.on_query(&received, &fixed, body, turn),
+            "ToMaster::Query(fixed, body) if BUG => self.on_query((from, by), &fixed, body, turn),
             ToMaster::Query(..) =>",
         )],
     ),
@@ -203,9 +203,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         7,
         &[edit(
             "master/src/core/accept.rs",
-            "Some(Role::Worker) | None => self.check_results(results),",
+            "false => self.check_results(results),",
             "_ if BUG && results.epoch < self.state.epoch.number => UNCHANGED,
-                    Some(Role::Worker) | None => self.check_results(results),",
+                    false => self.check_results(results),",
         )],
     ),
     mutant(

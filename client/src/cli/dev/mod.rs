@@ -20,9 +20,9 @@ use wire::{BootNonce, ClientKey, NodeId, NodeState, Role, Scope};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
-use super::layout::{self, InputOptions, Layout};
+use super::layout::{self, Layout, Pretence, WorkerOptions};
 use super::ledger;
-use super::output::{eprint, print};
+use super::output::{eprint, print, quoted};
 use super::user::parse_name;
 use process::Processes;
 use signals::Signals;
@@ -41,6 +41,12 @@ pub struct DevCommand {
     /// Number of workers
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=1000))]
     workers: u16,
+    /// CPUs that each worker offers, even if the machine has fewer [default: its share of the machine]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    cpus: Option<u32>,
+    /// Memory that each worker offers, such as 16G [default: its share of the machine]
+    #[arg(long, value_name = "SIZE", value_parser = client::quantity::parse_size)]
+    mem: Option<u64>,
     /// Keep the cluster in this directory [default: a temporary one]
     ///
     /// A later `zg dev` with the same directory resumes the cluster.
@@ -91,7 +97,8 @@ impl DevCommand {
         // This must happen before any thread starts, because threads inherit the signal mask.
         let signals = Signals::take()?;
         check_libzmq()?;
-        let inputs = InputOptions { mounts_inputs: !self.no_fuse, reads_storage_dirs: !self.no_borrow };
+        let sharing = Some(Pretence { cpus: self.cpus, memory: self.mem });
+        let workers = WorkerOptions { sharing, mounts_inputs: !self.no_fuse, reads_storage_dirs: !self.no_borrow };
         let counts = [
             (Role::Master, masters),
             (Role::LoadBalancer, load_balancers),
@@ -99,7 +106,7 @@ impl DevCommand {
             (Role::Worker, self.workers),
             (Role::Gateway, u16::from(!self.no_gateway)),
         ];
-        let layout = Layout::make(self.dir.as_deref(), &counts, inputs)?;
+        let layout = Layout::make(self.dir.as_deref(), &counts, workers)?;
         if self.metrics {
             layout.serve_metrics()?;
         }
@@ -155,6 +162,10 @@ fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[N
         eprint(&format!("warning: zg without --cluster will not find this cluster: {error}\n"));
     }
     print(&format!("ready: ZG_CLUSTER={}", layout.dir.display()));
+    if let Some(login) = Cluster::of_login() {
+        let (login, dir) = (quoted(&login), quoted(&layout.dir));
+        eprint(&format!("zg uses the cluster of your login in {login}. To use this one: export ZG_CLUSTER={dir}\n"));
+    }
     match page_address(&mut connection, layout) {
         Ok(None) => {}
         Ok(Some(page)) => print(&format!("web page: {page}")),

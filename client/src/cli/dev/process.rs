@@ -23,8 +23,8 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// A process counts as broken if it exits this many times before the cluster is ready.
 const FAILED_STARTS_MAX: u32 = 3;
-/// Time between SIGTERM and SIGKILL.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time between SIGTERM and SIGKILL. A worker gives its programs up to 20 s, and then stores their remains.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of log lines shown when a process exits.
 const LAST_LINES: usize = 5;
 

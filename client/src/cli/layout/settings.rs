@@ -7,6 +7,7 @@ use node::settings::file::{MasterEntry, ProcessSettings};
 use wire::Role;
 
 use super::plan::{GATEWAY, NodePlan};
+use super::share::MachineShare;
 
 /// The information about the rest of the cluster that goes into the settings of a process.
 pub struct Peers {
@@ -21,7 +22,7 @@ pub struct Peers {
 }
 
 /// The settings file of a process. Paths in it are relative to the cluster directory.
-pub fn settings(plan: &NodePlan, peers: &Peers) -> String {
+pub fn settings(plan: &NodePlan, peers: &Peers, share: Option<MachineShare>) -> String {
     let NodePlan { name, role, node, bind, second_bind, .. } = plan;
     if *role == Role::Gateway {
         // A gateway is a client of its cluster, with an account of its own.
@@ -56,6 +57,11 @@ pub fn settings(plan: &NodePlan, peers: &Peers) -> String {
             ..common
         },
         Role::Worker => ProcessSettings {
+            // Only `zg dev` shares a machine, and all its accounts are one person.
+            trust_all_accounts: share.is_some().then_some(true),
+            slots: share.as_ref().map(|share| share.slots),
+            memory: share.as_ref().map(|share| share.memory),
+            cpus: share.map(|share| share.cpus).unwrap_or_default(),
             fuse: Some(peers.mounts_inputs),
             storage_dirs: peers.storage_dirs.clone(),
             // Programs must not see the keys in the cluster directory.

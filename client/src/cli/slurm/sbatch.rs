@@ -57,8 +57,15 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
         Some(OsString::from(format!("--{option}={value}")))
     });
+    script::warn_of_unread(PREFIX, &path, &content);
+    let of_script = script::options(PREFIX, &path, &content)?;
+    // All options after such a word would be taken for its arguments.
+    if let Some(word) = parse(PROGRAM, of_script.clone())?.get_one::<OsString>("command") {
+        let message = format!("{}: '{}' in a {PREFIX} line is not an option", path.display(), word.display());
+        return Err(Failure::usage(message).hint("Put values with spaces in quotes"));
+    }
     // Later options override earlier ones.
-    let matches = parse(PROGRAM, [script::options(PREFIX, &path, &content)?, variables.collect(), words].concat())?;
+    let matches = parse(PROGRAM, [of_script, variables.collect(), words].concat())?;
     let name = path.file_name().unwrap_or(STDIN_NAME.as_ref()).to_os_string();
     let flags = flags(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
     let mut connection = context.connect()?;

@@ -33,6 +33,8 @@ pub enum LogRequest<'a> {
     Pin(PinFile, &'a [u8]),
     Forget(JobId),
     Expire(Expiry),
+    /// Runs that go on although their worker was declared lost; one chunk in each item.
+    Survived(&'a [ChunkItem]),
     ChangeNode(NodeChange),
     ChangeAccess(AccessChange),
     Share(JobShare),
@@ -203,6 +205,8 @@ pub enum AccessChange {
     },
     Revoke {
         key: ClientKey,
+        /// Also revokes the keys that joined through it, except those of masters.
+        with_joined: bool,
     },
     AddToken(NewToken),
     /// Sets the Unix user that runs the programs of an account. An empty name removes it.

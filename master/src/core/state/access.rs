@@ -1,19 +1,142 @@
-//! Access control for accounts. The rights of operators and nodes come from the role in their certificates.
+//! Who may do what. Every message passes `admit`.
 //!
-//! Requests that change the log are checked when the leader receives them, and again when they are applied, against the
-//! accounts and owners at that moment. A job or file that an account may not see is reported as nonexistent.
+//! Requests that change the log also pass `check`: when the leader receives them, and again when they are applied,
+//! against the accounts and owners at that moment. A job or file that an account may not see is reported as
+//! nonexistent.
 
 use ledger::{Kind, Name, SignedCommand};
 use wire::record::NodeRecord;
-use wire::{ClientKey, JobId, PIN_DELETE, Role, Scope};
+use wire::{JobId, NODE_LEAVE, PIN_DELETE, READ_REQUEUE, Role, Scope, Subject, ToMaster, WatchSubject};
 
 use super::super::entry::{AccessChange, Cancel, JobChange, JobStep, LogRequest, NodeStep, Submit};
-use super::{AcceptedJob, Caller, RequestOutcome, State, name_of};
+use super::admin_events::{EVENT_DAYS, RECENT_EVENTS_MAX};
+use super::{AcceptedJob, Caller, RequestOutcome, State, gateway_account, name_of};
 
-/// Refuses a request that the holder of this key may not make. `key` is zero for nodes and operators.
-pub fn check(state: &State, key: ClientKey, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
-    check_scope(state.directory.scope(key), request)?;
-    let by = state.caller(key);
+/// The sender of a message.
+#[derive(Clone, Copy, Debug)]
+pub struct MessageSender {
+    pub by: Caller,
+    /// The role of its key. `None` = it uses a local socket, which only those who can read the keys can open.
+    pub role: Option<Role>,
+    /// The limit of its access token.
+    pub scope: Scope,
+}
+
+/// Refuses a message that its sender may not send. Those that change the log must also pass `check`.
+pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Result<(), String> {
+    let MessageSender { by, role, scope } = sender;
+    // The holder of an invitation joins with this message, and `check` refuses its other uses.
+    if let Some(why) = refusal(by).filter(|_| !matches!(message, ToMaster::ChangeAccess(..))) {
+        return Err(why.into());
+    }
+    let require = |is_allowed: bool, why: &str| if is_allowed { Ok(()) } else { Err(why.to_owned()) };
+    let has_role = |roles: &[Role]| role.is_none_or(|role| roles.contains(&role));
+    let node = message.header().sender();
+    match message {
+        ToMaster::Query(query, _) => {
+            Subject::from_number(query.subject).map_or(Ok(()), |subject| admit_query(sender, subject))
+        }
+        ToMaster::Watch(watch, _) if watch.subject == WatchSubject::Dispatch as u16 => {
+            require(by == Caller::Operator, "only load balancers may watch all jobs")
+        }
+        ToMaster::Watch(..) => require(!matches!(by, Caller::Worker(_)), "a worker may not watch jobs"),
+        ToMaster::ReadOutput(read, _) => {
+            require(!matches!(by, Caller::Worker(_)), "a worker may not read the output of others")?;
+            let what = match (read.flags & READ_REQUEUE != 0, read.session != 0) {
+                (true, _) => "requeue",
+                (false, true) => "run commands beside",
+                (false, false) => return Ok(()),
+            };
+            require(scope >= Scope::Write, "this access token allows only reading")?;
+            // A job that the sender may not see is reported as nonexistent later.
+            match state.jobs.get(&read.job_uuid).filter(|job| may_see(by, job) && !owns(by, job)) {
+                Some(job) => Err(format!("only {} may {what} job {}", name_of(job.owner), job.number)),
+                None => Ok(()),
+            }
+        }
+        ToMaster::WorkerStatus(status, _) if status.num_runs > 0 => {
+            require(has_role(&[Role::Worker]), "only workers may send results")
+        }
+        ToMaster::WorkerStatus(..) | ToMaster::OutputRead(..) | ToMaster::LoadBalancerHeartbeat(..) => {
+            require(!matches!(by, Caller::Account(_)), "only nodes send this message")
+        }
+        ToMaster::NodeHello(hello, _) => {
+            let (subject, claimed) = (hello.subject, Role::from_number(hello.role));
+            match claimed.filter(|claimed| subject != node || !has_role(&[*claimed])) {
+                Some(claimed) if !subject.is_nil() => Err(format!("the sender may not register {claimed} {subject}")),
+                Some(_) | None => Ok(()),
+            }
+        }
+        ToMaster::ChangeMaster(change, _) if role == Some(Role::Master) => {
+            require(change.subject == node, "a master may only add itself")
+        }
+        ToMaster::ChangeMaster(..) => {
+            require(has_role(&[Role::Gateway, Role::Client]), "this role may not change the masters")
+        }
+        ToMaster::ChangeNode(change, _) if role == Some(Role::Worker) => {
+            require(change.change == NODE_LEAVE && change.subject == node, "a worker may only end its own registration")
+        }
+        ToMaster::ChangeNode(..) => require(has_role(&[Role::Gateway, Role::Client]), "this role may not change nodes"),
+        ToMaster::DropFiles(..) => require(has_role(&[Role::Storage]), "only storage nodes may drop files"),
+        ToMaster::SubmitJob(..)
+        | ToMaster::SubmitGraph(..)
+        | ToMaster::CancelJob(..)
+        | ToMaster::RecordFile(..)
+        | ToMaster::PinFile(..)
+        | ToMaster::ForgetJob(..)
+        | ToMaster::ChangeAccess(..)
+        | ToMaster::ShareJob(..)
+        | ToMaster::ChangeJob(..)
+        | ToMaster::LedgerCommand(..)
+        | ToMaster::Lost(..) => Ok(()),
+        // These have no effect.
+        ToMaster::Error(..) | ToMaster::FileRequest(..) => Ok(()),
+    }
+}
+
+/// Refuses a query about this subject. Each answer then contains only what the caller may see.
+fn admit_query(sender: MessageSender, subject: Subject) -> Result<(), String> {
+    let MessageSender { by, role, .. } = sender;
+    let (is_operator, is_worker) = (by == Caller::Operator, matches!(by, Caller::Worker(_)));
+    let (is_allowed, who) = match subject {
+        Subject::Nodes | Subject::Job | Subject::Chunks | Subject::Segments | Subject::Remains => return Ok(()),
+        Subject::Jobs
+        | Subject::Files
+        | Subject::File
+        | Subject::Status
+        | Subject::Inputs
+        | Subject::Ledger
+        | Subject::States
+        | Subject::Running
+        | Subject::JobInputs
+        | Subject::FileUsers
+        | Subject::Accounts
+        | Subject::OwnAccount
+        | Subject::Events
+        | Subject::Definition => (!is_worker, "clients"),
+        Subject::Shown => (is_worker || is_operator, "workers"),
+        Subject::Readable => (is_operator, "nodes"),
+        // It contains the signed commands of all accounts, with the parameters of their task runs.
+        Subject::Journal => (is_operator, "operators"),
+        Subject::TokenOwner => (is_operator || by == Caller::Account(gateway_account()), "gateways"),
+        Subject::ReceiptKey => (matches!(role, Some(Role::Master | Role::Storage)), "masters and storage nodes"),
+    };
+    if is_allowed { Ok(()) } else { Err(format!("only {who} may send the query '{}'", subject.word())) }
+}
+
+/// Refuses a request that the caller may not make.
+pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
+    check_scope(scope, request)?;
+    let adds_key = matches!(
+        request,
+        LogRequest::ChangeAccess(AccessChange::Invite(_) | AccessChange::Join { .. } | AccessChange::AddToken(_))
+    );
+    if adds_key && state.admin_events.is_full(state.directory.acting_account(by), state.stamp) {
+        return Err(RequestOutcome::not_allowed(format!(
+            "this account has changed its keys {RECENT_EVENTS_MAX} times in {EVENT_DAYS} days, which is the limit: use \
+             tokens for longer, and ask an operator for the next one"
+        )));
+    }
     let account = match by {
         Caller::Operator => return Ok(()),
         Caller::Account(account) => account,
@@ -68,7 +191,7 @@ pub fn check(state: &State, key: ClientKey, request: &LogRequest<'_>) -> Result<
                 AccessChange::Invite(invited) => {
                     invited.account == account && matches!(invited.role, Role::Client | Role::Worker)
                 }
-                AccessChange::Revoke { key } => state.directory.account_of(*key) == Some(account),
+                AccessChange::Revoke { key, .. } => state.directory.account_of(*key) == Some(account),
                 AccessChange::AddToken(token) => token.account == account,
                 AccessChange::Join { .. } | AccessChange::Remove { .. } | AccessChange::SetUnixUser { .. } => false,
             };
@@ -79,6 +202,7 @@ pub fn check(state: &State, key: ClientKey, request: &LogRequest<'_>) -> Result<
         LogRequest::Results(_)
         | LogRequest::Register(_)
         | LogRequest::Lost(..)
+        | LogRequest::Survived(_)
         | LogRequest::GrantEpoch(_)
         | LogRequest::ArchiveSegment(_)
         | LogRequest::ArchiveShard(_)
@@ -111,24 +235,25 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
     if scope < needed { Err(RequestOutcome::not_allowed(detail())) } else { Ok(()) }
 }
 
-/// Checks a request from a worker that serves only one account. Such a worker may register, leave, and report results
-/// of that account's jobs or of jobs placed on that account's workers.
+/// A worker may register, leave, and report results of the jobs that it serves.
 fn check_worker(state: &State, account: u64, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
-    let is_own =
-        |job: &JobId| state.jobs.get(job).is_none_or(|job| job.owner == account) || state.is_lent(account, *job);
+    let is_own = |job: &JobId| state.jobs.get(job).is_none_or(|job| state.serves(account, job));
     // The key in the worker's record determines which account it serves.
-    let has_own_key = |record: &NodeRecord| state.directory.account_of(record.public_key) == Some(account);
+    let has_own_key = |record: &NodeRecord| state.directory.account_of(record.public_key).unwrap_or(0) == account;
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
         || matches!(request, LogRequest::Results(results) if is_own(&results.job))
         || matches!(request, LogRequest::ChangeNode(change) if matches!(change.step, NodeStep::Leave));
     if is_allowed {
         return Ok(());
     }
-    Err(RequestOutcome::not_allowed(format!("this worker serves only account {}", Name(account))))
+    Err(RequestOutcome::not_allowed(match account {
+        0 => "a worker may not make this request".into(),
+        account => format!("this worker serves only account {}", Name(account)),
+    }))
 }
 
 /// The reason to refuse all requests of this caller, if any.
-pub fn refusal(by: Caller) -> Option<&'static str> {
+fn refusal(by: Caller) -> Option<&'static str> {
     match by {
         Caller::Operator | Caller::Account(_) | Caller::Worker(_) => None,
         Caller::Invited(_) => Some("an invitation can only register a new key: run zg login"),
@@ -138,7 +263,7 @@ pub fn refusal(by: Caller) -> Option<&'static str> {
 
 /// True if the caller may see the command and results of a job, because it owns the job or the job is shared with it.
 pub fn may_see(by: Caller, job: &AcceptedJob) -> bool {
-    owns(by, job) || matches!(by, Caller::Account(account) | Caller::Worker(account) if job.is_shared_with(account))
+    owns(by, job) || matches!(by, Caller::Account(account) if job.is_shared_with(account))
 }
 
 /// True if the caller owns the job or is an operator. Only then may it see the job's environment and run commands next
@@ -146,8 +271,8 @@ pub fn may_see(by: Caller, job: &AcceptedJob) -> bool {
 pub fn owns(by: Caller, job: &AcceptedJob) -> bool {
     match by {
         Caller::Operator => true,
-        Caller::Account(account) | Caller::Worker(account) => job.owner == account,
-        Caller::Invited(_) | Caller::Revoked => false,
+        Caller::Account(account) => job.owner == account,
+        Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked => false,
     }
 }
 

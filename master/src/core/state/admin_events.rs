@@ -1,8 +1,10 @@
 //! The administrative events that `zg events` shows: who changed masters, nodes and access, and when.
 //!
-//! Refused requests never enter the log, so each leader keeps its own list of the requests that it refused.
+//! Each account has its own list, and no event is dropped while it is recent, so nobody can push an event out by
+//! causing others. Refused requests never enter the log, so each leader keeps its own list of the requests that it
+//! refused.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use wire::record::EventRecord;
 use wire::{DecodeError, JobId, Reader, WallTime, Writer};
@@ -11,32 +13,56 @@ use super::super::entry::{AccessChange, LogRequest, MasterStep, NodeStep};
 use super::State;
 use super::directory::name_of;
 
-/// Maximum number of events to keep.
-const EVENTS_MAX: usize = 1_000;
+/// Number of events of each account that are kept whatever their age.
+const EVENTS_KEPT: usize = 1_000;
+/// No event is dropped before it has this age.
+pub const EVENT_DAYS: u64 = 30;
+/// An account with so many recent events can only revoke keys.
+pub const RECENT_EVENTS_MAX: usize = 10_000;
 
-/// The most recent events, oldest first.
+/// The events of each account, oldest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct AdminEvents(VecDeque<EventRecord>);
+pub struct AdminEvents(BTreeMap<u64, VecDeque<EventRecord>>);
+
+fn is_recent(event: &EventRecord, now: WallTime) -> bool {
+    now.0.saturating_sub(event.at.0) < EVENT_DAYS * 86_400_000_000
+}
 
 impl AdminEvents {
+    /// Adds an event. One that cannot be prevented, such as a refusal, is left out if its account is far beyond the
+    /// limit.
     pub fn push(&mut self, at: WallTime, account: u64, text: String) {
-        if self.0.len() == EVENTS_MAX {
-            self.0.pop_front();
+        let events = self.0.entry(account).or_default();
+        while events.len() >= EVENTS_KEPT && events.front().is_some_and(|oldest| !is_recent(oldest, at)) {
+            events.pop_front();
         }
-        self.0.push_back(EventRecord { at, account, text });
+        if account == 0 || events.len() < 2 * RECENT_EVENTS_MAX {
+            events.push_back(EventRecord { at, account, text });
+        }
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = &EventRecord> {
-        self.0.iter()
+    /// True if the account has reached `RECENT_EVENTS_MAX`.
+    pub fn is_full(&self, account: u64, now: WallTime) -> bool {
+        let event = self.0.get(&account).and_then(|events| events.iter().nth_back(RECENT_EVENTS_MAX - 1));
+        account != 0 && event.is_some_and(|event| is_recent(event, now))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &EventRecord> {
+        self.0.values().flatten()
     }
 
     pub fn encode(&self, to: &mut Writer) {
-        to.varint(self.0.len() as u64);
-        self.0.iter().for_each(|event| event.encode(to));
+        to.varint(self.iter().count() as u64);
+        self.iter().for_each(|event| event.encode(to));
     }
 
     pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        (0..from.varint()?).map(|_| EventRecord::decode(from)).collect::<Result<_, _>>().map(Self)
+        let mut events = Self::default();
+        for _ in 0..from.varint()? {
+            let event = EventRecord::decode(from)?;
+            events.0.entry(event.account).or_default().push_back(event);
+        }
+        Ok(events)
     }
 }
 
@@ -72,7 +98,10 @@ pub fn describe(state: &State, account: u64, request: &LogRequest<'_>) -> Option
             AccessChange::Remove { account, heir } => {
                 format!("remove account {}, and give its files to {}", name_of(*account), name_of(*heir))
             }
-            AccessChange::Revoke { key } => format!("revoke key {}", wire::z85(&key.0)),
+            AccessChange::Revoke { key, with_joined } => {
+                let others = if *with_joined { ", and those that joined through it" } else { "" };
+                format!("revoke key {}{others}", wire::z85(&key.0))
+            }
             AccessChange::AddToken(token) => {
                 format!("create an access token ({}) for {}", token.scope, name_of(token.account))
             }
@@ -92,6 +121,7 @@ pub fn describe(state: &State, account: u64, request: &LogRequest<'_>) -> Option
         | LogRequest::Results(_)
         | LogRequest::Register(_)
         | LogRequest::Lost(..)
+        | LogRequest::Survived(_)
         | LogRequest::GrantEpoch(_)
         | LogRequest::RecordFile(_)
         | LogRequest::ArchiveSegment(_)
@@ -105,5 +135,26 @@ pub fn describe(state: &State, account: u64, request: &LogRequest<'_>) -> Option
         | LogRequest::RunTask(..)
         | LogRequest::FoundLedger(_)
         | LogRequest::TickLedger { .. } => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nobody_can_push_events_out() {
+        let (mut events, now) = (AdminEvents::default(), WallTime(1));
+        events.push(now, 0, "add a master".into());
+        events.push(now, 7, "invite the thief".into());
+        (0..3 * RECENT_EVENTS_MAX).for_each(|_| events.push(now, 7, "noise".into()));
+        let texts: Vec<&str> = events.iter().map(|event| &*event.text).collect();
+        assert_eq!((&texts[..2], texts.len()), (&["add a master", "invite the thief"][..], 1 + 2 * RECENT_EVENTS_MAX));
+        assert!(events.is_full(7, now) && !events.is_full(8, now));
+
+        let later = WallTime(now.0 + EVENT_DAYS * 86_400_000_000);
+        assert!(!events.is_full(7, later));
+        events.push(later, 7, "more".into());
+        assert_eq!(events.iter().count(), 1 + EVENTS_KEPT);
     }
 }

@@ -12,7 +12,7 @@ use ledger::{ComparedChunks, Ledger, Name};
 use wire::event::LogEvent;
 use wire::job::{JobBody, JobControl, JobSpec};
 use wire::range_map::complement;
-use wire::record::NodeRecord;
+use wire::record::{NodeRecord, OPERATORS_ONLY};
 use wire::result::ChunkResult;
 use wire::run::Run;
 use wire::{
@@ -20,6 +20,7 @@ use wire::{
 };
 
 use super::super::entry::submit_of;
+use super::job::BillingClock;
 use super::job::{JobChanges, JobPlacement};
 use super::{AcceptedJob, AcceptedResult, AppliedEntry, RequestOutcome, State};
 
@@ -159,7 +160,7 @@ impl State {
     /// The owners of the workers that may run jobs of `account`, each with its nodes.
     fn worker_owners(&self, account: u64) -> BTreeMap<NodeOwner, BTreeSet<NodeId>> {
         let mut owners = BTreeMap::<NodeOwner, BTreeSet<NodeId>>::new();
-        let serves = |node: &&NodeRecord| node.role == Role::Worker && (node.account == 0 || node.account == account);
+        let serves = |node: &&NodeRecord| node.role == Role::Worker && node.serves(account);
         for node in self.nodes.values().filter(serves) {
             owners.entry(self.node_owner(node)).or_default().insert(node.node);
         }
@@ -169,7 +170,7 @@ impl State {
     fn node_owner(&self, node: &NodeRecord) -> NodeOwner {
         let bound = self.ledger.as_ref().and_then(|ledger| ledger.account_of_node(node.node.0));
         match bound.map_or(node.account, |account| account.0) {
-            0 => (0, node.node),
+            0 | OPERATORS_ONLY => (0, node.node),
             account => (account, NodeId::NIL),
         }
     }
@@ -197,7 +198,7 @@ impl State {
         let owner = self.node_owner(node);
         let originals = self.jobs_live.iter().map(|id| &self.jobs[id]).filter(|job| job.settings.redundancy > 1);
         let mut placed = Vec::new();
-        for job in originals.filter(|job| node.account == 0 || node.account == job.owner) {
+        for job in originals.filter(|job| node.serves(job.owner)) {
             let copies: Vec<(JobId, &BTreeSet<NodeId>)> =
                 job.copies.iter().filter_map(|id| Some((*id, &self.jobs[id].placement.as_ref()?.nodes))).collect();
             let is_same = |other: &NodeId| self.nodes.get(other).is_some_and(|known| self.node_owner(known) == owner);
@@ -428,7 +429,7 @@ impl State {
         let mut used = BTreeMap::new();
         let verdicts: Vec<Verdict> = decided
             .ranges()
-            .flat_map(|range| compare_range(&copies, range, &mut tally, &mut used, self.stamp))
+            .flat_map(|range| compare_range(&copies, range, &mut tally, &mut used, self.billing_clock()))
             .collect();
         let is_file = |verdict: &Verdict| match verdict {
             Verdict::Accepted(accepted) => accepted.result.bundle.map(|bundle| bundle.file),
@@ -443,8 +444,7 @@ impl State {
         for (copy, chunks) in ids.iter().zip(&tally) {
             let known = self.jobs.get_mut(copy).expect("the copy exists");
             decided.ranges().for_each(|range| drop(known.digests.remove(range)));
-            if chunks.differed > 0 {
-                known.has_differed = true;
+            if chunks.differed > 0 && !std::mem::replace(&mut known.has_differed, true) {
                 let detail = format!(
                     "outputs of job {} differ from those of the other copies of job {number} in {} chunks",
                     known.number, chunks.differed
@@ -473,27 +473,6 @@ impl State {
         let found = ledger.served_agreements().find(|(_, served, _)| *served == job.0).map(|(address, ..)| address);
         found.map(|address| ledger.end_agreement(address, stamp.0).record).unwrap_or_default()
     }
-
-    /// The jobs of other accounts that this account's workers run, and the jobs whose results they need as inputs.
-    fn lent_jobs(&self, account: u64) -> impl Iterator<Item = &AcceptedJob> {
-        let is_of = move |node: &NodeId| self.nodes.get(node).is_some_and(|known| known.account == account);
-        let is_placed =
-            move |job: &&AcceptedJob| job.placement.as_ref().is_some_and(|placement| placement.nodes.iter().any(is_of));
-        let placed = self.jobs_live.iter().map(|job| &self.jobs[job]).filter(is_placed);
-        placed
-            .flat_map(|job| std::iter::once(job).chain(job.settings.uses.iter().filter_map(|used| self.jobs.get(used))))
-    }
-
-    /// True if this account's workers need access to another account's job, because they run it or use its results.
-    pub fn is_lent(&self, account: u64, job: JobId) -> bool {
-        self.lent_jobs(account).any(|lent| lent.job == job)
-    }
-
-    /// True if this account's workers need a file of another account.
-    pub fn is_file_lent(&self, account: u64, file: FileId) -> bool {
-        let files = |job: &AcceptedJob| self.files.with_trees(file).iter().any(|file| job.references().contains(file));
-        self.lent_jobs(account).any(files)
-    }
 }
 
 /// The event that announces a job's placement. `None` if the job may run anywhere.
@@ -509,7 +488,7 @@ fn compare_range(
     range: ChunkRange,
     tally: &mut [ComparedChunks],
     used: &mut BTreeMap<NodeId, u64>,
-    stamp: WallTime,
+    clock: BillingClock,
 ) -> Vec<Verdict> {
     let mut results: Vec<_> = copies.iter().map(|copy| copy.results.read(range).into_iter().peekable()).collect();
     let mut decide = |chunk: u32| {
@@ -530,7 +509,7 @@ fn compare_range(
         };
         let agreed = || outputs.iter().filter(|(_, output, _)| output == right);
         let times = agreed()
-            .filter_map(|(position, _, result)| Some(copies[*position].claimed_time(&result.as_ref()?.result, stamp)));
+            .filter_map(|(position, _, result)| Some(copies[*position].claimed_time(&result.as_ref()?.result, clock)));
         let time = times.min().unwrap_or(0);
         for (position, output, result) in &outputs {
             let chunks = &mut tally[*position];

@@ -16,6 +16,8 @@ use super::outcome::{Changed, RequestOutcome};
 
 const ACCOUNTS_MAX: u32 = 29_999;
 const KEYS_PER_ACCOUNT_MAX: usize = 100;
+/// Number of a key's origins that its record lists.
+const ORIGINS_MAX: usize = 16;
 /// Maximum number of keys. Load balancers and storage nodes receive all of them in one message.
 const KEYS_MAX: usize = 18_000;
 const _: () =
@@ -27,11 +29,11 @@ const RESERVED: [&str; 2] = [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT];
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Caller {
-    /// An operator, or a node. The rights of a node depend on its role.
+    /// An operator, or a node other than a worker. The rights of a node depend on its role.
     Operator,
     /// An account, identified by its name encoded as a number.
     Account(u64),
-    /// A worker that runs only the jobs of this account.
+    /// A worker that this account has invited; 0 = it was invited for all accounts.
     Worker(u64),
     /// The holder of this invitation.
     Invited(ClientKey),
@@ -79,6 +81,9 @@ struct ListedKey {
     usage: KeyUse,
     /// The invitation with which the key was registered, or zero.
     invitation: ClientKey,
+    /// The key that made this token or invitation, or the invitation that this key used. If that one is no longer
+    /// listed, its maker. Zero = none.
+    made_by: ClientKey,
     added_at: WallTime,
 }
 
@@ -125,10 +130,15 @@ impl AccountDirectory {
             Some(ListedKey { usage: KeyUse::Token { ends_at, .. }, .. }) if has_ended(*ends_at, now) => Caller::Revoked,
             Some(ListedKey { usage: KeyUse::Invitation { .. }, .. }) => Caller::Invited(key),
             Some(ListedKey { usage: KeyUse::Revoked, .. }) => Caller::Revoked,
-            Some(ListedKey { account: 0, .. }) => Caller::Operator,
             Some(ListedKey { account, role: Role::Worker, .. }) => Caller::Worker(*account),
+            Some(ListedKey { account: 0, .. }) => Caller::Operator,
             Some(ListedKey { account, .. }) => Caller::Account(*account),
         }
+    }
+
+    /// The account to which the events of a caller belong.
+    pub fn acting_account(&self, by: Caller) -> u64 {
+        if let Caller::Invited(key) = by { self.account_of(key).unwrap_or(0) } else { by.account() }
     }
 
     /// The scope of a key. The rights of its account still apply.
@@ -144,9 +154,12 @@ impl AccountDirectory {
         let listed = |(key, listed): (&ClientKey, &ListedKey)| {
             let of_person = listed.role == Role::Client;
             // A nonzero account makes the receiving node ask the masters for the key's rights.
+            let marked = if listed.account == 0 { u64::MAX } else { listed.account };
             let (node, role, account) = match listed.usage {
+                // Masters record which operator's key has made a token or an invitation.
+                KeyUse::Holder { node } if to == Role::Master && of_person => (node, listed.role as u8, marked),
                 KeyUse::Holder { node } => (node, listed.role as u8, listed.account),
-                KeyUse::Token { .. } => (NodeId::NIL, Role::Client as u8, u64::MAX),
+                KeyUse::Token { .. } => (NodeId::NIL, Role::Client as u8, marked),
                 // Masters admit invitations, so that their holders can join, and people's revoked keys, so that their
                 // holders get an error message.
                 KeyUse::Invitation { .. } if to == Role::Master => (NodeId::NIL, Role::Client as u8, u64::MAX),
@@ -185,8 +198,8 @@ impl AccountDirectory {
                 self.accounts.entry(account).or_insert(DirectoryAccount { number, created_at: stamp, unix_user: None });
             }
             let usage = KeyUse::Holder { node: seed.node };
-            let invitation = ClientKey::default();
-            let key = ListedKey { account, role, usage, invitation, added_at: stamp };
+            let (invitation, made_by) = (ClientKey::default(), ClientKey::default());
+            let key = ListedKey { account, role, usage, invitation, made_by, added_at: stamp };
             self.keys.entry(seed.key).or_insert(key);
         }
         self.changed((self.keys.len() - before) as u64)
@@ -198,7 +211,7 @@ impl AccountDirectory {
     }
 
     /// Creates an invitation, and the account if it is new.
-    pub(super) fn invite(&mut self, invited: &NewInvitation, stamp: WallTime) -> Changed {
+    pub(super) fn invite(&mut self, invited: &NewInvitation, made_by: ClientKey, stamp: WallTime) -> Changed {
         let NewInvitation { account, key, role, uses, seconds } = *invited;
         if let Some(known) = self.keys.get(&key) {
             let is_same = (known.account, known.role) == (account, role);
@@ -209,12 +222,12 @@ impl AccountDirectory {
         self.open(account, stamp)?;
         let usage = KeyUse::Invitation { ends_at: after(stamp, seconds), uses_left: uses };
         let invitation = ClientKey::default();
-        self.keys.insert(key, ListedKey { account, role, usage, invitation, added_at: stamp });
+        self.keys.insert(key, ListedKey { account, role, usage, invitation, made_by, added_at: stamp });
         Ok(self.changed(1))
     }
 
     /// Creates an access token, and the account if it is new.
-    pub(super) fn add_token(&mut self, token: NewToken, stamp: WallTime) -> Changed {
+    pub(super) fn add_token(&mut self, token: NewToken, made_by: ClientKey, stamp: WallTime) -> Changed {
         let NewToken { account, key, scope, seconds, note } = token;
         if let Some(known) = self.keys.get(&key) {
             let is_repeated = known.account == account && matches!(known.usage, KeyUse::Token { .. });
@@ -224,7 +237,7 @@ impl AccountDirectory {
         self.open(account, stamp)?;
         let ends_at = if seconds == 0 { WallTime(0) } else { after(stamp, seconds) };
         let (usage, invitation) = (KeyUse::Token { scope, ends_at, note }, ClientKey::default());
-        self.keys.insert(key, ListedKey { account, role: Role::Client, usage, invitation, added_at: stamp });
+        self.keys.insert(key, ListedKey { account, role: Role::Client, usage, invitation, made_by, added_at: stamp });
         Ok(self.changed(1))
     }
 
@@ -252,20 +265,19 @@ impl AccountDirectory {
 
     /// Fails if the account cannot have another key. Drops keys that are no longer usable.
     fn make_room(&mut self, account: u64, stamp: WallTime) -> Changed<()> {
-        self.keys.retain(|_, key| match key.usage {
-            KeyUse::Token { ends_at, .. } | KeyUse::Invitation { ends_at, .. } => !has_ended(ends_at, stamp),
-            KeyUse::Holder { .. } | KeyUse::Revoked => true,
+        self.drop_keys(|_, key| match key.usage {
+            KeyUse::Token { ends_at, .. } | KeyUse::Invitation { ends_at, .. } => has_ended(ends_at, stamp),
+            KeyUse::Holder { .. } | KeyUse::Revoked => false,
         });
         if self.keys.len() >= KEYS_MAX {
             // Revoked keys of the first nodes and operators stay listed, or their certificates would admit them again.
             let is_seed = |key: &ListedKey| key.usage == KeyUse::Revoked && key.invitation == ClientKey::default();
-            self.keys.retain(|id, key| is_seed(key) || key.record(*id).is_some());
+            self.drop_keys(|_, key| !is_seed(key) && !key.is_usable());
         }
         if self.keys.len() >= KEYS_MAX {
             return refuse(format!("the cluster has {KEYS_MAX} keys, which is the limit: revoke some"));
         }
-        let of_account = self.keys.iter().filter(|(_, key)| key.account == account);
-        let used = of_account.filter(|(id, key)| key.record(**id).is_some()).count();
+        let used = self.keys.values().filter(|key| key.account == account && key.is_usable()).count();
         if account == 0 || used < KEYS_PER_ACCOUNT_MAX {
             return Ok(());
         }
@@ -293,7 +305,7 @@ impl AccountDirectory {
         }
         self.make_room(known.account, stamp)?;
         let usage = KeyUse::Holder { node };
-        self.keys.insert(key, ListedKey { usage, invitation, added_at: stamp, ..known.clone() });
+        self.keys.insert(key, ListedKey { usage, invitation, made_by: invitation, added_at: stamp, ..known.clone() });
         let usage = KeyUse::Invitation { ends_at, uses_left };
         self.keys.insert(invitation, ListedKey { usage, ..known });
         Ok(self.changed(1))
@@ -313,33 +325,61 @@ impl AccountDirectory {
         Ok(self.changed(1))
     }
 
-    /// Revokes the matching keys. Keys of people and nodes stay listed, so that their holders get a clear error.
-    fn withdraw(&mut self, is_withdrawn: impl Fn(&ClientKey, &ListedKey) -> bool) {
-        self.keys.retain(|id, key| {
-            let is_withdrawn = is_withdrawn(id, key);
-            let has_holder = matches!(key.usage, KeyUse::Holder { .. } | KeyUse::Revoked);
-            if is_withdrawn {
-                key.usage = KeyUse::Revoked;
+    /// Removes the matching keys from the list. The keys that they made then count as made by their makers.
+    fn drop_keys(&mut self, is_dropped: impl Fn(&ClientKey, &ListedKey) -> bool) {
+        let dropped: BTreeMap<ClientKey, ListedKey> = self.keys.extract_if(.., |id, key| is_dropped(id, key)).collect();
+        for key in self.keys.values_mut() {
+            for _ in 0..dropped.len() {
+                let Some(maker) = dropped.get(&key.made_by) else { break };
+                key.made_by = maker.made_by;
             }
-            !is_withdrawn || has_holder
-        });
+        }
     }
 
-    /// Revokes a key, unless it is the last operator key.
-    pub(super) fn revoke(&mut self, key: ClientKey) -> Changed {
+    /// Revokes the matching keys. Keys of people and nodes stay listed, so that their holders get a clear error.
+    fn withdraw(&mut self, is_withdrawn: impl Fn(&ClientKey, &ListedKey) -> bool) {
+        self.drop_keys(|id, key| is_withdrawn(id, key) && !key.has_holder());
+        for (_, key) in self.keys.iter_mut().filter(|(id, key)| is_withdrawn(id, key)) {
+            key.usage = KeyUse::Revoked;
+        }
+    }
+
+    /// Revokes a key, with the tokens and invitations that it has made. `with_joined` also revokes the keys that joined
+    /// through them, and so on, except those of masters. The last operator key is never revoked.
+    pub(super) fn revoke(&mut self, key: ClientKey, with_joined: bool) -> Changed {
+        if !self.keys.contains_key(&key) {
+            return refuse("unknown key: see zg key list and zg token list");
+        }
+        let mut made = BTreeMap::<ClientKey, Vec<ClientKey>>::new();
+        let follows = |listed: &ListedKey| !listed.has_holder() || with_joined && listed.role != Role::Master;
+        for (id, listed) in self.keys.iter().filter(|(_, listed)| follows(listed)) {
+            made.entry(listed.made_by).or_default().push(*id);
+        }
+        let (mut revoked, mut open) = (BTreeSet::new(), vec![key]);
+        while let Some(next) = open.pop() {
+            revoked.insert(next);
+            open.extend(made.remove(&next).unwrap_or_default());
+        }
         let is_operator = |key: &ListedKey| {
             key.account == 0 && key.role == Role::Client && matches!(key.usage, KeyUse::Holder { .. })
         };
-        let is_last = self.keys.values().filter(|key| is_operator(key)).count() == 1;
-        let Some(known) = self.keys.get(&key) else { return refuse("unknown key: see zg key list and zg token list") };
-        if known.usage == KeyUse::Revoked {
-            return Ok(0);
+        let operators = || self.keys.iter().filter(|(_, key)| is_operator(key)).map(|(id, _)| id);
+        if operators().next().is_some() && operators().all(|id| revoked.contains(id)) {
+            return refuse(match is_operator(&self.keys[&key]) && operators().count() == 1 {
+                true => "this is the key of the last operator: invite another one first",
+                false => "all operators joined through this key: revoke the keys one by one",
+            });
         }
-        if is_last && is_operator(known) {
-            return refuse("this is the key of the last operator: invite another one first");
-        }
-        self.withdraw(|id, _| *id == key);
-        Ok(self.changed(1))
+        let count = revoked.iter().filter(|id| self.keys[id].usage != KeyUse::Revoked).count();
+        self.withdraw(|id, _| revoked.contains(id));
+        Ok(self.changed(count as u64))
+    }
+
+    /// The keys through which a key was made, nearest first.
+    fn origins(&self, key: &ListedKey) -> Vec<ClientKey> {
+        let maker = |key: &ListedKey| self.keys.get_key_value(&key.made_by);
+        let makers = std::iter::successors(maker(key), |(_, key)| maker(key));
+        makers.take(ORIGINS_MAX).map(|(id, _)| *id).collect()
     }
 
     /// Revokes the key of a node.
@@ -380,7 +420,7 @@ impl AccountDirectory {
             None => return None,
         };
         let keys = self.keys.iter().filter(|(_, key)| key.account == account);
-        let keys = keys.filter_map(|(key, known)| known.record(*key)).collect();
+        let keys = keys.filter_map(|(key, known)| known.record(*key, self.origins(known))).collect();
         let JobOwner { user_id, user_name, .. } = self.owner(account);
         Some(AccountRecord { account, created_at, user_id, user_name, keys })
     }
@@ -390,7 +430,7 @@ impl AccountDirectory {
         let known = self.keys.get(&key)?;
         let is_valid = matches!(known.usage, KeyUse::Token { ends_at, .. } if !has_ended(ends_at, now));
         let record = self.record(known.account).filter(|_| is_valid)?;
-        Some(AccountRecord { keys: known.record(key).into_iter().collect(), ..record })
+        Some(AccountRecord { keys: known.record(key, Vec::new()).into_iter().collect(), ..record })
     }
 
     pub fn records(&self) -> impl Iterator<Item = AccountRecord> + '_ {
@@ -409,8 +449,8 @@ impl AccountDirectory {
             to.varint(*account);
         }
         to.varint(self.keys.len() as u64);
-        for (key, ListedKey { account, role, usage, invitation, added_at }) in &self.keys {
-            to.plain(key).varint(*account).raw(&[*role as u8]).plain(invitation).varint(added_at.0);
+        for (key, ListedKey { account, role, usage, invitation, made_by, added_at }) in &self.keys {
+            to.plain(key).varint(*account).raw(&[*role as u8]).plain(invitation).plain(made_by).varint(added_at.0);
             match usage {
                 KeyUse::Holder { node } => to.raw(&[0]).plain(node),
                 KeyUse::Invitation { ends_at, uses_left } => to.raw(&[1]).varint(ends_at.0).varint((*uses_left).into()),
@@ -437,7 +477,7 @@ impl AccountDirectory {
         }
         for _ in 0..from.varint()? {
             let (key, account, role) = (*from.plain()?, from.varint()?, Role::from_number(from.raw(1)?[0]));
-            let (invitation, added_at) = (*from.plain()?, WallTime(from.varint()?));
+            let (invitation, made_by, added_at) = (*from.plain()?, *from.plain()?, WallTime(from.varint()?));
             let usage = match from.raw(1)?[0] {
                 0 => KeyUse::Holder { node: *from.plain()? },
                 1 => KeyUse::Invitation { ends_at: WallTime(from.varint()?), uses_left: from.varint32()? },
@@ -450,15 +490,24 @@ impl AccountDirectory {
                 _ => return Err(invalid("unknown use of a key")),
             };
             let role = role.ok_or(invalid("unknown role of a key"))?;
-            directory.keys.insert(key, ListedKey { account, role, usage, invitation, added_at });
+            directory.keys.insert(key, ListedKey { account, role, usage, invitation, made_by, added_at });
         }
         Ok(directory)
     }
 }
 
 impl ListedKey {
+    /// True if the key is, or was, that of a person or a node.
+    fn has_holder(&self) -> bool {
+        matches!(self.usage, KeyUse::Holder { .. } | KeyUse::Revoked)
+    }
+
+    fn is_usable(&self) -> bool {
+        !matches!(self.usage, KeyUse::Revoked | KeyUse::Invitation { uses_left: 0, .. })
+    }
+
     /// `None` if the key is no longer usable.
-    fn record(&self, key: ClientKey) -> Option<KeyRecord> {
+    fn record(&self, key: ClientKey, origins: Vec<ClientKey>) -> Option<KeyRecord> {
         let common = KeyRecord {
             key,
             kind: KeyKind::Connection,
@@ -468,6 +517,7 @@ impl ListedKey {
             ends_at: WallTime(0),
             uses_left: 0,
             note: String::new(),
+            origins,
         };
         match &self.usage {
             KeyUse::Holder { .. } => Some(common),

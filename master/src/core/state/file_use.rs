@@ -56,7 +56,7 @@ impl State {
     }
 
     pub(super) fn pin(&mut self, pin: &PinFile, name: &[u8], account: u64) -> Changed<bool> {
-        if pin.flags & PIN_DELETE != 0 && self.files.drop_hold(pin.file_uuid, account) {
+        if pin.flags & PIN_DELETE != 0 && self.files.drop_hold(pin.file_uuid, account, self.stamp) {
             return Ok(true);
         }
         if pin.flags & PIN_DELETE != 0 {
@@ -64,8 +64,7 @@ impl State {
         }
         let until =
             if pin.seconds == 0 { 0 } else { self.stamp.0.saturating_add(pin.seconds.saturating_mul(1_000_000)) };
-        self.files.pin(pin.file_uuid, WallTime(until), self.stamp)?;
-        self.files.rename(pin.file_uuid, name);
+        self.files.pin(pin.file_uuid, account, name, WallTime(until), self.stamp)?;
         Ok(true)
     }
 

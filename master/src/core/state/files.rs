@@ -33,21 +33,45 @@ pub struct TrackedFile {
     pub needed_by: u64,
     /// Time of the last use: the latest upload, or the latest release of a reference.
     pub wanted_at: WallTime,
-    pub pinned_until: WallTime,
     /// True if the file is being deleted. It cannot be used, but uploading it again restores it.
     pub is_condemned: bool,
     /// True if the file was deleted on request, rather than by expiry.
     pub is_removed: bool,
     /// The files that a tree contains, sorted.
     pub parts: Vec<FileId>,
-    /// Name under which a person stored it; may be empty.
-    pub name: Vec<u8>,
-    /// The accounts that may use the file because they stored it, directly or through their jobs. Sorted; 0 = an
-    /// operator.
-    pub holders: Vec<u64>,
+    /// The accounts that may use the file because they stored it, directly or through their jobs. Sorted.
+    holders: Vec<FileHold>,
+}
+
+/// An account's hold on a file. Accounts that store the same content know nothing of each other.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct FileHold {
+    /// 0 = the operators.
+    account: u64,
+    /// Name under which the account stored it; may be empty.
+    name: Vec<u8>,
+    pinned_until: WallTime,
 }
 
 impl TrackedFile {
+    fn hold_of(&self, account: u64) -> Option<&FileHold> {
+        self.holders.iter().find(|hold| hold.account == account)
+    }
+
+    /// The account's hold, which is added if it has none.
+    fn hold_for(&mut self, account: u64) -> &mut FileHold {
+        let position = self.holders.partition_point(|hold| hold.account < account);
+        if self.hold_of(account).is_none() {
+            self.holders.insert(position, FileHold { account, ..FileHold::default() });
+        }
+        &mut self.holders[position]
+    }
+
+    /// The end of the last pin.
+    fn pinned_until(&self) -> WallTime {
+        self.holders.iter().map(|hold| hold.pinned_until).max().unwrap_or_default()
+    }
+
     /// True if the stored file has the same content.
     fn is_same(&self, file: &StoredFile) -> bool {
         (self.hash, self.length) == (file.hash, file.length)
@@ -64,7 +88,7 @@ impl TrackedFile {
 
     /// Time since which the file is neither referenced nor pinned. `None` if it is referenced or being deleted.
     pub fn idle_since(&self) -> Option<WallTime> {
-        (self.needed_by == 0 && !self.is_condemned).then(|| self.wanted_at.max(self.pinned_until))
+        (self.needed_by == 0 && !self.is_condemned).then(|| self.wanted_at.max(self.pinned_until()))
     }
 
     /// True if the file has too few copies, not counting those on drained nodes. False if it is condemned, or has no
@@ -156,9 +180,15 @@ impl FileTable {
         self.by_id.iter().filter(lists_it).map(|(tree, _)| *tree).chain([id]).collect()
     }
 
-    /// The record that users see.
-    pub fn record(&self, id: FileId) -> Option<FileRecord> {
+    /// True if the tree lists the file.
+    pub fn has_part(&self, tree: FileId, part: FileId) -> bool {
+        self.get(tree).is_some_and(|tree| tree.parts.binary_search(&part).is_ok())
+    }
+
+    /// The record that an account sees, with its own name and pin. Operators see those of others if they have none.
+    pub fn record(&self, id: FileId, account: u64) -> Option<FileRecord> {
         let file = self.get(id)?;
+        let seen = || file.holders.iter().filter(|hold| account == 0 || hold.account == account);
         Some(FileRecord {
             file: id,
             hash: file.hash,
@@ -167,8 +197,8 @@ impl FileTable {
             copies: file.copies.len() as u32,
             stored_at: file.stored_at,
             needed_by: file.needed_by,
-            pinned_until: file.pinned_until,
-            name: file.name.clone(),
+            pinned_until: seen().map(|hold| hold.pinned_until).max().unwrap_or_default(),
+            name: seen().map(|hold| &hold.name).find(|name| !name.is_empty()).cloned().unwrap_or_default(),
         })
     }
 
@@ -292,14 +322,22 @@ impl FileTable {
         }
     }
 
-    /// Keeps a file at least until `until`, even if unused. Zero removes the pin and starts a new idle period.
-    pub fn pin(&mut self, id: FileId, until: WallTime, stamp: WallTime) -> Changed<()> {
+    /// Keeps a file for an account at least until `until`, even if unused, and names it unless `name` is empty. Zero
+    /// removes the account's pin and starts a new idle period. Operators who do not hold the file remove all pins.
+    pub fn pin(&mut self, id: FileId, account: u64, name: &[u8], until: WallTime, stamp: WallTime) -> Changed<()> {
         self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
             if until == WallTime(0) {
-                (file.pinned_until, file.wanted_at) = (until, file.wanted_at.max(stamp));
+                let is_for_all = account == 0 && file.hold_of(0).is_none();
+                let holds = file.holders.iter_mut().filter(|hold| is_for_all || hold.account == account);
+                holds.for_each(|hold| hold.pinned_until = until);
+                file.wanted_at = file.wanted_at.max(stamp);
             } else {
-                file.pinned_until = file.pinned_until.max(until);
+                let hold = file.hold_for(account);
+                hold.pinned_until = hold.pinned_until.max(until);
+            }
+            if !name.is_empty() {
+                file.hold_for(account).name = name.to_vec();
             }
         });
         Ok(())
@@ -307,19 +345,14 @@ impl FileTable {
 
     /// Adds an account to the holders of the file. Returns false if it was a holder already.
     pub fn hold(&mut self, id: FileId, account: u64) -> bool {
-        let add = |file: &mut TrackedFile| match file.holders.binary_search(&account) {
-            Ok(_) => false,
-            Err(position) => {
-                file.holders.insert(position, account);
-                true
-            }
-        };
-        self.change(id, add) == Some(true)
+        let is_new = self.by_id.get(&id).is_some_and(|file| file.hold_of(account).is_none());
+        self.change(id, |file| file.hold_for(account).account);
+        is_new
     }
 
     /// True if this account may use the file.
     pub fn is_held(&self, id: FileId, account: u64) -> bool {
-        account == 0 || self.get(id).is_some_and(|file| file.holders.binary_search(&account).is_ok())
+        account == 0 || self.get(id).is_some_and(|file| file.hold_of(account).is_some())
     }
 
     /// True if the file exists and this account may use it.
@@ -329,35 +362,36 @@ impl FileTable {
 
     /// Gives all files of an account to another one.
     pub fn give(&mut self, from: u64, to: u64) {
-        for file in self.by_id.values_mut().filter(|file| file.holders.contains(&from)) {
-            file.holders.retain(|holder| *holder != from && *holder != to);
-            let position = file.holders.partition_point(|holder| *holder < to);
-            file.holders.insert(position, to);
+        for file in self.by_id.values_mut() {
+            let Some(given) = file.holders.extract_if(.., |hold| hold.account == from).next() else { continue };
+            let hold = file.hold_for(to);
+            hold.pinned_until = hold.pinned_until.max(given.pinned_until);
+            if hold.name.is_empty() {
+                hold.name = given.name;
+            }
         }
     }
 
     /// Removes an account from the holders of the file. Returns false, and changes nothing, if it is the only
     /// holder or not a holder.
-    pub fn drop_hold(&mut self, id: FileId, account: u64) -> bool {
+    pub fn drop_hold(&mut self, id: FileId, account: u64, stamp: WallTime) -> bool {
         self.change(id, |file| {
-            let is_shared = file.holders.len() > 1 && file.holders.contains(&account);
+            let is_shared = file.holders.len() > 1 && file.hold_of(account).is_some();
             if is_shared {
-                file.holders.retain(|holder| *holder != account);
+                file.holders.retain(|hold| hold.account != account);
+                file.wanted_at = file.wanted_at.max(stamp);
             }
             is_shared
         }) == Some(true)
     }
 
-    /// Names a file, unless `name` is empty.
-    pub fn rename(&mut self, id: FileId, name: &[u8]) {
-        if !name.is_empty() {
-            self.change(id, |file| file.name = name.to_vec());
-        }
-    }
-
-    /// Removes the pin, and condemns the file if it is not referenced. Returns whether it was condemned.
+    /// Removes all pins, and condemns the file if it is not referenced. Returns whether it was condemned.
     pub fn remove(&mut self, id: FileId, stamp: WallTime) -> Changed<bool> {
-        self.pin(id, WallTime(0), stamp)?;
+        self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;
+        self.change(id, |file| {
+            file.holders.iter_mut().for_each(|hold| hold.pinned_until = WallTime(0));
+            file.wanted_at = file.wanted_at.max(stamp);
+        });
         let is_idle = self.by_id[&id].idle_since().is_some();
         if is_idle {
             self.change(id, |file| file.is_removed = true);
@@ -408,11 +442,11 @@ impl FileTable {
         to.list(&self.gone).varint(self.last_number).varint(self.by_id.len() as u64);
         for (id, file) in &self.by_id {
             to.plain(id).varint(file.number).plain(&file.hash).varint(file.length).raw(&[file.class]);
-            to.varint(file.stored_at.0).varint(file.wanted_at.0).varint(file.pinned_until.0);
+            to.varint(file.stored_at.0).varint(file.wanted_at.0);
             to.raw(&wire::bits([file.is_condemned, file.is_removed])).list(&file.copies).list(&file.parts);
-            to.string(&file.name).varint(file.holders.len() as u64);
-            for holder in &file.holders {
-                to.varint(*holder);
+            to.varint(file.holders.len() as u64);
+            for FileHold { account, name, pinned_until } in &file.holders {
+                to.varint(*account).string(name).varint(pinned_until.0);
             }
         }
     }
@@ -468,16 +502,18 @@ fn decode_file(from: &mut Reader<'_>) -> Result<(FileId, TrackedFile), DecodeErr
         class: from.raw(1)?[0],
         stored_at: WallTime(from.varint()?),
         wanted_at: WallTime(from.varint()?),
-        pinned_until: WallTime(from.varint()?),
         ..TrackedFile::default()
     };
     let flags = from.raw(1)?;
     (file.is_condemned, file.is_removed) = (wire::bit(flags, 0), wire::bit(flags, 1));
     (file.copies, file.parts) = (from.list()?.to_vec(), from.list()?.to_vec());
-    file.name = from.string()?.to_vec();
-    file.holders = (0..from.varint()?).map(|_| from.varint()).collect::<Result<_, _>>()?;
-    let is_in_order =
-        file.holders.is_sorted_by(|a, b| a < b) && file.copies.is_sorted() && file.parts.is_sorted_by(|a, b| a < b);
+    for _ in 0..from.varint()? {
+        let (account, name) = (from.varint()?, from.string()?.to_vec());
+        file.holders.push(FileHold { account, name, pinned_until: WallTime(from.varint()?) });
+    }
+    let is_in_order = file.holders.is_sorted_by(|a, b| a.account < b.account)
+        && file.copies.is_sorted()
+        && file.parts.is_sorted_by(|a, b| a < b);
     if !is_in_order || (file.is_condemned && (file.copies.is_empty() || !file.parts.is_empty())) {
         return Err(DecodeError::Body { what: "the copies or parts of a file are inconsistent" });
     }

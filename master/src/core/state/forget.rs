@@ -1,10 +1,11 @@
 //! Deletion of ended jobs.
 //!
 //! The uuids of deleted jobs are remembered, so that a delayed request does not start a job again. Job uuids contain
-//! their time of creation. If there are too many to remember, the oldest are replaced by a horizon: all jobs created
-//! before it count as deleted.
+//! their time of creation. If there are too many to remember, the oldest of the account with the most are replaced by a
+//! horizon: that account's jobs created before it count as deleted. Clients choose the uuids, so each account has its
+//! own horizon.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wire::{DecodeError, FileId, JobId, Reader, WallTime, Writer};
 
@@ -12,14 +13,21 @@ use super::super::entry::Expiry;
 use super::outcome::Changed;
 use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
 
-/// Maximum number of uuids in each of the sets `timed` and `others`. They take about 2 MB.
-const FORGOTTEN_MAX: usize = 100_000;
+/// Maximum number of uuids that are remembered. They take about 3 MB in a snapshot.
+const FORGOTTEN_MAX: usize = 200_000;
 /// Limits on the jobs that one `Expire` request deletes, and on their files. The rest follow with the next request.
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 const RELEASED_AT_ONCE_MAX: usize = 50_000;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DeletedJobs {
+    /// The uuids of all accounts.
+    all: BTreeSet<JobId>,
+    by_account: BTreeMap<u64, DeletedOfAccount>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct DeletedOfAccount {
     /// Uuids that start with their time of creation, so they sort by age.
     timed: BTreeSet<JobId>,
     /// Unknown jobs with a uuid up to this one count as deleted.
@@ -34,39 +42,52 @@ fn is_timed(job: JobId) -> bool {
 }
 
 impl DeletedJobs {
-    /// True if the job was deleted. Only valid for jobs that are not in the state.
-    pub fn contains(&self, job: JobId) -> bool {
-        (is_timed(job) && job <= self.horizon) || self.names(job)
+    /// True if the account's horizon covers the uuid. Only valid for jobs that are not in the state.
+    pub fn is_too_old(&self, job: JobId, account: u64) -> bool {
+        is_timed(job) && self.by_account.get(&account).is_some_and(|own| job <= own.horizon)
     }
 
     /// True if the uuid of the deleted job is still remembered.
     pub fn names(&self, job: JobId) -> bool {
-        self.timed.contains(&job) || self.others.contains(&job)
+        self.all.contains(&job)
     }
 
-    pub(super) fn insert(&mut self, job: JobId) {
-        if is_timed(job) {
-            self.timed.insert(job);
-            if self.timed.len() > FORGOTTEN_MAX {
-                self.horizon = self.timed.pop_first().expect("the set is not empty").max(self.horizon);
+    pub(super) fn insert(&mut self, job: JobId, account: u64) {
+        let own = self.by_account.entry(account).or_default();
+        if self.all.insert(job) {
+            let _ = if is_timed(job) { own.timed.insert(job) } else { own.others.insert(job) };
+        }
+        if self.all.len() > FORGOTTEN_MAX {
+            let most = self.by_account.values_mut().max_by_key(|own| own.timed.len() + own.others.len());
+            let most = most.expect("an account has them");
+            let set = if most.timed.len() >= most.others.len() { &mut most.timed } else { &mut most.others };
+            let oldest = set.pop_first().expect("the set is not empty");
+            if is_timed(oldest) {
+                most.horizon = most.horizon.max(oldest);
             }
-        } else {
-            self.others.insert(job);
-            if self.others.len() > FORGOTTEN_MAX {
-                self.others.pop_first();
-            }
+            self.all.remove(&oldest);
         }
     }
 
     pub fn encode(&self, to: &mut Writer) {
-        let jobs: Vec<JobId> = self.timed.iter().chain(&self.others).copied().collect();
-        to.plain(&self.horizon).list(&jobs);
+        to.varint(self.by_account.len() as u64);
+        for (account, own) in &self.by_account {
+            let jobs: Vec<JobId> = own.timed.iter().chain(&own.others).copied().collect();
+            to.varint(*account).plain(&own.horizon).list(&jobs);
+        }
     }
 
     pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let horizon = *from.plain()?;
-        let (timed, others) = from.list::<JobId>()?.iter().partition(|job| is_timed(**job));
-        Ok(Self { timed, horizon, others })
+        let mut deleted = Self::default();
+        for _ in 0..from.varint()? {
+            let (account, horizon, jobs) = (from.varint()?, *from.plain()?, from.list::<JobId>()?);
+            let (timed, others) = jobs.iter().partition(|job| is_timed(**job));
+            let is_new = deleted.by_account.insert(account, DeletedOfAccount { timed, horizon, others }).is_none();
+            if !is_new || !jobs.iter().all(|job| deleted.all.insert(*job)) {
+                return Err(DecodeError::Body { what: "a deleted job or its account is repeated" });
+            }
+        }
+        Ok(deleted)
     }
 }
 
@@ -101,7 +122,7 @@ impl State {
         job.references().iter().for_each(|file| self.files.release(*file, self.stamp));
         // No client submits a copy, so its uuid need not be remembered.
         if job.settings.copy_of.is_nil() {
-            self.forgotten.insert(id);
+            self.forgotten.insert(id, job.owner);
         }
         self.forget_graph(&job);
         Ok(1)
@@ -164,9 +185,16 @@ impl State {
         jobs.len() as u64
     }
 
-    /// True if the job existed and was deleted.
+    /// True if the job existed and was deleted, and its uuid is still remembered.
     pub fn is_forgotten(&self, job: JobId) -> bool {
-        !self.jobs.contains_key(&job) && !self.graphs.contains_key(&job) && self.forgotten.contains(job)
+        self.forgotten.names(job)
+    }
+
+    /// Refuses a new job or graph that may be a delayed repetition of a deleted one.
+    pub(super) fn check_age(&self, job: JobId, owner: u64) -> Changed<()> {
+        let detail =
+            || format!("job {job} has ended and was forgotten, or its uuid is too old; submit it as a new job");
+        if self.forgotten.is_too_old(job, owner) { Err(RequestOutcome::refused(detail())) } else { Ok(()) }
     }
 }
 
@@ -182,11 +210,13 @@ mod tests {
     #[test]
     fn the_oldest_deleted_jobs_are_recognized_by_their_time() {
         let mut forgotten = DeletedJobs::default();
-        (10..=FORGOTTEN_MAX as u64 + 12).for_each(|at| forgotten.insert(a_job(7, at)));
-        assert_eq!(forgotten.horizon, a_job(7, 12));
-        // Uuids before the horizon count as deleted, even if they were never used.
-        assert!(forgotten.contains(a_job(7, 5)) && !forgotten.names(a_job(7, 5)));
-        assert!(forgotten.names(a_job(7, 13)) && !forgotten.contains(a_job(7, FORGOTTEN_MAX as u64 + 13)));
+        (10..=FORGOTTEN_MAX as u64 + 12).for_each(|at| forgotten.insert(a_job(7, at), 1));
+        assert!(forgotten.is_too_old(a_job(7, 12), 1) && !forgotten.names(a_job(7, 12)));
+        assert!(forgotten.names(a_job(7, 13)) && !forgotten.is_too_old(a_job(7, 13), 1));
+        // Another account is not affected, and its uuids displace those of the first.
+        assert!(!forgotten.is_too_old(a_job(7, 5), 2));
+        forgotten.insert(a_job(7, 5), 2);
+        assert!(forgotten.names(a_job(7, 5)) && !forgotten.names(a_job(7, 13)));
         let mut to = Writer::new();
         forgotten.encode(&mut to);
         assert!(DeletedJobs::decode(&mut Reader::new(&to.bytes)).unwrap() == forgotten);
@@ -196,8 +226,8 @@ mod tests {
     fn uuids_without_a_time_do_not_move_the_horizon() {
         let mut forgotten = DeletedJobs::default();
         let many = (1 << 47)..(1 << 47) + FORGOTTEN_MAX as u64 + 1;
-        many.for_each(|random| forgotten.insert(a_job(4, random)));
-        assert!(!forgotten.contains(a_job(7, 1)));
-        assert!(forgotten.contains(a_job(4, (1 << 47) + 1)) && !forgotten.contains(a_job(4, 1 << 47)));
+        many.for_each(|random| forgotten.insert(a_job(4, random), 1));
+        assert!(!forgotten.is_too_old(a_job(7, 1), 1));
+        assert!(forgotten.names(a_job(4, (1 << 47) + 1)) && !forgotten.names(a_job(4, 1 << 47)));
     }
 }

@@ -62,7 +62,7 @@ impl State {
         owner: u64,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
-        if let Some(outcome) = self.known_graph(graph) {
+        if let Some(outcome) = self.known_graph(graph).or_else(|| self.check_age(graph.graph, owner).err()) {
             return outcome;
         }
         let submits = graph.submits();
@@ -144,7 +144,7 @@ impl State {
         self.graphs.remove(&id);
         self.graph_numbers.remove(&number);
         self.jobs_by_number.remove(&number);
-        self.forgotten.insert(id);
+        self.forgotten.insert(id, job.owner);
     }
 
     /// The number of a graph's chunks in each state. The second value excludes unneeded jobs: those that wait for a

@@ -28,6 +28,8 @@ use remains::Remains;
 
 /// Ranges per event, so that an event fits into a frame.
 const EVENT_RANGES_MAX: usize = 65_536;
+/// Delay before a chunk that the engine could not serve runs again, so that lasting trouble causes no busy loop.
+const INTERRUPTED_WAIT_MS: u64 = 1_000;
 /// Inputs of an ended job that are kept for display.
 const INPUTS_KEPT_MAX: usize = 100;
 
@@ -188,6 +190,14 @@ pub fn event_ranges(ranges: impl IntoIterator<Item = ChunkRange>) -> Vec<Vec<Chu
     joined.chunks(EVENT_RANGES_MAX).map(<[ChunkRange]>::to_vec).collect()
 }
 
+/// The log's time, as the limit of the run time that a worker may claim.
+#[derive(Clone, Copy, Debug)]
+pub struct BillingClock {
+    pub stamp: WallTime,
+    /// See `State::stalled_at`. Jobs that were submitted by then are older than their stamps say.
+    pub stalled_at: WallTime,
+}
+
 impl AcceptedJob {
     /// A job whose chunks are all waiting.
     pub fn new(
@@ -250,14 +260,14 @@ impl AcceptedJob {
     }
 
     /// The input files. A file appears as often as the job names it.
-    pub fn inputs(&self) -> Vec<FileId> {
-        self.message().1.inputs.to_vec()
+    pub fn input_files(&self) -> &[FileId] {
+        self.message().1.inputs
     }
 
     /// The files that the job references: its inputs until it ends, and its outputs, remains and segments.
     pub fn references(&self) -> Vec<FileId> {
-        let inputs = if self.is_live() { self.inputs() } else { Vec::new() };
-        inputs.into_iter().chain(self.files.iter().chain(&self.remains.files).copied()).collect()
+        let inputs = if self.is_live() { self.input_files() } else { &[] };
+        inputs.iter().chain(&self.files).chain(&self.remains.files).copied().collect()
     }
 
     /// The input files with their settings. Once the definition has been dropped, only the first `INPUTS_KEPT_MAX`
@@ -385,7 +395,7 @@ impl AcceptedJob {
     }
 
     /// Applies successful results. The attempt does not matter: the first accepted result wins.
-    pub fn succeed(&mut self, worker: NodeId, attempt: u32, runs: &[Run], stamp: WallTime) -> JobChanges {
+    pub fn succeed(&mut self, worker: NodeId, attempt: u32, runs: &[Run], clock: BillingClock) -> JobChanges {
         let mut changes = JobChanges::default();
         for run in runs {
             for range in self.open_in(run.range()) {
@@ -394,18 +404,20 @@ impl AcceptedJob {
                 if self.payer != 0 {
                     let used = run
                         .within(range)
-                        .map(|(part, result)| self.claimed_time(&result, stamp).saturating_mul(part.count.into()));
+                        .map(|(part, result)| self.claimed_time(&result, clock).saturating_mul(part.count.into()));
                     changes.cpu_us = used.fold(changes.cpu_us, u64::saturating_add);
                 }
             }
         }
-        self.finish(stamp, &mut changes);
+        self.finish(clock.stamp, &mut changes);
         changes
     }
 
     /// The billable CPU time of a chunk: at least 1 µs, and at most its CPUs multiplied by its run time.
-    pub(super) fn claimed_time(&self, result: &ChunkResult, stamp: WallTime) -> u64 {
-        let wall = result.duration_us.min(stamp.0.saturating_sub(self.submitted_at.0));
+    pub(super) fn claimed_time(&self, result: &ChunkResult, clock: BillingClock) -> u64 {
+        let has_stalled = self.submitted_at <= clock.stalled_at;
+        let age = if has_stalled { u64::MAX } else { clock.stamp.0.saturating_sub(self.submitted_at.0) };
+        let wall = result.duration_us.min(age);
         let used_max = (u128::from(wall) * u128::from(self.settings.cpus_milli) / 1_000) as u64;
         result.cpu_us.min(used_max).min(self.chunk_time_max()).max(1)
     }
@@ -447,7 +459,12 @@ impl AcceptedJob {
         for same in parts.chunk_by(|a, b| a.1 == b.1) {
             let range = ChunkRange::new(same[0].0.first, same.iter().map(|(part, _)| part.count).sum());
             if let Some(again) = same[0].1 {
-                let wait_ms = if again.failures() > tries.failures() { self.settings.wait_ms(again) } else { 0 };
+                let is_interrupted = || run.within(range).any(|(_, result)| result.cause == Cause::Interrupted);
+                let wait_ms = match again.failures() > tries.failures() {
+                    true => self.settings.wait_ms(again),
+                    false if is_interrupted() => INTERRUPTED_WAIT_MS,
+                    false => 0,
+                };
                 self.wait_again(range, again, wait_ms, changes);
             } else {
                 self.accept(worker, tries.attempt, range, run);
@@ -464,15 +481,31 @@ impl AcceptedJob {
         for (piece, tries) in self.open_at(range, attempt) {
             let (crashes, stops) = (tries.crashes + u32::from(is_crash), tries.stops + u32::from(!is_crash));
             if is_crash && crashes >= self.settings.crash_limit || attempt == u32::MAX {
-                self.tries.set(piece, Tries { attempt, crashes, stops });
+                self.tries.set(piece, Tries { crashes, stops, ..tries });
                 self.lost.insert(piece);
                 self.end(piece, ChunkState::Failed, &mut changes);
             } else {
-                self.wait_again(piece, Tries { attempt: attempt + 1, crashes, stops }, 0, &mut changes);
+                let last_crash = if is_crash { attempt } else { tries.last_crash };
+                self.wait_again(piece, Tries { attempt: attempt + 1, crashes, stops, last_crash }, 0, &mut changes);
             }
         }
         self.finish(stamp, &mut changes);
         changes
+    }
+
+    /// True if the chunk's last crash was counted although this attempt ran then and still runs.
+    pub fn has_survived(&self, chunk: u32, attempt: u32) -> bool {
+        self.open.contains(chunk) && (1..=self.tries.of(chunk).last_crash).contains(&attempt)
+    }
+
+    /// Stops counting the chunk's last crash towards the limit, if this attempt has survived it.
+    pub fn forgive(&mut self, chunk: u32, attempt: u32) -> bool {
+        let (tries, has_survived) = (self.tries.of(chunk), self.has_survived(chunk, attempt));
+        if has_survived {
+            let (crashes, stops) = (tries.crashes.saturating_sub(1), tries.stops.saturating_add(1));
+            self.tries.set(ChunkRange::one(chunk), Tries { crashes, stops, last_crash: 0, ..tries });
+        }
+        has_survived
     }
 
     /// Cancels all chunks of the range that have not ended. `running` lists the running chunks and their workers,

@@ -95,7 +95,7 @@ impl JobSettings {
     /// The attempt counters for the retry after this failure. `None` if the chunk is not retried.
     pub(super) fn next_tries(&self, result: &ChunkResult, tries: Tries) -> Option<Tries> {
         let next = Tries { attempt: tries.attempt.checked_add(1)?, ..tries };
-        if result.cause == Cause::Requeued {
+        if matches!(result.cause, Cause::Requeued | Cause::Interrupted) {
             return Some(Tries { stops: tries.stops + 1, ..next });
         }
         let is_listed = self.retry_on & result.cause.bit() != 0;

@@ -36,11 +36,12 @@ impl State {
     }
 
     /// The record that a node sent, plus the fields that the masters control: a drained node stays drained after a
-    /// restart, and a worker's invitation determines which account it serves.
+    /// restart, and a worker that an account has invited serves that account.
     pub(crate) fn as_known(&self, record: NodeRecord) -> NodeRecord {
         let state = self.nodes.get(&record.node).map_or(record.state, |known| known.state);
-        let account = self.directory.account_of(record.public_key).filter(|_| record.role == Role::Worker);
-        NodeRecord { state, account: account.unwrap_or(0), ..record }
+        let inviter = self.directory.account_of(record.public_key).filter(|account| *account != 0);
+        let account = if record.role == Role::Worker { inviter.unwrap_or(record.account) } else { 0 };
+        NodeRecord { state, account, ..record }
     }
 
     fn set_node(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) {

@@ -10,7 +10,7 @@ use super::definitions::Definitions;
 use super::{AcceptedJob, AccountDirectory, AdminEvents, DeletedJobs, Epoch, FileTable, JobGraph, Membership, State};
 
 /// Version of the layout: the first byte.
-const VERSION: u8 = 16;
+const VERSION: u8 = 17;
 
 /// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that increments cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
@@ -19,7 +19,7 @@ impl State {
     /// The bytes of the state. Equal states have equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut to = Writer::new();
-        to.raw(&[VERSION]).varint(self.index).plain(&self.chain).varint(self.stamp.0);
+        to.raw(&[VERSION]).varint(self.index).plain(&self.chain).varint(self.stamp.0).varint(self.stalled_at.0);
         to.varint(self.epoch.number).plain(&self.epoch.load_balancer).varint(self.epoch.boot.0);
         to.varint(self.dispatchers.len() as u64);
         for (epoch, load_balancer) in &self.dispatchers {
@@ -59,7 +59,7 @@ impl State {
             return Err(DecodeError::Body { what: "unsupported snapshot version" });
         }
         let (index, chain, stamp) = (from.varint()?, *from.plain()?, WallTime(from.varint()?));
-        let mut state = Self { index, chain, stamp, ..Self::default() };
+        let mut state = Self { index, chain, stamp, stalled_at: WallTime(from.varint()?), ..Self::default() };
         state.epoch = Epoch { number: from.varint()?, load_balancer: *from.plain()?, boot: BootNonce(from.varint()?) };
         for _ in 0..from.varint()? {
             state.dispatchers.insert(from.varint()?, *from.plain()?);

@@ -46,6 +46,7 @@ impl State {
         owner: u64,
         earlier: &BTreeMap<JobId, &Submit<'_>>,
     ) -> Changed<()> {
+        self.check_age(submit.job, owner)?;
         if let Some(missing) = submit.body.inputs.iter().find(|file| !self.may_read(**file, owner)) {
             return Err(RequestOutcome::UnknownFile { file: *missing });
         }

@@ -14,12 +14,15 @@ pub struct Tries {
     pub attempt: u32,
     /// Number of attempts that were lost with their worker.
     pub crashes: u32,
-    /// Number of attempts that ended because their worker was stopped, or because they were requeued.
+    /// Number of attempts that ended through no fault of theirs: their worker was stopped, the engine could not
+    /// serve them, or they were requeued.
     pub stops: u32,
+    /// The latest attempt that counts among the crashes; 0 = none, or it was forgiven.
+    pub last_crash: u32,
 }
 
 impl Tries {
-    pub const FIRST: Tries = Tries { attempt: 1, crashes: 0, stops: 0 };
+    pub const FIRST: Tries = Tries { attempt: 1, crashes: 0, stops: 0, last_crash: 0 };
 
     /// Number of earlier attempts that failed, not counting crashes and stops.
     pub fn failures(self) -> u32 {
@@ -65,13 +68,15 @@ impl TryMap {
 
     pub fn encode(&self, to: &mut Writer) {
         encode_ranges(&self.0, to, |tries, to| {
-            to.varint(tries.attempt.into()).varint(tries.crashes.into()).varint(tries.stops.into())
+            to.varint(tries.attempt.into()).varint(tries.crashes.into());
+            to.varint(tries.stops.into()).varint(tries.last_crash.into())
         });
     }
 
     pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let decode = |from: &mut Reader<'_>| {
-            let tries = Tries { attempt: from.varint32()?, crashes: from.varint32()?, stops: from.varint32()? };
+            let (attempt, crashes) = (from.varint32()?, from.varint32()?);
+            let tries = Tries { attempt, crashes, stops: from.varint32()?, last_crash: from.varint32()? };
             let is_valid = tries.attempt > 0 && tries.crashes < u32::MAX && tries != Tries::FIRST;
             is_valid.then_some(tries).ok_or(DecodeError::Body { what: "the attempts of a range are invalid" })
         };
@@ -91,7 +96,7 @@ mod tests {
             [(3, 2, 2, true), (3, 2, 0, false), (u32::MAX, 1, 2, false), (1, u32::MAX, 2, false)]
         {
             let mut to = Writer::new();
-            to.varint(1).varint(first.into()).varint(count.into()).varint(attempt).varint(0).varint(0);
+            to.varint(1).varint(first.into()).varint(count.into()).varint(attempt).varint(0).varint(0).varint(0);
             assert_eq!(TryMap::decode(&mut Reader::new(&to.bytes)).is_ok(), is_good, "{first} {count} {attempt}");
         }
     }
@@ -105,7 +110,7 @@ mod tests {
             let mut map = TryMap::default();
             let mut plain = [Tries::FIRST; 80];
             for (first, count, attempt) in sets {
-                let tries = Tries { attempt, crashes: attempt - 1, stops: 0 };
+                let tries = Tries { attempt, crashes: attempt - 1, stops: 0, last_crash: attempt - 1 };
                 map.set(ChunkRange::new(first, count), tries);
                 plain[first as usize..(first + count) as usize].fill(tries);
             }

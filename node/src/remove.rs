@@ -1,10 +1,20 @@
 //! Deletes directory trees, regardless of their depth and permissions.
+//!
+//! A process of another run may have been handed a directory of the tree, and may replace its entries with links
+//! meanwhile. So every name is resolved relative to an open directory, and no link is followed.
 
-use std::ffi::OsString;
+use std::ffi::{CStr, CString};
 use std::fs::{self, Metadata, Permissions};
 use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::io::Errno;
+use rustix::path::Arg;
+
+const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Number of times that deletion is tried if another process keeps adding entries.
 const REMOVE_PASSES_MAX: u32 = 8;
@@ -13,7 +23,7 @@ const REMOVE_PASSES_MAX: u32 = 8;
 ///
 /// A program may nest directories ten thousand levels deep, which exceeds both the stack of a recursive function and
 /// the longest path. Therefore directories below the first level are first moved up to the root of the tree.
-pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
+pub fn remove_tree(path: &Path) -> io::Result<()> {
     for _ in 1..REMOVE_PASSES_MAX {
         match remove_tree_once(path) {
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {}
@@ -23,80 +33,85 @@ pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
     remove_tree_once(path)
 }
 
-fn remove_tree_once(root: &Path) -> io::Result<()> {
-    let metadata = match fs::symlink_metadata(root) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        metadata => metadata?,
-    };
-    if !metadata.is_dir() {
-        return ignore_missing(fs::remove_file(root));
+fn remove_tree_once(path: &Path) -> io::Result<()> {
+    match metadata(path)? {
+        None => return Ok(()),
+        Some(metadata) if !metadata.is_dir() => return ignore_missing(unlinkat(CWD, path, AtFlags::empty())),
+        Some(_) => {}
     }
+    let Some(root) = open_directory(CWD, path)? else { return Ok(()) };
     let mut number = 0;
     // Directories directly below the root.
-    let mut waiting: Vec<OsString> = Vec::new();
-    empty_directory(root, |name, _| {
-        waiting.push(name);
-        Ok(())
-    })?;
+    let mut waiting = delete_files(&root)?;
     while let Some(name) = waiting.pop() {
-        let directory = root.join(name);
-        empty_directory(&directory, |_, child| {
-            // Moving a directory changes its `..` entry, which requires write permission.
-            ignore_missing(fs::set_permissions(child, Permissions::from_mode(0o700)))?;
-            let name = move_up(child, root, &mut number)?;
-            waiting.extend(name);
-            Ok(())
-        })?;
-        ignore_missing(fs::remove_dir(&directory))?;
+        let Some(directory) = open_directory(&root, &*name)? else { continue };
+        for child in delete_files(&directory)? {
+            waiting.extend(move_up(&directory, &child, &root, &mut number)?);
+        }
+        ignore_missing(unlinkat(&root, &*name, AtFlags::REMOVEDIR))?;
     }
-    ignore_missing(fs::remove_dir(root))
+    ignore_missing(unlinkat(CWD, path, AtFlags::REMOVEDIR))
 }
 
-/// Deletes the files in a directory and passes its subdirectories, by name and path, to `take`.
-fn empty_directory(path: &Path, mut take: impl FnMut(OsString, &Path) -> io::Result<()>) -> io::Result<()> {
-    ignore_missing(fs::set_permissions(path, Permissions::from_mode(0o700)))?;
-    let entries = match fs::read_dir(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    for entry in entries {
+/// Opens a directory so that it can be emptied. Returns `None` if another process has removed or replaced it.
+fn open_directory(parent: impl AsFd, name: impl Arg + Copy) -> io::Result<Option<OwnedFd>> {
+    let opened =
+        set_directory_mode(&parent, name, 0o700).and_then(|()| Ok(openat(&parent, name, DIRECTORY, Mode::empty())?));
+    match opened {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)) => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+/// Sets the mode of a directory. Fails if `name` is a link.
+pub fn set_directory_mode(parent: impl AsFd, name: impl Arg, mode: u32) -> io::Result<()> {
+    let directory = openat(parent, name, DIRECTORY | OFlags::PATH, Mode::empty())?;
+    fs::set_permissions(format!("/proc/self/fd/{}", directory.as_raw_fd()), Permissions::from_mode(mode))
+}
+
+/// Deletes the files and links in a directory, and returns the names of its subdirectories.
+fn delete_files(directory: &OwnedFd) -> io::Result<Vec<CString>> {
+    let mut subdirectories = Vec::new();
+    for entry in Dir::read_from(directory)? {
         let entry = entry?;
-        // The type of the entry itself: symbolic links are deleted, not followed.
-        if entry.file_type()?.is_dir() {
-            take(entry.file_name(), &entry.path())?;
-        } else {
-            ignore_missing(fs::remove_file(entry.path()))?;
+        let name = entry.file_name();
+        if name == c"." || name == c".." {
+            continue;
+        }
+        match unlinkat(directory, name, AtFlags::empty()) {
+            Err(Errno::ISDIR) => subdirectories.push(name.to_owned()),
+            removed => ignore_missing(removed)?,
         }
     }
-    Ok(())
+    Ok(subdirectories)
 }
 
 /// Moves a directory into `root` under an unused name. Returns `None` if another process has removed it.
-fn move_up(path: &Path, root: &Path, number: &mut u64) -> io::Result<Option<OsString>> {
+fn move_up(parent: &OwnedFd, name: &CStr, root: &OwnedFd, number: &mut u64) -> io::Result<Option<CString>> {
+    // Moving a directory changes its `..` entry, which requires write permission.
+    let _ = set_directory_mode(parent, name, 0o700);
     loop {
         *number += 1;
-        let name = OsString::from(format!(".zg-{number}"));
-        match fs::rename(path, root.join(&name)) {
-            Ok(()) => return Ok(Some(name)),
-            Err(error) => match error.kind() {
-                ErrorKind::NotFound => return Ok(None),
-                ErrorKind::AlreadyExists | ErrorKind::DirectoryNotEmpty | ErrorKind::NotADirectory => {}
-                _ => return Err(error),
-            },
+        let unused = CString::new(format!(".zg-{number}")).expect("it has no NUL");
+        match renameat(parent, name, root, &*unused) {
+            Ok(()) => return Ok(Some(unused)),
+            Err(Errno::NOENT) => return Ok(None),
+            Err(Errno::EXIST | Errno::NOTEMPTY | Errno::NOTDIR | Errno::ISDIR) => {}
+            Err(errno) => return Err(errno.into()),
         }
     }
 }
 
 /// Treats a missing file as deleted.
-fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
+fn ignore_missing(removed: Result<(), Errno>) -> io::Result<()> {
     match removed {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        removed => removed,
+        Err(Errno::NOENT) => Ok(()),
+        removed => Ok(removed?),
     }
 }
 
 /// Metadata of `path` without following symbolic links; `None` if nothing exists there.
-pub(super) fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
+pub fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
     match fs::symlink_metadata(path) {
         Ok(metadata) => Ok(Some(metadata)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -106,11 +121,10 @@ pub(super) fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
 
 /// Renames a file or directory. Adds write permission to a directory if necessary, because moving a directory changes
 /// its `..` entry.
-pub(super) fn move_away(from: &Path, to: &Path) -> io::Result<()> {
+pub fn move_away(from: &Path, to: &Path) -> io::Result<()> {
     match fs::rename(from, to) {
-        // Only for directories: on a symbolic link, `set_permissions` would change the target.
         Err(error) if error.kind() == ErrorKind::PermissionDenied && metadata(from)?.is_some_and(|it| it.is_dir()) => {
-            fs::set_permissions(from, Permissions::from_mode(0o700))?;
+            set_directory_mode(CWD, from, 0o700)?;
             fs::rename(from, to)
         }
         renamed => renamed,

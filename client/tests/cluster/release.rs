@@ -1,0 +1,33 @@
+//! Checks that take more than a minute each. Only `cargo xtask release-check` runs them.
+
+use std::time::Duration;
+
+use crate::dev::Dev;
+use crate::verdicts::{signal_all, stop_storage, stream};
+
+#[test]
+fn fifty_times_a_worker_whose_processes_all_get_sigterm_returns_its_chunks() {
+    signal_all(&Dev::start(1), 50);
+}
+
+#[test]
+fn five_minutes_without_storage_fail_nothing() {
+    stop_storage(&Dev::start_with(1, &["--no-borrow"]), Duration::from_secs(300));
+}
+
+#[test]
+fn ten_times_the_disk_of_a_worker_streams_through_a_job() {
+    stream(113, 2_250);
+}
+
+#[test]
+fn a_sparse_file_of_15_terabytes_costs_its_slot_a_minute_beyond_the_time_limit() {
+    let dev = Dev::start(1);
+    let job = dev.submit(&["--time-limit", "2s", "--", "sh", "-c", "echo 42 > small; truncate -s 15000G huge"]);
+    dev.zg(&["run", "--array", "1-100", "--", "sh", "-c", "echo x > f"]).expect_success();
+    assert_eq!(dev.job(&job)["state"], "running");
+    dev.zg(&["job", "wait", &job]);
+    assert_eq!(dev.job(&job)["state"], "failed");
+    assert!(dev.zg(&["job", "logs", "--stderr", &job]).text().contains("'huge' is not kept"));
+    assert_eq!(dev.zg(&["job", "cat", &format!("{job}.0/small")]).text(), "42\n");
+}

@@ -1,0 +1,160 @@
+//! Creates files below a directory without following any link.
+//!
+//! The names come from jobs, and the directory may already hold links that a job has chosen. Each component of a name
+//! is opened relative to the one before it, so the kernel never resolves more than one name at a time.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, Timespec, Timestamps};
+use rustix::io::Errno;
+use wire::tree::EntryTime;
+
+/// An open directory.
+#[derive(Debug)]
+pub struct DirectoryHandle(OwnedFd);
+
+/// A name in an open directory. It may not exist yet.
+#[derive(Debug)]
+pub struct DirectoryEntry {
+    directory: OwnedFd,
+    name: Vec<u8>,
+}
+
+impl DirectoryHandle {
+    /// Opens a directory that the caller has chosen, so links in `path` are followed.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        Ok(Self(rustix::fs::openat(CWD, path, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?))
+    }
+
+    /// Opens the directory itself, to change its mode or times.
+    pub fn as_file(&self) -> io::Result<File> {
+        Ok(rustix::fs::openat(&self.0, c".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?.into())
+    }
+
+    /// Returns the place of a relative path, and creates the directories above it. Fails if one of them is a link or a
+    /// file, or if a component is not a plain name.
+    pub fn entry(&self, path: &[u8]) -> io::Result<DirectoryEntry> {
+        let mut entry: Option<DirectoryEntry> = None;
+        for name in path.split(|byte| *byte == b'/') {
+            if matches!(name, b"" | b"." | b"..") {
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is not a plain relative path"));
+            }
+            let directory = match entry {
+                Some(parent) => parent.create_directory()?.0,
+                None => self.0.try_clone()?,
+            };
+            entry = Some(DirectoryEntry { directory, name: name.to_vec() });
+        }
+        Ok(entry.expect("every path has a component"))
+    }
+}
+
+impl DirectoryEntry {
+    fn name(&self) -> &OsStr {
+        OsStr::from_bytes(&self.name)
+    }
+
+    /// Another name in the same directory.
+    pub fn sibling(&self, name: &[u8]) -> io::Result<Self> {
+        Ok(Self { directory: self.directory.try_clone()?, name: name.to_vec() })
+    }
+
+    /// The metadata of what has this name, even if it is a link. `None` if nothing has.
+    pub fn stat(&self) -> io::Result<Option<Stat>> {
+        match rustix::fs::statat(&self.directory, self.name(), AtFlags::SYMLINK_NOFOLLOW) {
+            Err(Errno::NOENT) => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    /// Opens the directory with this name, and creates it if it is missing.
+    pub fn create_directory(&self) -> io::Result<DirectoryHandle> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let open = || rustix::fs::openat(&self.directory, self.name(), flags, Mode::empty());
+        let opened = match open() {
+            Err(Errno::NOENT) => match rustix::fs::mkdirat(&self.directory, self.name(), Mode::from_raw_mode(0o777)) {
+                Ok(()) | Err(Errno::EXIST) => open(),
+                Err(errno) => Err(errno),
+            },
+            opened => opened,
+        };
+        match opened {
+            Err(Errno::NOTDIR | Errno::LOOP) => {
+                let why = format!("'{}' is a link or a file, not a directory", self.name().display());
+                Err(io::Error::new(io::ErrorKind::NotADirectory, why))
+            }
+            opened => Ok(DirectoryHandle(opened?)),
+        }
+    }
+
+    /// Creates a file, for reading and writing. Fails if anything has this name.
+    pub fn create_file(&self, mode: u32) -> io::Result<File> {
+        self.open_with(OFlags::RDWR | OFlags::CREATE | OFlags::EXCL, mode)
+    }
+
+    /// Opens an existing file or directory for reading. Fails if it is a link.
+    pub fn open(&self) -> io::Result<File> {
+        self.open_with(OFlags::RDONLY, 0)
+    }
+
+    fn open_with(&self, flags: OFlags, mode: u32) -> io::Result<File> {
+        let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        Ok(rustix::fs::openat(&self.directory, self.name(), flags, Mode::from_raw_mode(mode))?.into())
+    }
+
+    /// Creates a symbolic link with this modification time.
+    pub fn create_link(&self, target: &[u8], modified: EntryTime) -> io::Result<()> {
+        rustix::fs::symlinkat(OsStr::from_bytes(target), &self.directory, self.name())?;
+        let time = Timespec { tv_sec: modified.s, tv_nsec: modified.ns.into() };
+        let times = Timestamps { last_access: time, last_modification: time };
+        Ok(rustix::fs::utimensat(&self.directory, self.name(), &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+
+    /// The target of the link with this name.
+    pub fn link_target(&self) -> io::Result<Vec<u8>> {
+        Ok(rustix::fs::readlinkat(&self.directory, self.name(), Vec::new())?.into_bytes())
+    }
+
+    /// Removes a file or link, if there is one.
+    pub fn remove(&self) -> io::Result<()> {
+        match rustix::fs::unlinkat(&self.directory, self.name(), AtFlags::empty()) {
+            Err(Errno::NOENT) => Ok(()),
+            removed => Ok(removed?),
+        }
+    }
+
+    /// Gives this file the name of `other`, and replaces the file or link that has it.
+    pub fn rename_to(&self, other: &Self) -> io::Result<()> {
+        Ok(rustix::fs::renameat(&self.directory, self.name(), &other.directory, other.name())?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_link_is_followed_and_no_name_leads_outside() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (inside, outside) = (dir.path().join("inside"), dir.path().join("outside"));
+        for path in [&inside, &outside] {
+            std::fs::create_dir(path).expect("created");
+        }
+        let handle = DirectoryHandle::open(&inside).expect("it exists");
+        let never = EntryTime { s: 0, ns: 0 };
+        handle.entry(b"a/link").and_then(|entry| entry.create_link(b"../../outside", never)).expect("created");
+        handle.entry(b"file").and_then(|entry| entry.create_link(b"../outside/file", never)).expect("created");
+        for path in ["a/link/file", "../outside/file", "/etc/file", "a//file", "file"] {
+            let created = handle.entry(path.as_bytes()).and_then(|entry| entry.create_file(0o644));
+            assert!(created.is_err(), "{path}");
+        }
+        assert_eq!(std::fs::read_dir(&outside).expect("readable").count(), 0);
+        handle.entry(b"a/b/file").and_then(|entry| entry.create_file(0o644)).expect("created");
+        assert!(inside.join("a/b/file").is_file());
+    }
+}

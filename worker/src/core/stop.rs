@@ -1,0 +1,66 @@
+//! A worker that is told to stop returns its chunks, so that they run again without using a retry.
+//!
+//! A batch system sends SIGTERM to the programs too, perhaps first, and a program may answer it with exit code 0. So
+//! the results of the last moments are not trusted: they are held back for `RESULT_HOLD`, and returned as well.
+
+use wire::{Cause, FixedPart, INVENTORY_STOPPED, Instant, Inventory, PeerId};
+
+use super::event::{Action, SlotIndex};
+use super::settings::RETURN_DELAY_MAX;
+use super::slots::StopReason;
+use super::{Timer, Worker};
+
+impl Worker {
+    pub(super) fn on_stop(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if self.is_stopping {
+            return;
+        }
+        self.is_stopping = true;
+        self.send_credit(actions);
+        self.return_runs(|_| true, now, actions);
+        // Results that are on their way would be lost to a chunk that is returned at once. Programs that save their
+        // state quickly also get it to their next attempts.
+        self.timers.set(Timer::Return, now + RETURN_DELAY_MAX);
+    }
+
+    /// Returns the chunks that run in the selected slots, or whose results from there are held back.
+    pub(super) fn return_runs(
+        &mut self,
+        is_selected: impl Fn(SlotIndex) -> bool,
+        now: Instant,
+        actions: &mut Vec<Action>,
+    ) {
+        self.results.release_holds(|_, slot| is_selected(slot), true);
+        let slots: Vec<SlotIndex> = self.slots.runs().map(|(slot, _)| slot).filter(|slot| is_selected(*slot)).collect();
+        for slot in slots {
+            let run = self.slots.at(slot).expect("listed above");
+            if let (Some(result), Some(_)) = (&mut run.result, run.held_until.take().filter(|until| now < *until)) {
+                result.cause = Cause::Requeued;
+            }
+            // A run that has reached its time limit keeps that cause.
+            let stop = if run.stop == StopReason::No { StopReason::Requeued } else { run.stop };
+            self.end_run(slot, stop, now, actions);
+        }
+    }
+
+    pub(super) fn release_holds(&mut self, now: Instant) {
+        self.results.release_holds(|until, _| until <= now, false);
+        if let Some(next) = self.results.next_release() {
+            self.timers.set(Timer::Holds, next);
+        }
+    }
+
+    /// Lets the load balancers assign all chunks of this worker elsewhere, and ends the exchange with them. The
+    /// remains of the runs still go to the masters.
+    pub(super) fn return_all(&mut self, actions: &mut Vec<Action>) {
+        actions.extend(self.stopped_notices().into_iter().map(|(to, frame)| Action::Send { to, frame }));
+        self.load_balancers.has_left = true;
+    }
+
+    /// The messages that tell the load balancers that this boot holds no chunks any more.
+    pub(super) fn stopped_notices(&self) -> Vec<(PeerId, Vec<u8>)> {
+        let stopped = Inventory { boot: self.settings.boot, flags: INVENTORY_STOPPED, ..Inventory::DEFAULT };
+        let peers = self.load_balancers.peers().filter(|_| self.masters.is_registered());
+        peers.map(|to| (to, stopped.frame(self.settings.node, &[]))).collect()
+    }
+}

@@ -1,0 +1,68 @@
+//! Requests of the kernel that wait for storage.
+//!
+//! They may wait for minutes, and a process cannot be killed while the worker has not answered its request. So the
+//! requests of processes that are to end are failed early.
+
+use std::sync::{Arc, Mutex, Weak};
+
+use crate::lock;
+
+/// The reply to a waiting request. Whoever takes it first answers the request.
+pub(super) struct SharedReply<R> {
+    reply: Mutex<Option<R>>,
+    fail: fn(R),
+}
+
+impl<R> SharedReply<R> {
+    pub(super) fn take(&self) -> Option<R> {
+        lock(&self.reply).take()
+    }
+}
+
+trait Failable: Send + Sync {
+    fn fail(&self);
+}
+
+impl<R: Send> Failable for SharedReply<R> {
+    fn fail(&self) {
+        if let Some(reply) = self.take() {
+            (self.fail)(reply);
+        }
+    }
+}
+
+struct WaitingRequest {
+    /// The process id that the kernel has reported.
+    reader: u32,
+    reply: Weak<dyn Failable>,
+    /// True if it was already waiting at the previous check.
+    is_slow: bool,
+}
+
+#[derive(Default)]
+pub(super) struct WaitingRequests(Mutex<Vec<WaitingRequest>>);
+
+impl WaitingRequests {
+    /// Registers a request. `fail` answers it with an error.
+    pub(super) fn add<R: Send + 'static>(&self, reader: u32, reply: R, fail: fn(R)) -> Arc<SharedReply<R>> {
+        let shared = Arc::new(SharedReply { reply: Mutex::new(Some(reply)), fail });
+        let reply = Arc::downgrade(&shared) as Weak<SharedReply<R>>;
+        lock(&self.0).push(WaitingRequest { reader, reply, is_slow: false });
+        shared
+    }
+
+    /// Fails the requests that have waited since the previous call, if `is_ending` is true for their process.
+    pub(super) fn fail_slow(&self, is_ending: impl Fn(u32) -> bool) {
+        let mut slow = Vec::new();
+        lock(&self.0).retain_mut(|request| {
+            let Some(reply) = request.reply.upgrade() else { return false };
+            if std::mem::replace(&mut request.is_slow, true) {
+                slow.push((request.reader, reply));
+            }
+            true
+        });
+        for (_, reply) in slow.into_iter().filter(|(reader, _)| is_ending(*reader)) {
+            reply.fail();
+        }
+    }
+}

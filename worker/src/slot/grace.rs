@@ -1,0 +1,59 @@
+//! The time between SIGTERM and SIGKILL, in which the processes of a run can save their state.
+//!
+//! It belongs to all of them: the shell in front of a program usually ends at once, while the program still writes. The
+//! worker sets the limit, by sending `Kill`. The run ends earlier when its last process has ended.
+
+use std::time::{Duration, Instant};
+
+use libc::pid_t;
+use rustix::process::Signal;
+
+use super::clock::now;
+use super::process_tree::{self as tree, ProcessTree};
+use crate::core::RESULT_HOLD;
+
+/// Interval at which the remaining processes are checked.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) enum Grace {
+    /// The main process was ended by somebody else's SIGTERM. If that was meant for the whole worker, `Terminate`
+    /// follows before this time.
+    Expected { until: Instant },
+    /// All processes have received SIGTERM.
+    Given,
+    /// Likewise, but process 1 of the run's container has no handler for it.
+    ///
+    /// The kernel does not let SIGTERM end such a process, and would kill all others if it ended. So it is stopped
+    /// instead, and the run is over when its descendants have ended.
+    BelowInit { init: pid_t },
+}
+
+impl Grace {
+    pub(super) fn expected() -> Self {
+        Self::Expected { until: now() + RESULT_HOLD }
+    }
+
+    /// Sends SIGTERM to these processes.
+    pub(super) fn begin(processes: &ProcessTree) -> Self {
+        // The container's process 1 is a child of the runtime, which is a child of this process.
+        let is_deaf_init = |(pid, parent): &(&pid_t, &pid_t)| {
+            let takes_signal =
+                ["SigCgt:", "SigBlk:", "SigIgn:"].iter().any(|it| tree::has_signal(**pid, it, Signal::TERM));
+            processes.get(parent) == Some(&tree::own_pid()) && tree::is_init(**pid) && !takes_signal
+        };
+        let init = processes.iter().find(is_deaf_init).map(|(pid, parent)| (*pid, *parent));
+        tree::signal(&init.into_iter().collect(), Signal::STOP);
+        tree::signal(processes, Signal::TERM);
+        init.map_or(Self::Given, |(init, _)| Self::BelowInit { init })
+    }
+
+    /// True if the run need not wait any longer for its remaining `processes`.
+    pub(super) fn is_over(&self, has_main_ended: bool, processes: &ProcessTree) -> bool {
+        let have_ended = |processes: &ProcessTree| !processes.keys().any(|pid| tree::is_alive(*pid));
+        match self {
+            Self::Expected { until } => *until <= now() || have_ended(processes),
+            Self::Given => has_main_ended && have_ended(processes),
+            Self::BelowInit { init } => have_ended(&tree::descendants(*init)),
+        }
+    }
+}

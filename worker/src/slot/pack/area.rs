@@ -1,0 +1,203 @@
+//! A directory that outputs are taken from, and how the names and links in it are opened.
+//!
+//! Names are opened beneath the directory, without following any link. Links are left to the kernel: in a sandbox it
+//! resolves them as it did for the program, and elsewhere only as far as they stay in the run's directories.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::Errno;
+
+use super::check_time;
+use crate::slot::SLOT;
+
+/// Pause before a file is opened again while another process holds a lease on it.
+const LEASE_PAUSE: Duration = Duration::from_millis(10);
+
+const BENEATH: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
+
+pub(super) struct Area {
+    directory: OwnedFd,
+    /// True if the directory belongs to the run alone and the run has ended. The packer may then change what is in it.
+    pub(super) is_disposable: bool,
+    links: LinkView,
+}
+
+/// How the links of an area are resolved.
+pub(super) enum LinkView {
+    /// From the root directory, in which the area has this path.
+    Sandbox(PathBuf),
+    /// Beneath `base`, in which the area has the path `area`. The program knew `base` as `seen`.
+    Beneath { base: OwnedFd, area: PathBuf, seen: PathBuf },
+}
+
+impl Area {
+    pub(super) fn new(directory: OwnedFd, is_disposable: bool, links: LinkView) -> Self {
+        if is_disposable {
+            allow(&directory, 0o700);
+        }
+        Self { directory, is_disposable, links }
+    }
+
+    /// Opens a name without reading it. An empty name is the area itself.
+    fn find(&self, name: &[u8]) -> io::Result<File> {
+        open(&self.directory, path(name), OFlags::PATH | OFlags::NOFOLLOW, BENEATH)
+    }
+
+    pub(super) fn metadata(&self, name: &[u8]) -> io::Result<Metadata> {
+        self.find(name)?.metadata()
+    }
+
+    pub(super) fn link_target(&self, name: &[u8]) -> io::Result<Vec<u8>> {
+        Ok(rustix::fs::readlinkat(self.find(name)?, c"", Vec::new())?.into_bytes())
+    }
+
+    /// The names in a directory, in no order.
+    pub(super) fn names(&self, name: &[u8]) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + use<>> {
+        if self.is_disposable {
+            allow(&self.find(name)?, 0o700);
+        }
+        let directory = open(&self.directory, path(name), OFlags::RDONLY | OFlags::DIRECTORY, BENEATH)?;
+        let names = rustix::fs::Dir::new(directory)?.map(|entry| Ok(entry?.file_name().to_bytes().to_vec()));
+        Ok(names.filter(|name| !matches!(name.as_deref(), Ok(b"." | b".."))))
+    }
+
+    /// Opens a regular file for reading.
+    pub(super) fn open_file(&self, name: &[u8]) -> io::Result<File> {
+        if self.is_disposable {
+            allow(&self.find(name)?, 0o400);
+        }
+        open_regular(|flags| open(&self.directory, path(name), flags, BENEATH))
+    }
+
+    /// Deletes a file and returns it, open for reading and writing. Only for a disposable area.
+    pub(super) fn take_file(&self, name: &[u8]) -> io::Result<File> {
+        allow(&self.find(name)?, 0o600);
+        let file = open_regular(|flags| open(&self.directory, path(name), flags | OFlags::RDWR, BENEATH))?;
+        let parent = self.find(parent_of(name))?;
+        let last = path(name).file_name().expect("a file has a name");
+        rustix::fs::unlinkat(parent, last, rustix::fs::AtFlags::empty())?;
+        Ok(file)
+    }
+
+    /// The path of the area, in the terms of [`Area::resolve`].
+    pub(super) fn real_path(&self) -> Option<PathBuf> {
+        real_path(&self.open_linked(b"", b".", OFlags::PATH).ok()?)
+    }
+
+    /// Returns the real path and the metadata of a link's target. Unless `follows`, a target that is a link itself is
+    /// not followed.
+    pub(super) fn resolve(&self, link: &[u8], target: &[u8], follows: bool) -> Option<(PathBuf, Metadata)> {
+        let flags = if follows { OFlags::PATH } else { OFlags::PATH | OFlags::NOFOLLOW };
+        let file = self.open_linked(link, target, flags).ok()?;
+        Some((real_path(&file)?, file.metadata().ok()?))
+    }
+
+    /// Opens the regular file that a link leads to, if it still has the path that `resolve` returned.
+    pub(super) fn open_target(&self, link: &[u8], target: &[u8], real: &Path) -> io::Result<File> {
+        if self.is_disposable && real.starts_with(SLOT) {
+            allow(&self.open_linked(link, target, OFlags::PATH)?, 0o400);
+        }
+        let file = open_regular(|flags| self.open_linked(link, target, flags))?;
+        if real_path(&file).as_deref() == Some(real) { Ok(file) } else { Err(io::Error::other("it has changed")) }
+    }
+
+    /// True if a file with this real path disappears with the run, or is in the area itself.
+    pub(super) fn is_of_run(&self, real: &Path) -> bool {
+        match &self.links {
+            LinkView::Sandbox(_) => real.starts_with(SLOT) || self.real_path().is_some_and(|own| real.starts_with(own)),
+            LinkView::Beneath { .. } => true,
+        }
+    }
+
+    /// True if a link leads to something that disappears with the run. `real` is the path that `resolve` returned.
+    pub(super) fn is_fleeting(&self, target: &[u8], real: Option<&Path>) -> bool {
+        let is_private = |path: &Path| [SLOT, "/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| path.starts_with(own));
+        match (real, &self.links) {
+            (Some(real), _) => self.is_of_run(real) || is_private(real),
+            (None, LinkView::Sandbox(_)) => false,
+            // It cannot be followed from here.
+            (None, LinkView::Beneath { .. }) => is_private(path(target)),
+        }
+    }
+
+    fn open_linked(&self, link: &[u8], target: &[u8], flags: OFlags) -> io::Result<File> {
+        let (parent, target) = (path(parent_of(link)), path(target));
+        match &self.links {
+            LinkView::Sandbox(area) => open(CWD, &area.join(parent).join(target), flags, ResolveFlags::NO_MAGICLINKS),
+            LinkView::Beneath { base, area, seen } => {
+                // Without a sandbox, the program saw the real path.
+                let in_base = target.strip_prefix(seen).ok().or_else(|| target.strip_prefix(real_path(base)?).ok());
+                let whole = in_base.map_or_else(|| area.join(parent).join(target), |rest| Path::new(".").join(rest));
+                open(base, &whole, flags, ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS)
+            }
+        }
+    }
+}
+
+/// Opens a directory beneath another one, without following any link.
+pub(super) fn open_directory(base: &OwnedFd, name: &Path) -> io::Result<OwnedFd> {
+    Ok(open(base, &Path::new(".").join(name), OFlags::PATH | OFlags::DIRECTORY, BENEATH)?.into())
+}
+
+/// Opens a directory as the program would, except for links to the open files of processes.
+pub(super) fn open_directory_of_machine(name: &Path) -> io::Result<OwnedFd> {
+    Ok(open(CWD, name, OFlags::PATH | OFlags::DIRECTORY, ResolveFlags::NO_MAGICLINKS)?.into())
+}
+
+fn open(base: impl std::os::fd::AsFd, name: &Path, flags: OFlags, resolve: ResolveFlags) -> io::Result<File> {
+    loop {
+        match openat2(&base, name, flags | OFlags::CLOEXEC, Mode::empty(), resolve) {
+            // A lease is being broken, or a rename elsewhere has disturbed the lookup.
+            Err(Errno::AGAIN) => {
+                check_time()?;
+                std::thread::sleep(LEASE_PAUSE);
+            }
+            opened => return Ok(opened?.into()),
+        }
+    }
+}
+
+/// Opens a file with `open`, which gets the flags. A named pipe in its place is refused instead of awaited.
+fn open_regular(open: impl FnOnce(OFlags) -> io::Result<File>) -> io::Result<File> {
+    let file = open(OFlags::NONBLOCK | OFlags::NOCTTY)?;
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a regular file")) }
+}
+
+/// Gives the owner of a file or directory these permissions. If that fails, so does the access that follows.
+pub(super) fn allow(file: &impl AsRawFd, bits: u32) {
+    let path = descriptor_path(file);
+    if let Ok(metadata) = fs::metadata(&path)
+        && !metadata.is_symlink()
+        && metadata.mode() & bits != bits
+    {
+        let _ = fs::set_permissions(path, Permissions::from_mode(metadata.mode() | bits));
+    }
+}
+
+fn real_path(file: &impl AsRawFd) -> Option<PathBuf> {
+    fs::read_link(descriptor_path(file)).ok()
+}
+
+fn descriptor_path(file: &impl AsRawFd) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+pub(super) fn path(name: &[u8]) -> &Path {
+    Path::new(if name.is_empty() { OsStr::new(".") } else { OsStr::from_bytes(name) })
+}
+
+pub(super) fn parent_of(name: &[u8]) -> &[u8] {
+    &name[..name.iter().rposition(|byte| *byte == b'/').unwrap_or(0)]
+}
+
+pub(super) fn joined(directory: &[u8], name: &[u8]) -> Vec<u8> {
+    if directory.is_empty() { name.to_vec() } else { [directory, b"/", name].concat() }
+}

@@ -1,0 +1,341 @@
+//! Copies the outputs of a run into its pack, and hashes them on the way.
+//!
+//! Small files go first, so that one huge file does not cost the others their place or their time. Whatever cannot be
+//! copied is named in the manifest, and the chunk then does not count as finished.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, ErrorKind, Seek, SeekFrom};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use content::Hasher;
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
+use rustix::io::Errno;
+use wire::limit::MIB;
+use wire::result::OutputEntry;
+use wire::{EntryKind, Hash, bytes_text};
+
+use super::area::{Area, LinkView, allow, open_directory, open_directory_of_machine, path};
+use super::find::{Finder, FoundOutput};
+use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
+use super::{PackFiles, PackOrder, PackScope, WorkingDirectory, check_time};
+use crate::slot::SLOT;
+
+/// Holes are skipped only if they total at least `HOLES_SIZE_MIN` bytes. At most `HOLES_MAX` of them are skipped, and
+/// the others are stored as zeros.
+const HOLES_SIZE_MIN: u64 = MIB as u64;
+const HOLES_MAX: usize = 1000;
+/// Bytes per read.
+const STEP: u64 = MIB as u64;
+/// A disposable file is deleted before it is copied, and gives back its space in steps of this size. Outputs therefore
+/// do not need their size twice on the disk.
+const RELEASE_SIZE: u64 = 8 * STEP;
+/// Smaller files are not worth the extra calls.
+const TAKEN_SIZE_MIN: u64 = 64 * 1024;
+/// Upper bound for the bytes of an entry in the manifest, without its name, target and holes.
+const ENTRY_SIZE: usize = 96;
+
+/// Writes the pack with its manifest.
+pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
+    let mut manifest = PackManifest::default();
+    let mut writer = PackWriter { pack: &files.pack, order, length: 0, listed: 0, buffer: Vec::new() };
+    let is_live = order.scope == PackScope::Save;
+    if !is_live {
+        allow(&files.slot, 0o700);
+        writer.copy_error_file(&slot_area(&files, "", true)?, &mut manifest);
+    }
+    if order.scope != PackScope::ErrorFile {
+        let out = existing(slot_area(&files, "out", !is_live), "$ZG_OUTPUT_DIR", &mut manifest);
+        let work = if is_live { Ok(None) } else { working_area(order, &files) };
+        let work = existing(work, "the working directory", &mut manifest).flatten();
+        let (found, shadowed) = find(order, out.as_ref(), work.as_ref(), &mut manifest);
+        writer.copy_outputs(found, &mut manifest);
+        writer.compare_shadowed(shadowed, &mut manifest);
+    }
+    // A save replaces the one before it, which may hold the file that is missing here.
+    if is_live && manifest.is_incomplete {
+        return Err(io::Error::other("the save is incomplete"));
+    }
+    let mut pack = &files.pack;
+    pack.set_len(writer.length)?;
+    pack.seek(SeekFrom::End(0))?;
+    manifest.append_to(pack)
+}
+
+/// Returns an area if it could be opened. A program may delete a directory that it has no use for.
+fn existing<T>(opened: io::Result<T>, what: &str, manifest: &mut PackManifest) -> Option<T> {
+    match opened {
+        Ok(area) => return Some(area),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ELOOP | libc::ENOTDIR)) => {
+            manifest.fail(format!("{what} is not kept: it was replaced by a link or a file"));
+        }
+        Err(error) => manifest.fail(format!("{what} is not kept: {error}")),
+    }
+    None
+}
+
+/// The directory with this name in `/zg`.
+fn slot_area(files: &PackFiles, name: &str, is_disposable: bool) -> io::Result<Area> {
+    let links = match files.is_in_sandbox {
+        true => LinkView::Sandbox(Path::new(SLOT).join(name)),
+        false => LinkView::Beneath { base: files.slot.try_clone()?, area: name.into(), seen: SLOT.into() },
+    };
+    Ok(Area::new(open_directory(&files.slot, Path::new(name))?, is_disposable, links))
+}
+
+/// Returns `None` if nothing is taken from the working directory.
+fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
+    let beneath = |directory: &OwnedFd, seen: &Path| {
+        io::Result::Ok(LinkView::Beneath { base: directory.try_clone()?, area: PathBuf::new(), seen: seen.into() })
+    };
+    let area = match (&order.directory, &files.container) {
+        (WorkingDirectory::Slot, _) => slot_area(files, "work", true)?,
+        _ if order.patterns.is_empty() => return Ok(None),
+        (WorkingDirectory::Machine(seen), _) => {
+            let seen = path(seen.as_bytes());
+            let directory = open_directory_of_machine(seen)?;
+            let links = if files.is_in_sandbox { LinkView::Sandbox(seen.into()) } else { beneath(&directory, seen)? };
+            Area::new(directory, false, links)
+        }
+        (WorkingDirectory::Container(seen), changes) => {
+            let seen = path(seen.as_bytes());
+            let directory = match (seen.strip_prefix(SLOT), changes) {
+                (Ok(in_slot), _) => open_directory(&files.slot, in_slot)?,
+                (Err(_), Some(changes)) => open_directory(changes, seen.strip_prefix("/").unwrap_or(seen))?,
+                (Err(_), None) => return Ok(None),
+            };
+            let links = beneath(&directory, seen)?;
+            Area::new(directory, true, links)
+        }
+    };
+    Ok(Some(area))
+}
+
+/// Returns the outputs, and the files of the working directory whose names are taken.
+fn find<'a>(
+    order: &PackOrder,
+    out: Option<&'a Area>,
+    work: Option<&'a Area>,
+    manifest: &mut PackManifest,
+) -> (Vec<FoundOutput<'a>>, Vec<FoundOutput<'a>>) {
+    let is_live = order.scope == PackScope::Save;
+    let mut finder = Finder { found: BTreeMap::new(), shadowed: Vec::new(), manifest, is_live, is_full: false };
+    if let Some(out) = out {
+        finder.add_all(out, &[]);
+    }
+    let mut is_success = order.scope == PackScope::Results;
+    for pattern in order.patterns.iter().filter(|_| !is_live) {
+        let is_matched = work.is_some_and(|work| finder.add_matches(work, pattern.as_bytes(), &order.input_links));
+        if !is_matched && order.scope == PackScope::Results {
+            finder.manifest.fail(format!("no output matches '{}'", bytes_text(pattern.as_bytes())));
+            is_success = false;
+        }
+    }
+    // If the program failed, or a pattern was mistyped, the other files may be wanted too.
+    if let Some(work) = work.filter(|work| work.is_disposable && (order.patterns.is_empty() || !is_success)) {
+        finder.add_all(work, &order.input_links);
+    }
+    let is_declared = |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
+    let is_required = |area: &Area| order.scope == PackScope::Results && area.is_disposable && is_declared(area);
+    finder.settle_links(&out.into_iter().chain(work).collect::<Vec<_>>(), is_required);
+    (finder.found.into_values().collect(), finder.shadowed)
+}
+
+struct PackWriter<'a> {
+    pack: &'a File,
+    order: &'a PackOrder,
+    /// Bytes of the files that were copied completely.
+    length: u64,
+    /// Upper bound for the bytes of their entries in the manifest.
+    listed: usize,
+    buffer: Vec<u8>,
+}
+
+impl PackWriter<'_> {
+    fn copy_error_file(&mut self, slot: &Area, manifest: &mut PackManifest) {
+        let Some(metadata) = slot.metadata(b"error").ok().filter(|metadata| metadata.is_file()) else { return };
+        let length = metadata.len().min(self.order.size_max);
+        if length < metadata.len() {
+            manifest.fail(format!("$ZG_ERROR_FILE is truncated: {} bytes are lost", metadata.len() - length));
+        }
+        match slot.open_file(b"error").and_then(|file| self.append(&file, length, &[], false)) {
+            Ok(_) => manifest.error_length = length,
+            Err(error) => manifest.leave_out(b"$ZG_ERROR_FILE", error),
+        }
+    }
+
+    fn copy_outputs(&mut self, mut found: Vec<FoundOutput<'_>>, manifest: &mut PackManifest) {
+        found.sort_by_key(|output| output.entry.length);
+        for mut output in found {
+            let offset = self.length;
+            match self.copy(&mut output) {
+                Ok(()) => manifest.files.push(PackedFile { entry: output.entry, offset }),
+                Err(error) if self.order.scope == PackScope::Save && error.kind() == ErrorKind::NotFound => {}
+                Err(error) => manifest.leave_out(&output.entry.name, error),
+            }
+        }
+        manifest.files.sort_by(|a, b| components(&a.entry.name).cmp(components(&b.entry.name)));
+    }
+
+    /// Copies the content of an output, if it has any, and completes its entry.
+    fn copy(&mut self, output: &mut FoundOutput<'_>) -> io::Result<()> {
+        let FoundOutput { entry, area, linked } = output;
+        self.list(ENTRY_SIZE + entry.name.len() + entry.target.len())?;
+        if entry.kind != EntryKind::File {
+            return Ok(());
+        }
+        let file = match linked {
+            Some((target, real)) => area.open_target(&entry.name, target, real)?,
+            None => area.open_file(&entry.name)?,
+        };
+        // A running program may have replaced the file since it was found.
+        let metadata = file.metadata()?;
+        entry.length = metadata.len();
+        if metadata.blocks().saturating_mul(512).saturating_add(HOLES_SIZE_MIN) <= entry.length {
+            entry.holes = holes(&file, entry.length)?;
+            self.list(entry.holes.len() * 20)?;
+        }
+        let (length, room) = (entry.stored_length(), self.order.size_max - self.length);
+        if length > room {
+            let why = format!("it has {length} bytes, but only {room} are left of the limit for outputs");
+            return Err(io::Error::other(why));
+        }
+        let may_take = area.is_disposable && linked.is_none() && metadata.nlink() == 1 && length >= TAKEN_SIZE_MIN;
+        entry.hash = match may_take.then(|| area.take_file(&entry.name).ok()).flatten() {
+            Some(taken) => self.append(&taken, entry.length, &entry.holes, true)?,
+            None => self.append(&file, entry.length, &entry.holes, false)?,
+        };
+        Ok(())
+    }
+
+    /// Reserves bytes in the manifest.
+    fn list(&mut self, size: usize) -> io::Result<()> {
+        // The rest is for the notes.
+        if self.listed + size > MANIFEST_SIZE_MAX - MIB {
+            return Err(io::Error::other("the list of the outputs is too long"));
+        }
+        self.listed += size;
+        Ok(())
+    }
+
+    /// Appends a file without its holes, and returns the hash of all its `length` bytes. `is_taken` means that the
+    /// file is deleted, and gives back its space.
+    fn append(&mut self, file: &File, length: u64, holes: &[(u64, u64)], is_taken: bool) -> io::Result<Hash> {
+        let pack = self.pack;
+        let free_bytes_min = self.order.free_bytes_min;
+        let (mut end, mut released) = (self.length, 0);
+        let hashed = self.read(file, length, holes, |at, bytes| {
+            pack.write_all_at(bytes, end)?;
+            let has_passed_step = (end + bytes.len() as u64) / RELEASE_SIZE > end / RELEASE_SIZE;
+            end += bytes.len() as u64;
+            if !has_passed_step {
+                return Ok(());
+            }
+            let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            // A small file gives back its space when it is closed.
+            if is_taken && length <= 2 * RELEASE_SIZE {
+                return Ok(());
+            }
+            if is_taken && (at == released || fallocate(file, punch, released, at - released).is_ok()) {
+                released = at;
+                return Ok(());
+            }
+            let disk = fstatvfs(pack)?;
+            let is_full = disk.f_bavail.saturating_mul(disk.f_frsize) < free_bytes_min;
+            if is_full { Err(io::Error::other("the disk of the worker is full")) } else { Ok(()) }
+        });
+        match hashed {
+            Ok(_) => self.length = end,
+            Err(_) => pack.set_len(self.length)?,
+        }
+        hashed
+    }
+
+    /// Hashes a file, and passes the bytes outside its holes to `take`, with their position.
+    fn read(
+        &mut self,
+        file: &File,
+        length: u64,
+        holes: &[(u64, u64)],
+        mut take: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<Hash> {
+        self.buffer.resize(self.buffer.len().max(length.min(STEP) as usize), 0);
+        let mut hasher = Hasher::default();
+        let mut at = 0;
+        for (hole, hole_length) in holes.iter().copied().chain([(length, 0)]) {
+            while at < hole {
+                check_time()?;
+                let bytes = &mut self.buffer[..(hole - at).min(STEP) as usize];
+                file.read_exact_at(bytes, at).map_err(|error| match error.kind() {
+                    ErrorKind::UnexpectedEof => io::Error::other("it is still being written"),
+                    _ => error,
+                })?;
+                hasher.update(bytes);
+                take(at, bytes)?;
+                at += bytes.len() as u64;
+            }
+            self.buffer[..hole_length.min(STEP) as usize].fill(0);
+            while at < hole + hole_length {
+                check_time()?;
+                let zeros = &self.buffer[..(hole + hole_length - at).min(STEP) as usize];
+                hasher.update(zeros);
+                at += zeros.len() as u64;
+            }
+        }
+        Ok(hasher.finish())
+    }
+
+    /// Names the files of the working directory that are lost because the output directory has others with their names.
+    /// A copy of such a file loses nothing.
+    fn compare_shadowed(&mut self, shadowed: Vec<FoundOutput<'_>>, manifest: &mut PackManifest) {
+        for FoundOutput { entry, area, .. } in shadowed {
+            let position =
+                manifest.files.binary_search_by(|it| components(&it.entry.name).cmp(components(&entry.name)));
+            let is_same = position.is_ok_and(|at| self.is_same(area, &entry, &manifest.files[at].entry));
+            if is_same && entry.kind == EntryKind::Symlink {
+                let name = shown(&entry.name);
+                manifest.note(format!("the link '{name}' is not kept: $ZG_OUTPUT_DIR has a file with this name"));
+            } else if !is_same {
+                let why = "$ZG_OUTPUT_DIR has another file with this name. Rename or delete one of them";
+                manifest.leave_out(&entry.name, why);
+            }
+        }
+    }
+
+    fn is_same(&mut self, area: &Area, entry: &OutputEntry, kept: &OutputEntry) -> bool {
+        match entry.kind {
+            // A link has no content of its own.
+            EntryKind::Symlink => true,
+            EntryKind::Directory => false,
+            // The file in the output directory may be a link to this one, which was replaced by its content.
+            EntryKind::File => {
+                let hash =
+                    area.open_file(&entry.name).and_then(|file| self.read(&file, entry.length, &[], |_, _| Ok(())));
+                hash.is_ok_and(|hash| hash == kept.hash)
+            }
+        }
+    }
+}
+
+/// The first `HOLES_MAX` holes of a file.
+fn holes(file: &File, length: u64) -> io::Result<Vec<(u64, u64)>> {
+    let mut holes = Vec::new();
+    let mut at = 0;
+    while at < length && holes.len() < HOLES_MAX {
+        // There is always a hole at the end of a file.
+        let begin = rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(at))?.min(length);
+        let end = match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(begin)) {
+            Ok(end) => end.min(length),
+            Err(Errno::NXIO) => length,
+            Err(errno) => return Err(errno.into()),
+        };
+        if end > begin {
+            holes.push((begin, end - begin));
+        }
+        at = end.max(begin);
+    }
+    Ok(holes)
+}

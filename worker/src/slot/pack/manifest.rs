@@ -1,0 +1,187 @@
+//! The manifest at the end of a pack: which files the pack holds, where, and what was left out.
+//!
+//! ```text
+//! contents of the files | manifest | u64 length of the manifest
+//! ```
+//!
+//! The packer runs as the job's user, so the worker checks a manifest like a message from a stranger.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
+
+use wire::result::{OutputEntry, OutputIndex};
+use wire::{DecodeError, EntryKind, Reader, Writer, bytes_text};
+
+/// Maximum number of files, directories and links in the outputs of a chunk.
+pub const OUTPUTS_MAX: usize = 65_536;
+/// Maximum size of a manifest in bytes.
+pub(super) const MANIFEST_SIZE_MAX: usize = 64 << 20;
+/// Number of notes that name single files. Further ones are only counted.
+const NOTES_MAX: usize = 20;
+/// Bytes of a name that a note shows.
+const SHOWN_SIZE_MAX: usize = 200;
+
+/// An output, and the position of its stored bytes in the pack.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PackedFile {
+    pub entry: OutputEntry,
+    pub offset: u64,
+}
+
+/// The description of a pack.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PackManifest {
+    /// Sorted by the components of their names.
+    pub files: Vec<PackedFile>,
+    /// Length of `$ZG_ERROR_FILE` in bytes. Its content is at the start of the pack.
+    pub error_length: u64,
+    /// Lines for the end of standard error.
+    pub notes: Vec<String>,
+    /// Number of notes beyond `NOTES_MAX`.
+    pub notes_omitted: u64,
+    /// True if something that should have been kept is missing.
+    pub is_incomplete: bool,
+}
+
+impl PackManifest {
+    pub(super) fn note(&mut self, note: String) {
+        if self.notes.len() < NOTES_MAX {
+            self.notes.push(note);
+        } else {
+            self.notes_omitted += 1;
+        }
+    }
+
+    /// Records that something is missing from the results.
+    pub(super) fn fail(&mut self, note: String) {
+        // The first reason is always shown.
+        if self.is_incomplete {
+            self.note(note);
+        } else {
+            self.notes.push(note);
+        }
+        self.is_incomplete = true;
+    }
+
+    pub(super) fn leave_out(&mut self, name: &[u8], why: impl std::fmt::Display) {
+        self.fail(format!("'{}' is not kept: {why}", shown(name)));
+    }
+
+    /// Writes the manifest at the current position of the pack.
+    pub(super) fn append_to(self, mut pack: &File) -> io::Result<()> {
+        let mut to = Writer::new();
+        to.varint(self.error_length).varint(self.is_incomplete.into()).varint(self.notes_omitted);
+        to.varint(self.notes.len() as u64);
+        for note in &self.notes {
+            to.string(note.as_bytes());
+        }
+        let (outputs, offsets): (Vec<_>, Vec<_>) = self.files.into_iter().map(|file| (file.entry, file.offset)).unzip();
+        to.string(&OutputIndex { outputs, stdout: None }.encode());
+        for offset in offsets {
+            to.varint(offset);
+        }
+        let length = to.bytes.len() as u64;
+        pack.write_all(&to.raw(&length.to_le_bytes()).bytes)
+    }
+
+    /// Reads and checks the manifest of a pack whose files may have `size_max` stored bytes in total.
+    pub fn read(pack: &File, size_max: u64) -> io::Result<Self> {
+        let invalid = || io::Error::other("their list is incomplete");
+        let mut length = [0; 8];
+        let end = pack.metadata()?.len().checked_sub(length.len() as u64).ok_or_else(invalid)?;
+        pack.read_exact_at(&mut length, end)?;
+        let length = u64::from_le_bytes(length);
+        let start = end.checked_sub(length).filter(|_| length <= MANIFEST_SIZE_MAX as u64).ok_or_else(invalid)?;
+        let mut bytes = vec![0; length as usize];
+        pack.read_exact_at(&mut bytes, start)?;
+        let manifest = Self::decode(&bytes).map_err(io::Error::other)?;
+        manifest.check(start, size_max).map_err(io::Error::other)?;
+        Ok(manifest)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let from = &mut Reader::new(bytes);
+        let error_length = from.varint()?;
+        let is_incomplete = from.varint()? != 0;
+        let notes_omitted = from.varint()?;
+        let mut notes = Vec::new();
+        for _ in 0..from.varint()?.min(NOTES_MAX as u64 + 1) {
+            notes.push(String::from_utf8_lossy(from.string()?).into_owned());
+        }
+        let mut files = Vec::new();
+        for entry in OutputIndex::decode(from.string()?)?.outputs {
+            files.push(PackedFile { entry, offset: from.varint()? });
+        }
+        from.end()?;
+        Ok(Self { files, error_length, notes, notes_omitted, is_incomplete })
+    }
+
+    /// `contents_length` is the number of bytes before the manifest.
+    fn check(&self, contents_length: u64, size_max: u64) -> Result<(), &'static str> {
+        let mut total = self.error_length;
+        for PackedFile { entry, offset } in &self.files {
+            let length = entry.stored_length();
+            let is_inside = offset.checked_add(length).is_some_and(|end| end <= contents_length);
+            if !is_inside || entry.kind != EntryKind::File && entry.length != 0 {
+                return Err("their list names bytes that were not copied");
+            }
+            total = total.saturating_add(length);
+        }
+        if total > contents_length.min(size_max) || self.files.len() > OUTPUTS_MAX {
+            return Err("their list exceeds the limits");
+        }
+        let is_sorted = self.files.is_sorted_by(|a, b| components(&a.entry.name).lt(components(&b.entry.name)));
+        if is_sorted { Ok(()) } else { Err("their list is not sorted") }
+    }
+}
+
+pub(super) fn components(name: &[u8]) -> impl Iterator<Item = &[u8]> {
+    name.split(|byte| *byte == b'/')
+}
+
+/// A name for a note.
+pub(super) fn shown(name: &[u8]) -> String {
+    match name.get(..SHOWN_SIZE_MAX) {
+        Some(start) => format!("{}…", bytes_text(start)),
+        None => bytes_text(name),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::Hash;
+
+    use super::*;
+
+    fn a_file(name: &str, offset: u64, length: u64) -> PackedFile {
+        let (name, kind, target, holes) = (name.into(), EntryKind::File, Vec::new(), Vec::new());
+        let entry = OutputEntry { name, kind, length, hash: Hash::NIL, mode: 0o644, modified_ns: 0, target, holes };
+        PackedFile { entry, offset }
+    }
+
+    /// Writes a pack with ten bytes of contents, and reads its manifest.
+    fn read_back(files: Vec<PackedFile>, size_max: u64) -> io::Result<PackManifest> {
+        let mut pack = tempfile::tempfile().expect("a file");
+        pack.write_all(b"0123456789").expect("written");
+        PackManifest { files, ..PackManifest::default() }.append_to(&pack).expect("written");
+        PackManifest::read(&pack, size_max)
+    }
+
+    #[test]
+    fn a_manifest_that_lies_is_refused() {
+        let honest = vec![a_file("a", 4, 6), a_file("b", 0, 4)];
+        assert_eq!(read_back(honest.clone(), 10).expect("valid").files, honest);
+        read_back(honest, 9).expect_err("above the limit");
+        for files in [
+            vec![a_file("a", 5, 6)],
+            vec![a_file("a", u64::MAX, 1)],
+            vec![a_file("a", 0, 10), a_file("b", 0, 10)],
+            vec![a_file("a", 0, 1), a_file("a", 1, 1)],
+            vec![a_file("../a", 0, 1)],
+        ] {
+            assert!(read_back(files.clone(), 100).is_err(), "{files:?}");
+        }
+        PackManifest::read(&tempfile::tempfile().expect("a file"), 100).expect_err("it is empty");
+    }
+}

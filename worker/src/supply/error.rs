@@ -1,0 +1,77 @@
+//! Why an input could not be provided, and whether trying again may help.
+
+use std::fmt::Display;
+use std::io;
+
+use content::{FetchError, StoreError};
+
+use crate::core::Disturbance;
+
+/// An input could not be provided. Plain texts and local errors count as lasting.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{why}")]
+pub struct InputError {
+    pub why: String,
+    pub kind: Disturbance,
+}
+
+impl InputError {
+    /// An error that is the engine's trouble.
+    pub fn temporary(why: impl Display) -> Self {
+        Self { why: why.to_string(), kind: Disturbance::Temporary }
+    }
+
+    /// Puts the name of the input in front of the reason.
+    pub fn about(self, what: impl Display) -> Self {
+        Self { why: format!("{what}: {}", self.why), ..self }
+    }
+}
+
+impl From<String> for InputError {
+    fn from(why: String) -> Self {
+        Self { why, kind: Disturbance::InputMissing }
+    }
+}
+
+impl From<&str> for InputError {
+    fn from(why: &str) -> Self {
+        why.to_owned().into()
+    }
+}
+
+impl From<io::Error> for InputError {
+    fn from(error: io::Error) -> Self {
+        match error.raw_os_error() {
+            Some(libc::ENOSPC | libc::EMFILE | libc::ENFILE | libc::ENOMEM) => Self::temporary(error),
+            _ => error.to_string().into(),
+        }
+    }
+}
+
+impl From<StoreError> for InputError {
+    fn from(error: StoreError) -> Self {
+        if matches!(error, StoreError::DiskFull) { Self::temporary(error) } else { error.to_string().into() }
+    }
+}
+
+impl From<&FetchError> for InputError {
+    fn from(error: &FetchError) -> Self {
+        match error {
+            FetchError::Deadline { .. } | FetchError::Local { .. } => Self::temporary(error),
+            // Storage was asked on behalf of an earlier job, which had ended.
+            FetchError::Refused { code: wire::ErrorCode::NotAllowed, .. } => Self::temporary(error),
+            FetchError::FileUnknown(_) => "no storage node has the file".into(),
+            FetchError::OutOfRange { .. }
+            | FetchError::Refused { .. }
+            | FetchError::Protocol { .. }
+            | FetchError::Mismatch { .. }
+            | FetchError::Wrong { .. } => error.to_string().into(),
+        }
+    }
+}
+
+impl From<FetchError> for InputError {
+    fn from(error: FetchError) -> Self {
+        (&error).into()
+    }
+}
