@@ -35,3 +35,8 @@ mod uploads;
 
 pub use config::{Config, Error};
 pub use server::run;
+
+/// Runs `zg-gateway` or `zg gateway` with the arguments that follow the name.
+pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
+    node::program::run(wire::Role::Gateway, arguments, |path| run(&Config::load(path)?))
+}

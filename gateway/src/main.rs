@@ -2,9 +2,6 @@
 
 use std::process::ExitCode;
 
-use wire::Role;
-
 fn main() -> ExitCode {
-    let arguments = std::env::args_os().skip(1);
-    node::program::run(Role::Gateway, arguments, |path| gateway::run(&gateway::Config::load(path)?))
+    gateway::main(std::env::args_os().skip(1).collect())
 }

@@ -2,10 +2,6 @@
 
 use std::process::ExitCode;
 
-use master::{Config, shell};
-use wire::Role;
-
 fn main() -> ExitCode {
-    let arguments = std::env::args_os().skip(1);
-    node::program::run(Role::Master, arguments, |path| shell::run(&Config::load(path)?))
+    master::main(std::env::args_os().skip(1).collect())
 }

@@ -1,6 +1,6 @@
 //! The `main` function that all roles share: it finds the settings, joins a cluster if asked to, and prints errors.
 
-use std::ffi::OsString;
+use std::ffi::{CString, OsString};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -41,13 +41,28 @@ impl Arguments {
     }
 }
 
-/// Reads the `arguments`, without the name of the program, starts logging, and calls `run` with the path of the
-/// settings.
-pub fn run<E: Display>(
-    role: Role,
-    arguments: impl IntoIterator<Item = OsString>,
-    run: impl FnOnce(&Path) -> Result<(), E>,
-) -> ExitCode {
+/// What a role does, in one line.
+pub fn about(role: Role) -> &'static str {
+    match role {
+        Role::Master => "Run a master, which keeps the replicated log of jobs and results",
+        Role::LoadBalancer => "Run a load balancer, which assigns chunks to workers",
+        Role::Storage => "Run a storage node, which keeps files",
+        Role::Worker => "Run a worker, which runs the programs of jobs",
+        Role::Gateway => "Run a gateway, which serves the REST API and the web page",
+        Role::Client => "Run arrays of programs on many machines",
+    }
+}
+
+/// The text of a role's `--help`.
+pub fn help(role: Role) -> String {
+    format!(
+        "{}\n\n{}\n\n`zg {role}` and `zg-{role}` are the same. Both take --help and --version.\n",
+        about(role),
+        usage(role)
+    )
+}
+
+fn usage(role: Role) -> String {
     let name = format!("zg-{role}");
     let mut usage = format!("usage: {name} SETTINGS.toml");
     if role != Role::Gateway {
@@ -65,11 +80,28 @@ pub fn run<E: Display>(
              user.\n               Their programs can then read and write all files of that user."
         );
     }
+    usage
+}
+
+/// Reads the `arguments`, without the name of the program, starts logging, and calls `run` with the path of the
+/// settings.
+pub fn run<E: Display>(
+    role: Role,
+    arguments: impl IntoIterator<Item = OsString>,
+    run: impl FnOnce(&Path) -> Result<(), E>,
+) -> ExitCode {
+    let name = format!("zg-{role}");
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    if arguments.iter().any(|argument| argument == "--help") {
-        println!("{usage}");
+    if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
+        print!("{}", help(role));
         return ExitCode::SUCCESS;
     }
+    if arguments.iter().any(|argument| argument == "--version" || argument == "-V") {
+        println!("{name} {}", env!("CARGO_PKG_VERSION"));
+        return ExitCode::SUCCESS;
+    }
+    // Tools such as top show this name. Without it, every role that `zg` runs would be called zg.
+    let _ = rustix::thread::set_name(&CString::new(name.as_str()).expect("it has no NUL"));
     let settings = match Arguments::parse(arguments) {
         Some(Arguments { settings: Some(path), join: None, dir: None }) => Ok(path),
         Some(Arguments { settings: None, join, dir })
@@ -79,7 +111,7 @@ pub fn run<E: Display>(
             join::settings(role, join.as_deref(), &dir.unwrap_or_else(|| join::default_dir(role)))
         }
         Some(_) | None => {
-            eprintln!("{usage}");
+            eprintln!("{}", usage(role));
             return ExitCode::from(2);
         }
     };

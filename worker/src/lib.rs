@@ -2,6 +2,7 @@
 //!
 //! A worker talks to load balancers, masters and storage nodes. It never decides which chunk runs where.
 
+mod command_line;
 pub mod config;
 pub mod core;
 mod directory_state;
@@ -12,6 +13,7 @@ pub mod slot;
 pub mod supply;
 pub mod watch;
 
+pub use command_line::main;
 pub use config::Config;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

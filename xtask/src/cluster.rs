@@ -12,11 +12,9 @@ use std::time::Duration;
 /// How long `zg dev` may take to get a token for the web page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Builds the programs of a cluster, without the gateway, and returns their directory.
+/// Builds `zg`, which contains all roles, and returns its directory.
 pub(crate) fn build(profile: &str, more: &[&str]) -> Result<PathBuf> {
-    let mut arguments = vec!["build", "--locked", "--profile", profile, "--bins"];
-    arguments
-        .extend(["client", "master", "loadbalancer", "storage", "worker"].iter().flat_map(|role| ["--package", role]));
+    let mut arguments = vec!["build", "--locked", "--profile", profile, "--bins", "--package", "zg"];
     arguments.extend(more);
     run("cargo", &arguments)?;
     Ok(target()?.join(profile))

@@ -16,7 +16,7 @@ const PROGRAM: &str = "xtask/src/demo/mandelbrot.awk";
 
 pub(crate) fn demo() -> Result {
     setup::install(&[setup::LIBZMQ])?;
-    let programs = cluster::build("demo", &[])?;
+    let programs = cluster::build("demo", &["--no-default-features"])?;
     let colour = if std::io::stdout().is_terminal() { "colour=1" } else { "colour=0" };
     let draw = format!("awk -v strip=$ZG_CHUNK -v {colour} -f mandelbrot.awk > strip");
     println!("\nA cluster with two workers draws the Mandelbrot set in {STRIPS} strips, and joins them:");
@@ -51,7 +51,8 @@ pub(crate) fn demo() -> Result {
     if picture != expected {
         return Err("the cluster's picture differs from the one that was drawn without a cluster".to_owned());
     }
-    println!("\nBoth pictures are identical. To start a cluster of your own, see README.md.");
+    println!("\nBoth pictures are identical. To try the same program yourself, with `zg dev` and README.md:");
+    println!("  export PATH={}:$PATH", programs.display());
     Ok(())
 }
 

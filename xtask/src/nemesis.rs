@@ -88,7 +88,7 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
     let options = Options::parse(words)?;
     let programs = match &options.programs {
         Some(programs) => programs.clone(),
-        None => cluster::build("release", &["--examples"])?,
+        None => cluster::build("release", &["--package", "client", "--examples"])?,
     };
     let seed = options.seed.unwrap_or_else(|| fastrand::u32(..).into());
     std::fs::create_dir_all(&options.out)

@@ -13,7 +13,7 @@ const JOBS: &[(&str, &str, &str)] = &[
 
 pub(crate) fn screenshot() -> Result {
     setup::install(&[&[setup::LIBZMQ], setup::BROWSER].concat())?;
-    let programs = cluster::build("demo", &["--package", "gateway"])?;
+    let programs = cluster::build("demo", &[])?;
     let cluster = DevCluster::start(&programs, "screenshot", &["--workers", "4", "--cpus", "2"])?;
     let page = cluster.page()?;
     for (name, array, script) in JOBS {

@@ -31,7 +31,7 @@ const PACKAGES: &[&str] = &[
 ];
 
 /// Pins schemathesis, which tests the REST API against its OpenAPI description, and all its dependencies.
-const SCHEMATHESIS: &str = "client/tests/cluster/requirements.txt";
+const SCHEMATHESIS: &str = "zg/tests/cluster/requirements.txt";
 
 /// Installs the Debian and Python packages. The build needs only `LIBZMQ`.
 pub(crate) fn packages() -> Result {

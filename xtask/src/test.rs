@@ -25,7 +25,7 @@ pub(crate) fn test() -> Result {
     together(simulator, || run("cargo", &nextest("not package(sim)")))
 }
 
-/// Runs the checks that take more than a minute each: the tests in `client/tests/cluster/release.rs`, and longer fuzzing.
+/// Runs the checks that take more than a minute each: the tests in `zg/tests/cluster/release.rs`, and longer fuzzing.
 pub(crate) fn release_check() -> Result {
     if !is_root()? {
         return Err("`cargo xtask release-check` needs root, because it mounts small disks".into());
@@ -69,7 +69,7 @@ fn build() -> Result {
 }
 
 /// Pins the tools that drive Slurm, scikit-learn, the generators of API clients, and all their dependencies.
-const TOOLS: &str = "client/tests/tools/requirements.txt";
+const TOOLS: &str = "zg/tests/tools/requirements.txt";
 
 /// Runs tools for Slurm, Snakemake and generated API clients against a cluster. They come unmodified from PyPI.
 pub(crate) fn tools() -> Result {
@@ -84,7 +84,7 @@ pub(crate) fn tools() -> Result {
     }
     let python = setup::python_packages("tools", TOOLS)?;
     build()?;
-    run(&python, &["client/tests/tools/run.py", &target()?.join("debug").to_string_lossy()])
+    run(&python, &["zg/tests/tools/run.py", &target()?.join("debug").to_string_lossy()])
 }
 
 /// Writes doc/wire.md. A test of the wire crate checks that it is current.

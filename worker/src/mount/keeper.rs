@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::{Arc, Mutex};
@@ -17,7 +18,7 @@ use super::files::FileServer;
 use super::mount_table::{self, remove_directories, unmount_all};
 use super::session::{FuseConnection, Fuser, NameInvalidator};
 use crate::lock;
-use crate::slot::WORKER_EXECUTABLE;
+use crate::slot::{WORKER_EXECUTABLE, WORKER_NAME};
 
 /// Kernel readahead for sequential reads, in KiB: the size of the kernel's largest request.
 const READ_AHEAD_KIB: u32 = 1024;
@@ -239,7 +240,7 @@ struct Watchdog {
 impl Watchdog {
     fn start(path: &Path, source: &str) -> io::Result<Self> {
         let mut command = Command::new(WORKER_EXECUTABLE);
-        command.arg("watch").arg(path).arg(source);
+        command.arg0(WORKER_NAME).arg("watch").arg(path).arg(source);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::inherit()).spawn()?;
         let heartbeats = child.stdin.take().expect("it is piped");
         rustix::io::ioctl_fionbio(&heartbeats, true)?;

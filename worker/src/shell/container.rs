@@ -26,7 +26,8 @@ use super::volumes::mount_point;
 use crate::core::RunEnd;
 use crate::lock;
 use crate::slot::{
-    Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES, WORKER_EXECUTABLE, c_string,
+    Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES, WORKER_EXECUTABLE, WORKER_NAME,
+    c_string,
 };
 use crate::supply::InputError;
 
@@ -317,7 +318,7 @@ impl UnpackedImage {
                 let name = engine.container(&slot_name(slot));
                 let command = |what: &str| {
                     let socket = engine.socket.as_os_str().as_bytes();
-                    let words = [WORKER_EXECUTABLE.as_bytes(), b"container", what.as_bytes(), socket, name.as_bytes()];
+                    let words = [WORKER_NAME.as_bytes(), b"container", what.as_bytes(), socket, name.as_bytes()];
                     words.into_iter().map(c_string).collect::<Result<Vec<_>, _>>()
                 };
                 Ok(StartProgram {

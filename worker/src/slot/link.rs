@@ -12,6 +12,7 @@ use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
@@ -32,6 +33,8 @@ use crate::core::RunEnd;
 
 /// The running executable, even after its file has been replaced by a newer version.
 pub const WORKER_EXECUTABLE: &str = "/proc/self/exe";
+/// The name under which helper processes are started. It selects the worker if the executable is `zg`.
+pub const WORKER_NAME: &str = "zg-worker";
 
 /// How long a slot process may take to exit after its link is closed. This is longer than the time that the slot
 /// process itself waits for killed processes.
@@ -105,6 +108,7 @@ impl SlotLink {
         let (socket, other) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
         let child = std::process::Command::new(executable)
+            .arg0(WORKER_NAME)
             .arg("slot")
             .stdin(Stdio::from(OwnedFd::from(other)))
             .stdout(Stdio::null())

@@ -32,7 +32,7 @@ pub use credentials::Credentials;
 pub(crate) use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
 pub(crate) use group::TASKS_MAX;
 pub use group::{Group, Groups};
-pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE};
+pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
 pub use process_tree::{Ancestry, is_ending, origin_of};
 pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram, c_string};

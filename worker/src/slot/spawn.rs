@@ -18,7 +18,7 @@ use rustix::fs::{Access, CWD, Mode, OFlags, ResolveFlags, access, openat, openat
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
 
 use super::container::{ContainerLaunch, LaunchStep};
-use super::link::WORKER_EXECUTABLE;
+use super::link::{WORKER_EXECUTABLE, WORKER_NAME};
 use super::protocol::{StartError, StartProgram};
 
 /// Search path if the environment has no `PATH`; as in glibc.
@@ -104,7 +104,8 @@ impl Launcher {
         started.map_err(|errno| explain(start, errno))
     }
 
-    /// Starts `arguments[0]` with no environment and no standard streams except standard error.
+    /// Starts `arguments[0]` with no environment and no standard streams except standard error. `WORKER_NAME` stands for
+    /// the worker's own executable.
     pub(super) fn launch_plain(&self, arguments: &[CString]) -> Result<pid_t, Errno> {
         let null = || rustix::fs::open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
         let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
@@ -112,7 +113,9 @@ impl Launcher {
         let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
         let actions = FileActions::new(&files, &directory, false)?;
         let arguments_list = pointers(arguments.iter().map(CString::as_c_str));
-        self.spawn(&arguments[0], &actions, &arguments_list, &[ptr::null()])
+        let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
+        let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() { &own } else { &arguments[0] };
+        self.spawn(program, &actions, &arguments_list, &[ptr::null()])
     }
 
     /// `arguments` and `variables` end in a null pointer and point to strings that outlive the call.

@@ -135,7 +135,8 @@ fn role(name: &str) -> &str {
 fn command(name: &str, programs: &Path) -> Result<Command> {
     let log = File::options().create(true).append(true).open(dir().join(format!("{name}.log")));
     let log = log.map_err(|error| format!("cannot write the log of {name}: {error}"))?;
-    let mut command = network::command(name, &programs.join(format!("zg-{}", role(name))));
+    let mut command = network::command(name, &programs.join("zg"));
+    command.arg(role(name));
     command.arg(format!("{name}.toml")).current_dir(dir()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     Ok(command)
 }

@@ -19,6 +19,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("worker", &["content", "image", "node", "wire"]),
     ("client", &["ledger", "content", "node", "wire"]),
     ("gateway", &["client", "image", "ledger", "content", "node", "wire"]),
+    ("zg", &["master", "loadbalancer", "storage", "worker", "gateway", "client", "ledger", "content", "node", "wire"]),
     ("sim", &["master", "loadbalancer", "storage", "worker", "ledger", "content", "wire"]),
     ("fuzz", &["master", "loadbalancer", "storage", "worker", "ledger", "content", "node", "wire"]),
     ("bench", &["master", "loadbalancer", "storage", "worker", "ledger", "client", "content", "node", "wire"]),

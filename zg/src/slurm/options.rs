@@ -214,7 +214,7 @@ mod tests {
 
     #[test]
     fn every_option_is_documented() {
-        let document = include_str!("../../../../doc/slurm.md");
+        let document = include_str!("../../../doc/slurm.md");
         for option in OPTIONS {
             assert!(document.contains(&format!("`--{}`", option.long)), "--{}", option.long);
         }

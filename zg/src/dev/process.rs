@@ -12,9 +12,9 @@ use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_pro
 use wire::{Instant, Role};
 
 use super::signals::Signals;
-use crate::cli::failure::Failure;
-use crate::cli::layout::{Layout, NodePlan};
-use crate::cli::output::eprint;
+use crate::failure::Failure;
+use crate::layout::{Layout, NodePlan};
+use crate::output::eprint;
 
 /// Pause before a process is restarted. It doubles with each restart, and is reset once the process has run for
 /// `STABLE_AFTER`.
@@ -48,26 +48,6 @@ struct NodeProcess {
 enum ProcessState {
     Running { child: Child, since: Instant },
     Ended { start_at: Instant },
-}
-
-/// The program of a role, in the directory of `zg`.
-fn program(role: Role) -> Result<PathBuf, Failure> {
-    let unknown = |error: io::Error| Failure::new("system", format!("cannot find the path of zg: {error}"));
-    let zg = std::env::current_exe().and_then(|zg| zg.canonicalize()).map_err(unknown)?;
-    Ok(zg.with_file_name(format!("zg-{role}")))
-}
-
-/// Fails if the program of a role is missing.
-pub fn check_programs(with_gateway: bool) -> Result<(), Failure> {
-    let gateway = with_gateway.then_some(Role::Gateway);
-    for role in [Role::Master, Role::LoadBalancer, Role::Storage, Role::Worker].into_iter().chain(gateway) {
-        let path = program(role)?;
-        if !path.is_file() {
-            let message = format!("program {} is missing", path.display());
-            return Err(Failure::new("program_missing", message).hint("Build it: cargo build --workspace --bins"));
-        }
-    }
-    Ok(())
 }
 
 impl Processes {
@@ -157,8 +137,9 @@ impl NodeProcess {
         let log = log.map_err(|error| failed(&self.plan.log.display().to_string(), error))?;
         let errors = log.try_clone().map_err(|error| failed("its log", error))?;
         self.log_start = log.metadata().map_err(|error| failed("its log", error))?.len();
-        let program = program(self.plan.role)?;
-        let mut command = Command::new(&program);
+        // This path stays valid when the file of the running program is replaced, so all processes have one version.
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(format!("zg-{}", self.plan.role));
         command.arg(&self.plan.settings).current_dir(dir);
         // Give the process its own group. Ctrl-C then reaches only `zg dev`, which stops the processes in the right
         // order.
@@ -168,7 +149,7 @@ impl NodeProcess {
         let parent = getpid();
         // SAFETY: between fork and exec, the closure makes only async-signal-safe calls and allocates nothing.
         unsafe { command.pre_exec(move || follow_parent(parent)) };
-        let child = command.spawn().map_err(|error| failed(&program.display().to_string(), error))?;
+        let child = command.spawn().map_err(|error| failed("zg", error))?;
         self.state = ProcessState::Running { child, since: now };
         Ok(())
     }

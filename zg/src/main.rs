@@ -26,6 +26,7 @@ mod printer;
 mod requeue;
 mod result;
 mod results;
+mod role;
 mod script;
 mod shell;
 mod slurm;
@@ -143,8 +144,13 @@ enum TopLevelCommand {
     Version,
 }
 
-/// Parses the command line and runs the command.
-pub fn main() -> ExitCode {
+fn main() -> ExitCode {
+    if let Some(code) = role::main() {
+        return code;
+    }
+    // Rust ignores SIGPIPE. `zg job list | head` must end quietly, like other programs.
+    // SAFETY: no other thread runs yet, and the default action needs no handler.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
     if let Some(code) = slurm::main() {
         return code;
     }
@@ -185,13 +191,13 @@ pub fn main() -> ExitCode {
         TopLevelCommand::Dev(command) => command.execute(&context),
         TopLevelCommand::Completions { shell } => {
             let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "zg", &mut script);
+            clap_complete::generate(shell, &mut command_tree(), "zg", &mut script);
             output::print(String::from_utf8_lossy(&script).trim_end());
             Ok(0)
         }
         TopLevelCommand::Top => top::execute(&context),
         TopLevelCommand::Man { directory } => match std::fs::create_dir_all(&directory)
-            .and_then(|()| clap_mangen::generate_to(Cli::command(), &directory))
+            .and_then(|()| clap_mangen::generate_to(command_tree(), &directory))
         {
             Ok(()) => Ok(0),
             Err(error) => Err(Failure::unwritable(&directory, &error)),
@@ -205,10 +211,18 @@ pub fn main() -> ExitCode {
     }
 }
 
+fn command_tree() -> clap::Command {
+    Cli::command().subcommands(role::commands())
+}
+
 fn parse() -> Result<Cli, clap::Error> {
     let color = if std::env::var_os("NO_COLOR").is_some() { ColorChoice::Never } else { ColorChoice::Auto };
-    let mut command = Cli::command().color(color);
+    let mut command = command_tree().color(color);
     let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    if let Some(role) = matches.subcommand_name().and_then(wire::Role::from_word) {
+        let message = format!("`{role}` must be the first argument of zg; it takes none of the global options");
+        return Err(command.error(clap::error::ErrorKind::ArgumentConflict, message));
+    }
     Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
 }
 

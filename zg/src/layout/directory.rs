@@ -9,7 +9,7 @@ use node::disk::free_bytes;
 use wire::NodeId;
 
 use super::plan::{BULK_SOCKET, GATEWAY};
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// Longest path of a Unix socket: 108 bytes with the final zero.
 const SOCKET_PATH_SIZE_MAX: usize = 107;

@@ -9,7 +9,7 @@ use node::settings::file::default_port;
 use serde::Deserialize;
 use wire::{ClientKey, NodeId, Role};
 
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// The socket of a storage node for bulk transfers, in its data directory.
 pub const BULK_SOCKET: &str = "bulk.ipc";

@@ -80,9 +80,7 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
     let (folder, other) = (short_folder(), Dev::start(1));
     let (home, temporary) = (folder.path(), folder.path().join("tmp"));
     std::fs::create_dir(&temporary).expect("made");
-    for name in ["zg", "zg-master", "zg-loadbalancer", "zg-storage", "zg-worker", "zg-gateway"] {
-        std::fs::copy(program(name), home.join(name)).expect("copied");
-    }
+    std::fs::copy(program("zg"), home.join("zg")).expect("copied");
     [home, &temporary].iter().for_each(|path| chown(path, Some(NOBODY), Some(NOBODY)).expect("we are root"));
     let own = |arguments: &[&str]| {
         let mut command = Command::new(home.join("zg"));
@@ -105,4 +103,17 @@ fn an_ordinary_user_gets_a_core_for_each_worker_and_a_clean_end_and_a_login_wins
     assert!(run(&mut own(&["whoami"])).text().starts_with("ann\n"));
     dev.stop();
     assert_eq!(std::fs::read_dir(&temporary).expect("it is there").count(), 0);
+}
+
+#[test]
+fn every_role_is_a_command_of_zg_and_a_program_of_its_own() {
+    for role in ["master", "loadbalancer", "storage", "worker", "gateway"] {
+        for option in ["-h", "--help", "-V", "--version"] {
+            let alone = Command::new(program(&format!("zg-{role}"))).arg(option).output().expect("it exists");
+            let inside = Command::new(program("zg")).args([role, option]).output().expect("it exists");
+            assert!(alone.status.success() && alone.stderr.is_empty(), "{role} {option}: {alone:?}");
+            assert!(String::from_utf8_lossy(&alone.stdout).contains(&format!("zg-{role} ")), "{alone:?}");
+            assert_eq!(alone, inside);
+        }
+    }
 }

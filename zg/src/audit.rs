@@ -183,7 +183,7 @@ fn take_records(replay: &mut Replay, from: &mut &[u8], last: u64) -> Result<u64,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::output::Output;
+    use crate::output::Output;
     use ledger::{Genesis, Ledger};
 
     fn records(count: usize) -> Vec<Vec<u8>> {

@@ -11,9 +11,9 @@ use wire::Duration;
 
 use super::letter::LetterText;
 use super::signing_account::SigningAccount;
-use crate::cli::context::{CommandResult, Context};
-use crate::cli::failure::Failure;
-use crate::cli::json_text::{self, plain};
+use crate::context::{CommandResult, Context};
+use crate::failure::Failure;
+use crate::json_text::{self, plain};
 
 /// Interval for polling the ledger, which adds at most one block per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

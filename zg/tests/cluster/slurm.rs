@@ -1,4 +1,4 @@
-//! Slurm's commands. Third-party tools that call them are tested in `client/tests/tools`.
+//! Slurm's commands. Third-party tools that call them are tested in `zg/tests/tools`.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -12,8 +12,8 @@ use ledger::{PublicKey, Rejection, action, public_key_of};
 use serde_json::{Value, json};
 
 use super::signing_account::SigningAccount;
-use crate::cli::failure::Failure;
-use crate::cli::json_text::plain;
+use crate::failure::Failure;
+use crate::json_text::plain;
 
 /// Number of blocks for which the masters keep a letter.
 const TTL: u32 = 100;

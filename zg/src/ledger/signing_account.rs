@@ -10,9 +10,9 @@ use ledger::action::{self, canonical_json};
 use ledger::{Kind, Name, Reply};
 use serde_json::{Map, Value};
 
-use crate::cli::failure::Failure;
-use crate::cli::json_text::plain;
-use crate::cli::node;
+use crate::failure::Failure;
+use crate::json_text::plain;
+use crate::node;
 
 pub struct SigningAccount {
     pub name: Name,

@@ -93,7 +93,12 @@ impl DevCommand {
             return Err(Failure::usage("phase 3 needs at least 3 masters")
                 .hint("Try zg dev --phase 3, or zg dev --phase 2 --masters 1"));
         }
-        process::check_programs(!self.no_gateway)?;
+        let has_gateway = !self.no_gateway && crate::role::is_built_in(Role::Gateway);
+        if !self.no_gateway && !has_gateway {
+            context
+                .output
+                .note("this zg was built without the REST API and the web page; cargo build --release has them");
+        }
         // This must happen before any thread starts, because threads inherit the signal mask.
         let signals = Signals::take()?;
         check_libzmq()?;
@@ -104,7 +109,7 @@ impl DevCommand {
             (Role::LoadBalancer, load_balancers),
             (Role::Storage, storages),
             (Role::Worker, self.workers),
-            (Role::Gateway, u16::from(!self.no_gateway)),
+            (Role::Gateway, u16::from(has_gateway)),
         ];
         let layout = Layout::make(self.dir.as_deref(), &counts, workers)?;
         if self.metrics {

@@ -19,7 +19,7 @@ use node::settings::Server;
 use node::settings::file::{MasterEntry, masters_line};
 use wire::Role;
 
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 pub use directory::write;
 use plan::{FreePorts, GATEWAY};
 pub use plan::{NodePlan, Place};

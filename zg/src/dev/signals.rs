@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::cli::failure::Failure;
+use crate::failure::Failure;
 
 /// SIGINT, SIGTERM, SIGHUP and SIGCHLD, blocked for the whole process and read here.
 pub struct Signals {

@@ -1,0 +1,56 @@
+//! The roles of a cluster as commands of `zg`.
+//!
+//! `zg master` is the same program as `zg-master`, and so is a link to `zg` with that name. A role reads its arguments
+//! itself, before anything else happens in this process.
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+use std::process::ExitCode;
+
+use clap::Command;
+use wire::Role;
+
+/// A role that this program contains.
+struct BuiltInRole {
+    role: Role,
+    /// Takes the arguments without the name of the program.
+    main: fn(Vec<OsString>) -> ExitCode,
+}
+
+const ROLES: &[BuiltInRole] = &[
+    BuiltInRole { role: Role::Master, main: master::main },
+    BuiltInRole { role: Role::LoadBalancer, main: loadbalancer::main },
+    BuiltInRole { role: Role::Storage, main: storage::main },
+    BuiltInRole { role: Role::Worker, main: worker::main },
+    #[cfg(feature = "gateway")]
+    BuiltInRole { role: Role::Gateway, main: gateway::main },
+];
+
+/// Runs a role if the name of this process or its first argument asks for one.
+pub fn main() -> Option<ExitCode> {
+    let mut words = std::env::args_os();
+    let program = words.next()?;
+    let name = Path::new(&program).file_name().and_then(OsStr::to_str).and_then(|name| name.strip_prefix("zg-"));
+    if let Some(named) = name.and_then(find) {
+        return Some((named.main)(words.collect()));
+    }
+    let named = find(words.next()?.to_str()?)?;
+    Some((named.main)(words.collect()))
+}
+
+fn find(word: &str) -> Option<&'static BuiltInRole> {
+    ROLES.iter().find(|known| known.role.word() == word)
+}
+
+/// True if this program contains the role.
+pub fn is_built_in(role: Role) -> bool {
+    find(role.word()).is_some()
+}
+
+/// The roles as subcommands, for the help, the completions and the manual pages.
+pub fn commands() -> impl Iterator<Item = Command> {
+    ROLES.iter().map(|known| {
+        let command = Command::new(known.role.word()).about(node::program::about(known.role));
+        command.override_help(node::program::help(known.role))
+    })
+}
