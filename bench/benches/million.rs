@@ -20,9 +20,8 @@ use wire::result::ChunkResult;
 use wire::run::{Alike, Run, encode_results};
 use wire::{
     ArraySpec, BootNonce, Cause, ChunkState, Executor, FixedPart, JobId, NodeId, Role, SandboxLevel, StatusState,
-    SubmitJob,
+    SubmitJob, WallTime, WorkerStatus, log,
 };
-use wire::{WallTime, WorkerStatus, log};
 
 struct Counting;
 
@@ -96,7 +95,7 @@ fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
     let result = |chunk: u32| {
         let spread = u64::from(chunk.wrapping_mul(2_654_435_761) >> 24);
         let program = ChunkResult {
-            started_at: WallTime(NOW + u64::from(chunk) * 400 + spread),
+            started_at: Some(WallTime(NOW + u64::from(chunk) * 400 + spread)),
             duration_us: 700 + spread,
             cpu_us: 500 + spread,
             max_rss_kib: 1_500 + spread % 4 * 128,
@@ -111,7 +110,7 @@ fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
             return program;
         }
         ChunkResult {
-            started_at: WallTime(NOW + u64::from(chunk)),
+            started_at: Some(WallTime(NOW + u64::from(chunk))),
             duration_us: 0,
             cpu_us: 0,
             max_rss_kib: 0,
@@ -177,7 +176,7 @@ fn connect(cluster: &BenchCluster) -> Connection {
 fn a_million() -> JobDraft {
     let mut draft = JobDraft::new(vec![b":noop".to_vec()]);
     draft.spec.array = ArraySpec::plain(MILLION);
-    draft.spec.is_noop = true;
+    draft.spec.command.is_noop = true;
     draft
 }
 
@@ -202,7 +201,7 @@ fn read_all(connection: &mut Connection, job: JobId) -> Duration {
     assert_eq!(chunks.len(), MILLION as usize);
     for (number, chunk) in (0..).zip(&chunks) {
         assert_eq!((chunk.chunk, chunk.state, chunk.attempt), (number, ChunkState::Finished, 1));
-        assert!(chunk.result.is_some_and(|result| result.exit_code == Some(0) && result.started_at != WallTime(0)));
+        assert!(chunk.result.is_some_and(|result| result.exit_code == Some(0) && result.started_at.is_some()));
     }
     spent
 }

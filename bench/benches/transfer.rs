@@ -13,7 +13,7 @@ use std::time::Duration;
 use bench::{Rounds, binaries, in_turns};
 use content::{Download, Holder, HolderAddress, Source};
 use node::{Certificate, PeerClass};
-use wire::{BootNonce, Hash, NodeId, Role};
+use wire::{BootNonce, FileClass, Hash, NodeId, Role};
 
 const SIZE: usize = 128 << 20;
 /// Name, address and encryption. `DIR` stands for the node's directory.
@@ -70,7 +70,7 @@ impl Storage {
     }
 
     fn put(&mut self, bytes: Vec<u8>) -> Hash {
-        self.holder.put(&mut Source::of_bytes(bytes), 0, PATIENCE).expect("there is room").hash
+        self.holder.put(&mut Source::of_bytes(bytes), FileClass::Input, PATIENCE).expect("there is room").hash
     }
 }
 

@@ -5,17 +5,17 @@ use std::io::{ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
-use ledger::Name;
 use node::settings::Server;
 use node::settings::file::masters_line;
 use node::{Certificate, Invitation};
+use wire::change::{AccessChange, NamedUser, NewInvitation, NewToken, Sharing};
+use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents};
 use wire::record::{AccountRecord, EventRecord};
 use wire::{
-    ACCESS_INVITE, ACCESS_REMOVE, ACCESS_REVOKE, ACCESS_REVOKE_JOINED, ACCESS_TOKEN, ACCESS_UNIX_USER, ChangeAccess,
-    ClientKey, Duration, FixedPart, JobId, MasterAddress, NodeId, Role, Scope, ShareJob, Subject,
+    AccountId, Audience, ChangeAccess, ClientKey, Duration, FixedPart, JobId, MasterAddress, NodeId, Record, Role,
+    Scope, ShareJob,
 };
 
-use crate::query::Question;
 use crate::{ClientError, Cluster, Connection};
 
 /// Accepts an invitation for a user: registers a new key, and writes the cluster directory `dir` for it. If this is
@@ -75,100 +75,89 @@ fn write_new(path: &Path, text: &str) -> Result<(), ClientError> {
 }
 
 impl Connection {
-    /// Invites a person (role `Client`) or nodes, and creates the account if it does not exist. Without an account, the
-    /// invitation is for operators, or for nodes that serve all accounts. Until it expires, the invitation can register
-    /// up to `uses` keys.
+    /// Invites a person (role `Client`) or nodes, and creates the account if it does not exist. Nodes that are invited
+    /// for the operators serve all accounts. Until it expires, the invitation can register up to `uses` keys.
     pub fn invite(
         &mut self,
         role: Role,
-        account: Option<Name>,
+        account: AccountId,
         uses: u32,
         valid: Duration,
     ) -> Result<Invitation, ClientError> {
         let certificate = Certificate::new();
-        let (seconds, number) = (valid.as_secs(), account.map_or(0, |account| account.0));
-        let (public_key, role_number) = (certificate.public, role as u8);
-        let fixed =
-            ChangeAccess { public_key, account: number, role: role_number, uses, seconds, ..ChangeAccess::DEFAULT };
-        self.change_access(ChangeAccess { change: ACCESS_INVITE, ..fixed }, "")?;
+        let invitation = NewInvitation { account, key: certificate.public, role, uses, seconds: valid.as_secs() };
+        self.change_access(&AccessChange::Invite(invitation))?;
         let nodes = self.nodes()?;
         let masters = nodes.iter().filter_map(MasterAddress::of);
         let masters = masters.map(|MasterAddress { endpoint, key }| Server { endpoint, key }).collect();
-        let account = account.map(|account| account.to_string()).unwrap_or_default();
-        Ok(Invitation::new(role, account, &certificate, masters))
+        Ok(Invitation::new(role, account.name().unwrap_or_default().into(), &certificate, masters))
     }
 
-    /// Creates an access token, which lets a gateway act on behalf of `account`. Without an account, the token belongs
-    /// to the operators.
+    /// Creates an access token, which lets a gateway act on behalf of `account`.
     pub fn create_token(
         &mut self,
-        account: Option<Name>,
+        account: AccountId,
         scope: Scope,
         valid: Option<Duration>,
         note: &str,
     ) -> Result<String, ClientError> {
         let certificate = Certificate::new();
-        let seconds = valid.map_or(0, |valid| valid.as_secs().max(1));
-        let (account, scope) = (account.map_or(0, |account| account.0), scope as u8);
-        let fixed = ChangeAccess { public_key: certificate.public, account, scope, seconds, ..ChangeAccess::DEFAULT };
-        self.change_access(ChangeAccess { change: ACCESS_TOKEN, ..fixed }, note)?;
+        let seconds = valid.map(|valid| valid.as_secs().max(1));
+        let token = NewToken { account, key: certificate.public, scope, seconds, note: note.into() };
+        self.change_access(&AccessChange::AddToken(token))?;
         Ok(wire::hex(&certificate.secret.expect("it was just made")))
     }
 
     /// Returns the account that owns a token, with only this token among its keys, or `None` if the token is unknown.
     /// Restricted to gateways and operators.
     pub fn token_owner(&mut self, key: ClientKey) -> Result<Option<AccountRecord>, ClientError> {
-        Ok(self.query(Question::of_token(&key), 0, 1, AccountRecord::decode)?.0.pop())
+        Ok(self.ask(&FindTokenOwner { key })?.account)
     }
 
     /// Sets the Unix user that runs an account's programs on workers that run as root. `None` restores the account's
     /// own user ID.
-    pub fn set_unix_user(&mut self, account: Name, user: Option<(&str, u32)>) -> Result<bool, ClientError> {
-        let (name, user_id) = user.unwrap_or(("", 0));
-        let fixed = ChangeAccess { account: account.0, user_id, ..ChangeAccess::DEFAULT };
-        self.change_access(ChangeAccess { change: ACCESS_UNIX_USER, ..fixed }, name)
+    pub fn set_unix_user(&mut self, account: AccountId, user: Option<NamedUser>) -> Result<bool, ClientError> {
+        self.change_access(&AccessChange::SetUnixUser { account, user })
     }
 
-    /// Grants or revokes read access to a job's command, logs and files for an account (`None` = all accounts).
-    pub fn share_job(&mut self, job: JobId, account: Option<Name>, is_shared: bool) -> Result<bool, ClientError> {
+    /// Grants or revokes read access to a job's command, logs and files.
+    pub fn share_job(&mut self, job: JobId, with: Audience, is_shared: bool) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
-        let (account, is_shared) = (account.map_or(0, |account| account.0), is_shared.into());
-        let fixed = ShareJob { job_uuid: job, account, is_shared, ..ShareJob::DEFAULT };
-        Ok(self.commit(|request| ShareJob { request, ..fixed }.frame(sender, &[]))? > 0)
+        let body = Sharing { with, is_shared }.to_record();
+        Ok(self.commit(|request| ShareJob { request, job_uuid: job, ..ShareJob::DEFAULT }.frame(sender, &body))? > 0)
     }
 
     /// Returns administrative changes and refused requests, newest first. Users see only the events of their own
     /// account.
     pub fn events(&mut self) -> Result<Vec<EventRecord>, ClientError> {
-        self.query_all(Question::about(Subject::Events), EventRecord::decode)
+        self.list(ListEvents::default())
     }
 
     /// Removes an account, revokes its keys and cancels its jobs. `heir` gets its files. Returns false if it was
     /// already removed.
-    pub fn remove_account(&mut self, account: Name, heir: Option<Name>) -> Result<bool, ClientError> {
-        let heir = heir.map(|heir| heir.to_string()).unwrap_or_default();
-        self.change_access(ChangeAccess { change: ACCESS_REMOVE, account: account.0, ..ChangeAccess::DEFAULT }, &heir)
+    pub fn remove_account(&mut self, account: AccountId, heir: Option<AccountId>) -> Result<bool, ClientError> {
+        self.change_access(&AccessChange::Remove { account, heir })
     }
 
     /// Revokes a key of an account. Returns false if it was already revoked.
     pub fn revoke_key(&mut self, key: ClientKey, with_joined: bool) -> Result<bool, ClientError> {
-        let change = if with_joined { ACCESS_REVOKE_JOINED } else { ACCESS_REVOKE };
-        self.change_access(ChangeAccess { change, public_key: key, ..ChangeAccess::DEFAULT }, "")
+        self.change_access(&AccessChange::Revoke { key, with_joined })
     }
 
-    fn change_access(&mut self, fixed: ChangeAccess, name: &str) -> Result<bool, ClientError> {
+    fn change_access(&mut self, change: &AccessChange) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
-        Ok(self.commit(|request| ChangeAccess { request, ..fixed }.frame(sender, name.as_bytes()))? > 0)
+        let body = change.to_record();
+        Ok(self.commit(|request| ChangeAccess { request, ..ChangeAccess::DEFAULT }.frame(sender, &body))? > 0)
     }
 
     /// The accounts that this client may see: all for an operator, otherwise its own.
     pub fn accounts(&mut self) -> Result<Vec<AccountRecord>, ClientError> {
-        self.query_all(Question::about(Subject::Accounts), AccountRecord::decode)
+        self.list(ListAccounts::default())
     }
 
-    /// The account of this client, or `None` for an operator.
-    pub fn own_account(&mut self) -> Result<Option<AccountRecord>, ClientError> {
-        Ok(self.query(Question::about(Subject::OwnAccount), 0, 1, AccountRecord::decode)?.0.pop())
+    /// The account of this client.
+    pub fn own_account(&mut self) -> Result<AccountId, ClientError> {
+        Ok(self.ask(&GetOwnAccount)?.account)
     }
 }
 

@@ -12,15 +12,12 @@ use std::collections::BTreeSet;
 use content::{Put, PutAction, PutContent, PutError, Source, upload_number};
 use node::Frames;
 use wire::record::StoredFile;
-use wire::tree::CLASS_TREE;
-use wire::{ErrorCode, FileId, FixedPart, Hash, NodeId, RecordFile, ToClient, Writer};
+use wire::{ErrorCode, FileClass, FileId, FixedPart, Hash, NodeId, RecordFile, ToClient, Writer};
 
 use crate::error::put_failed;
 use crate::storage::STORAGE_SILENCE_MAX;
 use crate::{ClientError, Connection};
 
-/// The class of files that are not trees.
-const CLASS_INPUT: u8 = 0;
 /// Maximum number of files in a batch. A batch is looked up, uploaded and recorded before the next one begins.
 const FILES_PER_BATCH_MAX: usize = 256;
 /// Maximum size of a batch in bytes. A larger file is a batch of its own.
@@ -136,7 +133,7 @@ impl Connection {
         let deadline = self.clock.now() + self.timeout;
         let mut storage = self.storage()?;
         while self.clock.now() < deadline {
-            if let Some(are_there) = self.have(storage, files, 0, STORAGE_SILENCE_MAX.min(self.timeout))? {
+            if let Some(are_there) = self.have(storage, files, false, STORAGE_SILENCE_MAX.min(self.timeout))? {
                 return Ok(are_there);
             }
             storage = self.next_storage(&BTreeSet::new())?.unwrap_or(storage);
@@ -172,7 +169,7 @@ impl Connection {
                 let content = PutContent {
                     hash: staged.hash,
                     length: staged.length,
-                    class: class_of(staged).into(),
+                    class: class_of(staged),
                     is_checked: trust == Trust::Nothing,
                     is_copy: false,
                 };
@@ -265,8 +262,8 @@ impl Connection {
     }
 }
 
-fn class_of(staged: &Staged) -> u8 {
-    if staged.is_tree { CLASS_TREE } else { CLASS_INPUT }
+fn class_of(staged: &Staged) -> FileClass {
+    if staged.is_tree { FileClass::Tree } else { FileClass::Input }
 }
 
 /// Returns the number of files in the next batch. Batches are limited because storage deletes uploads that stay

@@ -4,11 +4,11 @@
 //! for chunks first and for the list of segments second: a record that moves to a segment in between is then found
 //! twice instead of not at all.
 
+use wire::query::{ListChunks, ListRemains, ListSegments, Page, Paging};
 use wire::record::ChunkRecord;
 use wire::segment::{Segment, SegmentRecord};
-use wire::{ChunkRange, ChunkState, JobId, Subject};
+use wire::{ChunkRange, ChunkState, JobId};
 
-use crate::query::Question;
 use crate::{ClientError, Connection};
 
 /// Maximum number of a chunk's attempts that `attempt_of` searches.
@@ -17,8 +17,8 @@ const ATTEMPTS_MAX: u32 = 1_000;
 impl Connection {
     /// Returns at most `limit` chunks of a job, in order and without gaps, starting at index `first`.
     pub fn chunks_from(&mut self, job: JobId, first: u32, limit: u32) -> Result<Vec<ChunkRecord>, ClientError> {
-        let question = Question::of_job(Subject::Chunks, job);
-        let (mut chunks, next) = self.query(question, first.into(), limit.max(1), ChunkRecord::decode)?;
+        let question = ListChunks { job, page: Paging::new(first.into(), limit.max(1)) };
+        let Page { items: mut chunks, next } = self.ask(&question)?;
         let answered = answered_range(ChunkRange::new(first, limit.min(u32::MAX - first)), next);
         chunks.retain(|chunk| answered.contains(chunk.chunk));
         self.add_segments(job, answered, chunks)
@@ -26,16 +26,15 @@ impl Connection {
 
     /// Returns all chunks of a job.
     pub fn chunks(&mut self, job: JobId) -> Result<Vec<ChunkRecord>, ClientError> {
-        let question = Question::of_job(Subject::Chunks, job);
-        let chunks = self.query_all(question, ChunkRecord::decode)?;
+        let chunks = self.list(ListChunks { job, page: Paging::default() })?;
         self.add_segments(job, ChunkRange::new(0, u32::MAX), chunks)
     }
 
     /// Returns the runs that have outputs but are not a chunk's result: earlier attempts and canceled runs. Starts at
     /// chunk index `first`, and returns at most `limit` runs, ordered by chunk and attempt.
     pub fn remains_from(&mut self, job: JobId, first: u32, limit: u32) -> Result<Vec<ChunkRecord>, ClientError> {
-        let question = Question::of_job(Subject::Remains, job);
-        Ok(self.query(question, u64::from(first) << 32, limit, ChunkRecord::decode)?.0)
+        let page = Paging { start: None, limit: Some(limit) };
+        Ok(self.ask(&ListRemains { job, first_chunk: first, page })?.items)
     }
 
     /// Returns the record of an attempt of a chunk, with its outputs. Without `attempt`, returns the chunk's result, or
@@ -70,8 +69,8 @@ impl Connection {
         if chunks.len() as u64 == u64::from(range.count) {
             return Ok(chunks);
         }
-        let question = Question::of_job(Subject::Segments, job);
-        for segment in self.query_range(question, range.first.into()..range.end(), SegmentRecord::decode)? {
+        let question = ListSegments { job, wants_all: false, page: Paging::starting_at(range.first.into()) };
+        for segment in self.list_below(question, range.end())? {
             if let Some(wanted) = missing_range(segment.range, range, &chunks) {
                 let read = self.segment(job, segment)?;
                 merge(&mut chunks, read.records.iter().filter(|chunk| wanted.contains(chunk.chunk)).cloned());
@@ -118,7 +117,6 @@ fn merge(chunks: &mut Vec<ChunkRecord>, more: impl Iterator<Item = ChunkRecord>)
 
 #[cfg(test)]
 mod tests {
-    use wire::{NodeId, WallTime};
 
     use super::*;
 
@@ -128,9 +126,9 @@ mod tests {
             state: ChunkState::Canceled,
             attempt: 1,
             failures: 0,
-            node: NodeId::NIL,
-            started_at: WallTime(0),
-            finished_at: WallTime(0),
+            node: None,
+            started_at: None,
+            finished_at: None,
             result: None,
         };
         range.chunks().map(record).collect()

@@ -6,6 +6,7 @@ use std::time::Duration as StdDuration;
 
 use content::{ComposeTree, PlacedResult, Source, SourcePart, compose_tree, hash_bytes, temporary_file};
 use wire::array_results::ArrayResults;
+use wire::query::{ListSegments, Paging};
 use wire::record::JobRecord;
 use wire::tree::Tree;
 use wire::{Duration, EntryKind, FileId, Hash, bytes_text};
@@ -74,8 +75,11 @@ impl Connection {
     pub fn refer_to_results(&mut self, job: &JobRecord) -> Result<Option<Staged>, ClientError> {
         let deadline = self.clock.now() + SEAL_TIMEOUT;
         loop {
-            let results =
-                ArrayResults { job: job.job, array: job.array.clone(), segments: self.sealed_segments(job.job)? };
+            let results = ArrayResults {
+                job: job.job,
+                array: job.array.clone(),
+                segments: self.list(ListSegments { job: job.job, wants_all: true, page: Paging::default() })?,
+            };
             let bytes = results.encode();
             if matches!(ArrayResults::decode(&bytes), Some(Ok(_))) {
                 let staged = Staged { is_tree: true, ..whole(hash_bytes(&bytes), bytes.len() as u64) };

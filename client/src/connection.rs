@@ -12,11 +12,9 @@ use std::collections::BTreeMap;
 use node::settings::Server;
 use node::signal::Stop;
 use node::{Clock, Endpoint, EndpointConfig, Frame, PeerClass};
+use wire::query::{GetStatus, Question};
 use wire::segment::{Segment, SegmentRecord};
-use wire::{
-    BootNonce, Duration, ErrorCode, FixedPart, Instant, MasterAddress, Masters, NodeId, PeerId, Query, Role, Subject,
-    ToClient,
-};
+use wire::{BootNonce, Duration, ErrorCode, Instant, MasterAddress, Masters, NodeId, PeerId, Role, ToClient};
 
 use crate::{ClientError, Cluster};
 
@@ -355,9 +353,9 @@ impl Connection {
         }
         let other = others[resend.probe_count % others.len()];
         if self.endpoint.is_connected(other) {
-            let query = Query { request: resend.probe, subject: Subject::Status as u16, limit: 1, ..Query::DEFAULT };
+            let frame = GetStatus.frame(self.cluster.node, resend.probe, 0);
             // If the queue is full, the next master is asked soon.
-            let _ = self.endpoint.send(other, query.frame(self.cluster.node, &[]));
+            let _ = self.endpoint.send(other, frame);
         }
         resend.probe_count += 1;
         resend.probe_at = now + PROBE_INTERVAL;
@@ -459,7 +457,7 @@ fn position_of(answer: &ToClient<'_>) -> Option<Position> {
         ToClient::JobAccepted(fixed, _) => (fixed.term, fixed.index),
         ToClient::Committed(fixed, _) => (fixed.term, fixed.index),
         ToClient::LedgerReply(fixed, _) => (fixed.term, fixed.index),
-        ToClient::Answer(fixed, _) => (fixed.term.into(), fixed.index),
+        ToClient::Answer(fixed, _) => (fixed.term, fixed.index),
         ToClient::WatchBatch(fixed, _) => (fixed.term, fixed.index),
         _ => return None,
     };

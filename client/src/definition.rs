@@ -2,7 +2,9 @@
 
 use ledger::action::text::{base64, from_base64};
 use serde_json::{Map, Value, json};
-use wire::job::{EarlySignal, JobSpec};
+use std::collections::BTreeSet;
+
+use wire::job::{EarlySignal, JobSpec, RetryOn};
 use wire::{ArraySpec, Cause, FileAddress, JobId, Keep};
 
 use crate::quantity::{cpus_text, parse_wait_ms};
@@ -13,53 +15,36 @@ const RETRY_CAUSES: [Cause; 5] = [Cause::Exit, Cause::Signal, Cause::Oom, Cause:
 
 const BASE64: &str = "base64:";
 
-/// The failures after which a chunk is retried.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RetryOn {
-    /// A bit for each `Cause`.
-    pub causes: u32,
-    /// The exit codes to retry. Empty = all.
-    pub exit_codes: Vec<u8>,
-}
-
-impl std::str::FromStr for RetryOn {
-    type Err = String;
-
-    /// Parses a list such as `exit=1,signal,oom`.
-    fn from_str(text: &str) -> Result<Self, String> {
-        let mut retry_on = Self { causes: 0, exit_codes: Vec::new() };
-        let mut any_exit = false;
-        for item in text.split(',') {
-            let cause = match item.split_once('=') {
-                Some(("exit", code)) => {
-                    let code = code.parse().ok().filter(|code| *code != 0);
-                    retry_on.exit_codes.push(code.ok_or(format!("'{item}': the exit code must be from 1 to 255"))?);
-                    Cause::Exit
-                }
-                _ => RETRY_CAUSES.into_iter().find(|cause| cause.word() == item).ok_or_else(|| {
-                    let causes = "exit, exit=CODE, signal, oom, timeout or input_missing";
-                    format!("unknown cause '{item}': expected {causes}")
-                })?,
-            };
-            any_exit |= item == "exit";
-            retry_on.causes |= cause.bit();
-        }
-        if any_exit {
-            retry_on.exit_codes.clear();
-        }
-        Ok(retry_on)
-    }
-}
-
-impl RetryOn {
-    fn text(&self) -> String {
-        let codes = || self.exit_codes.iter().map(|code| format!("exit={code}")).collect::<Vec<_>>();
-        let words = RETRY_CAUSES.into_iter().filter(|cause| self.causes & cause.bit() != 0).flat_map(|cause| {
-            let has_codes = cause == Cause::Exit && !self.exit_codes.is_empty();
-            if has_codes { codes() } else { vec![cause.word().to_owned()] }
+/// Parses a list such as `exit=1,signal,oom`.
+pub fn parse_retry_on(text: &str) -> Result<RetryOn, String> {
+    let mut causes = BTreeSet::new();
+    let mut codes = Vec::new();
+    for item in text.split(',') {
+        causes.insert(match item.split_once('=') {
+            Some(("exit", code)) => {
+                let code = code.parse().ok().filter(|code| *code != 0);
+                codes.push(code.ok_or(format!("'{item}': the exit code must be from 1 to 255"))?);
+                Cause::Exit
+            }
+            _ => RETRY_CAUSES.into_iter().find(|cause| cause.word() == item).ok_or_else(|| {
+                let causes = "exit, exit=CODE, signal, oom, timeout or input_missing";
+                format!("unknown cause '{item}': expected {causes}")
+            })?,
         });
-        words.collect::<Vec<_>>().join(",")
     }
+    let is_limited = !codes.is_empty() && text.split(',').all(|item| item != "exit");
+    Ok(RetryOn { causes, exit_codes: is_limited.then_some(codes) })
+}
+
+fn retry_on_text(retry_on: &RetryOn) -> String {
+    let mut words = Vec::new();
+    for cause in &retry_on.causes {
+        match &retry_on.exit_codes {
+            Some(codes) if *cause == Cause::Exit => words.extend(codes.iter().map(|code| format!("exit={code}"))),
+            _ => words.push(cause.word().to_owned()),
+        }
+    }
+    words.join(",")
 }
 
 /// The signals that a program can handle, by their names without `SIG`.
@@ -127,88 +112,87 @@ pub fn definition(draft: &JobDraft, number_of: impl Fn(JobId) -> String) -> Valu
     let texts = |list: &[Vec<u8>]| Value::from(list.iter().map(|item| text(item)).collect::<Vec<_>>());
     let address = |position: Option<u32>| {
         let position = position? as usize;
-        let file = FileAddress { file: *inputs.get(position)?, piece: spec.inputs.get(position)?.piece };
+        let file = FileAddress { file: *inputs.get(position)?, piece: spec.inputs.files.get(position)?.piece };
         Some(file.to_string())
     };
-    let special = [spec.stdin_input, spec.program_input, spec.image_input];
-    let files = (0..).zip(&spec.inputs).filter(|(position, _)| !special.contains(&Some(*position)));
+    let special = [spec.inputs.stdin, spec.inputs.program, spec.inputs.image];
+    let files = (0..).zip(&spec.inputs.files).filter(|(position, _)| !special.contains(&Some(*position)));
     let files = files
         .map(|(position, input)| format!("{}:{}", address(Some(position)).unwrap_or_default(), string(&input.path)));
-    let results = spec.results.iter().map(|result| {
+    let results = spec.inputs.results.iter().map(|result| {
         let chunk = if result.is_same_chunk { ".%{CHUNK}" } else { "" };
         let path = if result.path.is_empty() { String::new() } else { format!("/{}", string(&result.path)) };
         format!("job:{}{chunk}{path}:{}", number_of(result.job), string(&result.to))
     });
-    let retry_on = RetryOn { causes: spec.retry_on, exit_codes: spec.retry_exit_codes.clone() };
     let is_array = spec.array != ArraySpec::plain(spec.entries.len().max(1) as u32);
     let fields = [
         ("name", (!spec.name.is_empty()).then(|| text(&spec.name))),
-        ("command", Some(texts(&spec.arguments))),
+        ("command", Some(texts(&spec.command.arguments))),
         ("program", (!program.is_empty()).then(|| program_text(program).into())),
-        ("program_file", address(spec.program_input).map(Value::from)),
+        ("program_file", address(spec.inputs.program).map(Value::from)),
         ("array", is_array.then(|| array_text(&spec.array).into())),
         ("entries", (!spec.entries.is_empty()).then(|| texts(&spec.entries))),
-        ("replace", (!spec.replace.is_empty()).then(|| text(&spec.replace))),
-        ("image", address(spec.image_input).map(Value::from)),
-        ("stdin", address(spec.stdin_input).map(Value::from)),
+        ("replace", spec.command.replace.as_deref().map(text)),
+        ("image", address(spec.inputs.image).map(Value::from)),
+        ("stdin", address(spec.inputs.stdin).map(Value::from)),
         ("input", Some(files.chain(results).collect::<Vec<String>>()).filter(|list| !list.is_empty()).map(Value::from)),
-        ("output", (!spec.outputs.is_empty()).then(|| texts(&spec.outputs))),
-        ("stdout", (!spec.stdout.is_empty()).then(|| text(&spec.stdout))),
-        ("stderr", (!spec.stderr.is_empty()).then(|| text(&spec.stderr))),
-        ("cwd", (!spec.cwd.is_empty()).then(|| text(&spec.cwd))),
+        ("output", (!spec.outputs.patterns.is_empty()).then(|| texts(&spec.outputs.patterns))),
+        ("stdout", spec.host.stdout.as_deref().map(text)),
+        ("stderr", spec.host.stderr.as_deref().map(text)),
+        ("cwd", spec.host.cwd.as_deref().map(text)),
         (
             "env",
-            (!spec.environment.is_empty()).then(|| {
-                let pairs = spec.environment.iter().map(|(name, value)| (string(name), text(value)));
+            (!spec.command.environment.is_empty()).then(|| {
+                let pairs = spec.command.environment.iter().map(|(name, value)| (string(name), text(value)));
                 Value::Object(pairs.collect())
             }),
         ),
         (
             "chunk_env",
-            (!spec.chunk_environment.is_empty()).then(|| {
-                let pairs = spec.chunk_environment.iter().map(|(name, value)| (string(name), text(value)));
+            (!spec.command.chunk_environment.is_empty()).then(|| {
+                let pairs = spec.command.chunk_environment.iter().map(|(name, value)| (string(name), text(value)));
                 Value::Object(pairs.collect())
             }),
         ),
-        ("cpus", (spec.cpus_milli != standard.cpus_milli).then(|| cpus_text(spec.cpus_milli).into())),
-        ("mem", (spec.memory != 0).then(|| size(spec.memory).into())),
-        ("time_limit", (spec.time_limit_ms != 0).then(|| duration(spec.time_limit_ms).into())),
-        ("signal", spec.signal.map(|signal| signal_text(signal).into())),
-        ("priority", (spec.priority != 0).then(|| spec.priority.into())),
-        ("retries", (spec.retries != 0).then(|| spec.retries.into())),
+        (
+            "cpus",
+            (spec.limits.cpus_milli != standard.limits.cpus_milli).then(|| cpus_text(spec.limits.cpus_milli).into()),
+        ),
+        ("mem", spec.limits.memory.map(size).map(Value::from)),
+        ("time_limit", spec.limits.time_limit_ms.map(duration).map(Value::from)),
+        ("signal", spec.limits.signal.map(|signal| signal_text(signal).into())),
+        ("priority", (spec.start.priority != 0).then(|| spec.start.priority.into())),
+        ("retries", (spec.retry.count != 0).then(|| spec.retry.count.into())),
         (
             "retry_wait",
-            (spec.retries != 0 && spec.retry_wait_ms != RETRY_WAIT_MS).then(|| duration(spec.retry_wait_ms).into()),
+            (spec.retry.count != 0 && spec.retry.wait_ms != RETRY_WAIT_MS).then(|| duration(spec.retry.wait_ms).into()),
         ),
-        (
-            "retry_on",
-            (spec.retries != 0 && spec.retry_on != standard.retry_on || !spec.retry_exit_codes.is_empty())
-                .then(|| retry_on.text().into()),
-        ),
-        ("crash_limit", (spec.crash_limit != standard.crash_limit).then(|| spec.crash_limit.into())),
-        ("max_fails", spec.max_fails.map(Value::from)),
-        ("redundancy", (spec.redundancy != 0).then(|| spec.redundancy.into())),
-        ("save_every", (spec.save_every_ms != 0).then(|| duration(spec.save_every_ms).into())),
-        ("grace", (spec.grace_ms != standard.grace_ms).then(|| duration(spec.grace_ms).into())),
-        ("keep", (spec.keep != Keep::All).then(|| spec.keep.word().into())),
-        ("researcher", (spec.researcher != 0).then(|| ledger::Name(spec.researcher).to_string().into())),
-        ("protocol", (spec.payer != 0).then(|| ledger::Name(spec.payer).to_string().into())),
+        ("retry_on", (spec.retry.on != standard.retry.on).then(|| retry_on_text(&spec.retry.on).into())),
+        ("crash_limit", (spec.retry.crash_limit != standard.retry.crash_limit).then(|| spec.retry.crash_limit.into())),
+        ("max_fails", spec.retry.max_fails.map(Value::from)),
+        ("redundancy", (spec.redundancy.is_some()).then(|| spec.redundancy.into())),
+        ("save_every", spec.outputs.save_every_ms.map(duration).map(Value::from)),
+        ("grace", (spec.limits.grace_ms != standard.limits.grace_ms).then(|| duration(spec.limits.grace_ms).into())),
+        ("keep", (spec.outputs.keep != Keep::All).then(|| spec.outputs.keep.word().into())),
+        ("researcher", spec.payment.as_ref().map(|payment| payment.researcher.to_string().into())),
+        ("protocol", spec.payment.as_ref().and_then(|payment| payment.protocol).map(|owner| owner.to_string().into())),
         (
             "after",
-            (!spec.after.is_empty()).then(|| {
+            (!spec.start.after.is_empty()).then(|| {
                 json!(
-                    spec.after
+                    spec.start
+                        .after
                         .iter()
                         .map(|after| format!("{}:{}", after.kind, number_of(after.job)))
                         .collect::<Vec<_>>()
                 )
             }),
         ),
-        ("prefetch", spec.prefetch.then_some(true.into())),
-        ("no_sandbox", spec.no_sandbox.then_some(true.into())),
-        ("host_tmp", spec.host_tmp.then_some(true.into())),
-        ("noop", spec.is_noop.then_some(true.into())),
-        ("hold", spec.is_held.then_some(true.into())),
+        ("prefetch", spec.inputs.prefetch.then_some(true.into())),
+        ("no_sandbox", spec.host.no_sandbox.then_some(true.into())),
+        ("host_tmp", spec.host.host_tmp.then_some(true.into())),
+        ("noop", spec.command.is_noop.then_some(true.into())),
+        ("hold", spec.start.is_held.then_some(true.into())),
     ];
     let given = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
     Value::Object(given.collect::<Map<String, Value>>())
@@ -220,13 +204,12 @@ mod tests {
 
     #[test]
     fn causes_are_separated_by_commas() {
-        let read = "exit=1,signal,exit=75".parse::<RetryOn>().unwrap();
-        assert_eq!(read, RetryOn { causes: Cause::Exit.bit() | Cause::Signal.bit(), exit_codes: vec![1, 75] });
-        assert_eq!(read.text(), "exit=1,exit=75,signal");
-        assert_eq!("input_missing".parse::<RetryOn>().unwrap().causes, Cause::InputMissing.bit());
-        assert!("exit=1,exit".parse::<RetryOn>().unwrap().exit_codes.is_empty());
+        let read = parse_retry_on("exit=1,signal,exit=75").unwrap();
+        assert_eq!(read, RetryOn { causes: [Cause::Exit, Cause::Signal].into(), exit_codes: Some(vec![1, 75]) });
+        assert_eq!(retry_on_text(&read), "exit=1,exit=75,signal");
+        assert_eq!(parse_retry_on("exit=1,exit").unwrap().exit_codes, None);
         for text in ["", "exit=0", "exit=256", "worker_lost", "Signal"] {
-            assert!(text.parse::<RetryOn>().is_err(), "{text}");
+            assert!(parse_retry_on(text).is_err(), "{text}");
         }
     }
 
@@ -252,9 +235,9 @@ mod tests {
         let script = "true; ".repeat(100);
         let mut draft = JobDraft::new(vec![b"sh".to_vec(), b"-c".to_vec(), script.clone().into_bytes()]);
         assert_eq!(definition(&draft, |_| String::new()), json!({ "command": ["sh", "-c", script] }));
-        draft.spec.memory = 1 << 30;
-        draft.spec.environment = vec![(b"A".to_vec(), b"1".to_vec())];
-        draft.spec.time_limit_ms = 1_500;
+        draft.spec.limits.memory = Some(1 << 30);
+        draft.spec.command.environment = [(b"A".to_vec(), b"1".to_vec())].into();
+        draft.spec.limits.time_limit_ms = Some(1_500);
         let shown = definition(&draft, |_| String::new());
         assert_eq!(
             (&shown["mem"], &shown["env"]["A"], &shown["time_limit"]),

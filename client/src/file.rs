@@ -12,8 +12,7 @@ use content::{Download, Source};
 use wire::limit::BLOCK_SIZE;
 use wire::record::ChunkRecord;
 use wire::result::{Bundle, OutputEntry, OutputIndex};
-use wire::tree::CLASS_TREE;
-use wire::{ErrorCode, FileAddress, FileId, Hash};
+use wire::{ErrorCode, FileAddress, FileClass, FileId, Hash};
 
 use crate::batch::{Staged, Trust};
 use crate::error::{ReadError, put_failed};
@@ -52,7 +51,7 @@ impl Connection {
                 {
                     return Err(ClientError::OutOfRange { address: *address });
                 }
-                let is_tree = record.class == CLASS_TREE && address.piece.is_none();
+                let is_tree = record.class == FileClass::Tree && address.piece.is_none();
                 Ok(Staged { file: address.file, piece: address.piece, is_tree, ..whole(record.hash, record.length) })
             }
         }

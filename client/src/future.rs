@@ -60,14 +60,14 @@ impl<'a> FutureResults<'a> {
         // If the other job has ended, add no dependency for results that are used chunk by chunk: some of its chunks
         // may have failed.
         let is_settled = parent.has_ended && self.is_same_chunk;
-        if !is_settled && spec.after.iter().all(|after| after.job != job) {
+        if !is_settled && spec.start.after.iter().all(|after| after.job != job) {
             let kind = if self.is_same_chunk { DependencyKind::Each } else { DependencyKind::Ok };
-            spec.after.push(Dependency { kind, job });
+            spec.start.after.push(Dependency { kind, job });
         }
-        if !spec.uses.contains(&job) {
-            spec.uses.push(job);
+        if !spec.inputs.uses.contains(&job) {
+            spec.inputs.uses.push(job);
         }
-        spec.results.push(input);
+        spec.inputs.results.push(input);
         Ok(())
     }
 

@@ -57,11 +57,9 @@ impl Connection {
 
     /// Returns the jobs of a graph in order, or just the job if `record` is not a graph.
     pub fn jobs_in(&mut self, record: &JobRecord) -> Result<Vec<JobRecord>, ClientError> {
-        if record.num_jobs == 0 {
-            return Ok(vec![record.clone()]);
-        }
-        let mut jobs = self.jobs_between(record.number, record.number + record.num_jobs)?;
-        jobs.retain(|job| job.graph == record.number);
+        let Some(num_jobs) = record.num_jobs else { return Ok(vec![record.clone()]) };
+        let mut jobs = self.jobs_between(record.number, record.number + num_jobs)?;
+        jobs.retain(|job| job.graph == Some(record.number));
         Ok(jobs)
     }
 
@@ -74,8 +72,9 @@ impl Connection {
             Err(error) => return Err(error),
         };
         let mut numbers: BTreeMap<JobId, String> = BTreeMap::new();
-        for other in draft.spec.after.iter().map(|after| after.job).chain(draft.spec.uses.iter().copied()) {
-            let known = self.job(&other.to_string()).map(|job| job.number.to_string());
+        for other in draft.spec.start.after.iter().map(|after| after.job).chain(draft.spec.inputs.uses.iter().copied())
+        {
+            let known = self.job_by_id(other).map(|job| job.number.to_string());
             numbers.insert(other, known.unwrap_or_else(|_| other.to_string()));
         }
         Ok(Some(definition(&draft, |job| numbers.get(&job).cloned().unwrap_or_else(|| job.to_string()))))
@@ -99,12 +98,13 @@ impl Connection {
         let mut again: Vec<(JobRecord, JobDraft)> = vec![(job.clone(), first)];
         let others = if with_dependents { self.jobs_of(true, true)? } else { Vec::new() };
         for dependent in others {
-            let is_next = dependent.number > job.number && again.iter().any(|(old, _)| old.number == dependent.unmet);
+            let is_next =
+                dependent.number > job.number && again.iter().any(|(old, _)| Some(old.number) == dependent.unmet);
             if !is_next {
                 continue;
             }
             let mut draft = self.definition(&dependent)?;
-            let after = std::mem::take(&mut draft.spec.after);
+            let after = std::mem::take(&mut draft.spec.start.after);
             draft.start_at_once();
             for mut dependency in after {
                 let Some((_, parent)) = again.iter().find(|(old, _)| old.job == dependency.job) else { continue };
@@ -115,24 +115,24 @@ impl Connection {
                     let same: Vec<u32> = numbers.filter_map(|number| array.index(number)).collect();
                     draft.retain(&same);
                 }
-                draft.spec.after.push(dependency);
+                draft.spec.start.after.push(dependency);
             }
-            let results = std::mem::take(&mut draft.spec.results);
+            let results = std::mem::take(&mut draft.spec.inputs.results);
             for result in results {
                 match again.iter().find(|(old, _)| old.job == result.job) {
                     Some((old, new)) => {
-                        draft.spec.uses.push(new.job);
-                        draft.spec.results.extend(renewed(&result, old, new)?);
+                        draft.spec.inputs.uses.push(new.job);
+                        draft.spec.inputs.results.extend(renewed(&result, old, new)?);
                     }
-                    None => draft.spec.results.push(result),
+                    None => draft.spec.inputs.results.push(result),
                 }
             }
             let is_new = |job: JobId| again.iter().any(|(old, new)| [old.job, new.job].contains(&job));
-            let others = draft.spec.results.iter().filter(|result| !is_new(result.job)).cloned().collect();
+            let others = draft.spec.inputs.results.iter().filter(|result| !is_new(result.job)).cloned().collect();
             let mut rest = JobDraft::new(Vec::new());
-            (rest.spec.results, rest.spec.array) = (others, draft.spec.array.clone());
+            (rest.spec.inputs.results, rest.spec.array) = (others, draft.spec.array.clone());
             self.wait_for_results(&mut rest, &dependent)?;
-            draft.spec.after.extend(rest.spec.after);
+            draft.spec.start.after.extend(rest.spec.start.after);
             again.push((dependent, draft));
         }
         Ok(GraphDraft::new(job.name.clone(), again.into_iter().map(|(_, draft)| draft).collect()))
@@ -140,13 +140,13 @@ impl Connection {
 
     /// Makes a resubmitted job wait for the results that it uses. Fails if some of them will never exist.
     fn wait_for_results(&mut self, draft: &mut JobDraft, old: &JobRecord) -> Result<(), ClientError> {
-        for result in draft.spec.results.clone() {
-            let parent = self.job(&result.job.to_string())?;
+        for result in draft.spec.inputs.results.clone() {
+            let parent = self.job_by_id(result.job)?;
             let is_same = result.is_same_chunk && parent.array.parts == draft.spec.array.parts;
             let kind = if is_same { DependencyKind::Each } else { DependencyKind::Ok };
-            let is_known = draft.spec.after.iter().any(|after| after.job == parent.job);
+            let is_known = draft.spec.start.after.iter().any(|after| after.job == parent.job);
             if !parent.state.is_terminal() && !is_known {
-                draft.spec.after.push(Dependency { kind, job: parent.job });
+                draft.spec.start.after.push(Dependency { kind, job: parent.job });
             }
             let needs_all = !result.is_same_chunk && result.path.is_empty();
             if parent.state.is_terminal() && parent.state != JobState::Finished && needs_all {

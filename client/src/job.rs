@@ -1,13 +1,14 @@
 //! Submits and cancels jobs.
 
+use wire::change::JobStep;
 use wire::job::{Dependency, JobBody, JobSpec};
+use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
 use wire::{
     CancelJob, ChangeJob, ChunkRange, ErrorCode, FileAddress, FileId, FixedPart, JobId, Message, NodeId, NodeState,
-    Role, Subject, SubmitJob, ToClient, WallTime, limit,
+    Record, Role, SubmitJob, ToClient, limit,
 };
 
-use crate::query::{Decode, Question};
 use crate::{ClientError, Connection};
 
 /// Default delay before a failed chunk is retried.
@@ -37,7 +38,7 @@ pub struct Submitted {
 impl JobDraft {
     /// A job with one chunk that runs the command `arguments`.
     pub fn new(arguments: Vec<Vec<u8>>) -> Self {
-        let spec = JobSpec { arguments, ..JobSpec::default() };
+        let spec = JobSpec::of_command(arguments);
         Self { job: JobId::now(), spec, program: Vec::new(), inputs: Vec::new() }
     }
 
@@ -51,8 +52,9 @@ impl JobDraft {
 
     /// Clears the job's dependencies, hold and begin time.
     pub fn start_at_once(&mut self) {
-        self.spec.after.clear();
-        (self.spec.is_held, self.spec.begin_at) = (false, WallTime(0));
+        self.spec.start.after.clear();
+        self.spec.start.is_held = false;
+        self.spec.start.begin_at = None;
     }
 
     /// The `submit_job` message.
@@ -88,7 +90,7 @@ impl JobDraft {
     /// Checks the draft as far as that is possible without the cluster.
     pub fn check(&self) -> Result<(), ClientError> {
         // `spec.check` runs first: if a single part is too large, its error names that part.
-        let body = JobBody { program: &self.program, inputs: &self.inputs, spec: &[] };
+        let body = JobBody { program: &self.program, inputs: &self.inputs, spec: &[], additions: &[] };
         self.spec.check(&body, self.chunk_count()?)?;
         let size =
             size_of::<wire::layout::SubmitJob>() + JobBody::encode(&self.program, &self.inputs, &self.spec).len();
@@ -110,28 +112,28 @@ impl Connection {
         if let Ok(job) = key.parse() {
             return Ok(job);
         }
-        let account = self.own_account()?.map_or(0, |own| own.account);
+        let account = self.own_account()?;
         Ok(JobId::keyed(content::hash_bytes(key.as_bytes()), account))
     }
 
     /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the begin time and,
     /// with `is_singleton`, the dependencies. A repeated request is then equal to the first one.
     pub fn keep_first_times(&mut self, draft: &mut JobDraft, is_singleton: bool) -> Result<(), ClientError> {
-        let has_begin = draft.spec.begin_at != wire::WallTime(0);
+        let has_begin = draft.spec.start.begin_at.is_some();
         if !has_begin && !is_singleton {
             return Ok(());
         }
-        let first = match self.job_or_graph(&draft.job.to_string()) {
-            Err(ClientError::NotFound(_) | ClientError::Refused { code: wire::ErrorCode::UnknownJob, .. }) => {
+        let first = match self.job_by_id(draft.job) {
+            Err(ClientError::Refused { code: ErrorCode::UnknownJob, .. }) => {
                 return Ok(());
             }
             record => self.as_submitted(&record?)?.spec,
         };
         if has_begin {
-            draft.spec.begin_at = first.begin_at;
+            draft.spec.start.begin_at = first.start.begin_at;
         }
         if is_singleton {
-            draft.spec.after = first.after;
+            draft.spec.start.after = first.start.after;
         }
         Ok(())
     }
@@ -141,7 +143,7 @@ impl Connection {
         if name.is_empty() {
             return Err(ClientError::Request("a singleton dependency requires a job name".into()));
         }
-        let same = self.jobs(false)?.into_iter().filter(|other| other.num_jobs == 0 && other.name == name);
+        let same = self.jobs(false)?.into_iter().filter(|other| other.num_jobs.is_none() && other.name == name);
         Ok(same.map(|other| Dependency { kind: wire::DependencyKind::Any, job: other.job }).collect())
     }
 
@@ -149,7 +151,7 @@ impl Connection {
     pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<(), ClientError> {
         let nodes = self.nodes()?;
         let workers = nodes.iter().filter(|node| node.role == Role::Worker && node.state != NodeState::Lost);
-        match drafts.iter().find_map(|draft| draft.spec.misfit(workers.clone())) {
+        match drafts.iter().find_map(|draft| draft.spec.limits.misfit(workers.clone())) {
             Some(detail) => Err(ClientError::Refused { code: ErrorCode::Impossible, detail }),
             None => Ok(()),
         }
@@ -167,10 +169,10 @@ impl Connection {
     }
 
     /// Holds or releases a job, or changes one of its settings, such as the priority. Returns false if nothing changed.
-    pub fn change_job(&mut self, job: JobId, change: u8, value: u64) -> Result<bool, ClientError> {
+    pub fn change_job(&mut self, job: JobId, step: JobStep) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
-        let fixed = ChangeJob { job_uuid: job, change, value, ..ChangeJob::DEFAULT };
-        Ok(self.commit(|request| ChangeJob { request, ..fixed }.frame(sender, &[]))? > 0)
+        let body = step.to_record();
+        Ok(self.commit(|request| ChangeJob { request, job_uuid: job, ..ChangeJob::DEFAULT }.frame(sender, &body))? > 0)
     }
 
     /// Cancels the chunks of `range`, or all chunks, that have not ended. Returns their number.
@@ -189,42 +191,36 @@ impl Connection {
 
     /// Returns a new draft with the job's definition, including later changes. Restricted to its owner and operators.
     pub fn definition(&mut self, record: &JobRecord) -> Result<JobDraft, ClientError> {
-        let (mut draft, control) = (self.as_submitted(record)?, record.control);
-        let spec = &mut draft.spec;
-        (spec.priority, spec.array.running_max, spec.is_held) =
-            (control.priority, control.running_max, control.is_held);
-        (spec.time_limit_ms, spec.memory, spec.begin_at) = (control.time_limit_ms, control.memory, control.begin_at);
+        let mut draft = self.as_submitted(record)?;
+        draft.spec.set_control(record.control);
         Ok(draft)
     }
 
     fn as_submitted(&mut self, record: &JobRecord) -> Result<JobDraft, ClientError> {
-        let job = record.job;
-        // The answer has either the job's `submit_job` message or the ID of a file that contains the message.
-        let decode: Decode<(Vec<u8>, Option<FileId>)> = |from| {
-            let frame = from.string()?.to_vec();
-            let file = if frame.is_empty() { Some(*from.plain()?) } else { None };
-            Ok((frame, file))
+        let frame = match self.ask(&GetDefinition { job: record.job })? {
+            DefinitionPlace::Here(frame) => frame,
+            DefinitionPlace::Stored(file) => {
+                let mut frame = Vec::new();
+                self.read_to(FileAddress { file, piece: None }, &mut frame).map_err(|error| {
+                    ClientError::NotFound(format!("the definition of job {} cannot be read: {error}", record.number))
+                })?;
+                frame
+            }
         };
-        let found = self.query(Question::of_job(Subject::Definition, job), 0, 1, decode)?.0.pop();
-        let (mut frame, file) = found.unwrap_or_default();
-        if let Some(file) = file {
-            self.read_to(FileAddress { file, piece: None }, &mut frame).map_err(|error| {
-                ClientError::NotFound(format!("the definition of job {} cannot be read: {error}", record.number))
-            })?;
-        }
         let Message::SubmitJob(fixed, body) = Message::decode(&frame)? else {
             return Err(ClientError::Protocol("unexpected message in the definition of a job".into()));
         };
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
-        let spec = JobSpec::decode(body.spec)?;
+        let spec = body.submitted_spec()?;
         Ok(JobDraft { job: JobId::now(), spec, program: body.program.to_vec(), inputs: body.inputs.to_vec() })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use wire::ArraySpec;
+
+    use super::*;
 
     fn a_draft() -> JobDraft {
         JobDraft::new(vec![b"true".to_vec()])
@@ -238,7 +234,7 @@ mod tests {
     #[test]
     fn arguments_beyond_the_limit_are_refused_with_size_and_limit() {
         let mut draft = a_draft();
-        draft.spec.arguments.push(vec![b'x'; 2 << 20]);
+        draft.spec.command.arguments.push(vec![b'x'; 2 << 20]);
         let error = draft.check().unwrap_err().to_string();
         assert!(error.contains("arguments and environment: 2097158 bytes exceed the limit of 1048576"), "{error}");
     }
@@ -263,6 +259,6 @@ mod tests {
         draft.spec.array = ArraySpec::parse("0-9%2").unwrap();
         draft.spec.entries.clear();
         draft.retain(&[2, 3, 4, 9]);
-        assert_eq!((draft.spec.array.parts, draft.spec.array.running_max), (vec![(2, 4, 1), (9, 9, 1)], 2));
+        assert_eq!((draft.spec.array.parts, draft.spec.array.running_max), (vec![(2, 4, 1), (9, 9, 1)], Some(2)));
     }
 }

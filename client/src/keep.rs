@@ -1,8 +1,9 @@
 //! Pins, deletes and verifies stored files, and deletes the records of jobs.
 
+use wire::change::PinStep;
 use wire::limit::NAME_SIZE_MAX;
 use wire::record::{FileRecord, NodeRecord};
-use wire::{Duration, FileId, FixedPart, ForgetJob, HAVE_READ, JobId, NodeState, PIN_DELETE, PinFile, ToClient};
+use wire::{Duration, FileId, FixedPart, ForgetJob, JobId, NodeState, PinFile, Record, ToClient};
 
 use crate::{ClientError, Connection};
 
@@ -30,28 +31,24 @@ pub struct FileCheck {
 }
 
 impl Connection {
-    /// Keeps a file for at least this many seconds, even if it is unused. 0 removes the pin.
-    pub fn pin_file(&mut self, file: FileId, seconds: u64) -> Result<(), ClientError> {
-        self.name_file(file, b"", seconds)
+    /// Keeps a file for at least this many seconds, even if it is unused. Of a `name`, the first 255 bytes are kept.
+    pub fn pin_file(&mut self, file: FileId, seconds: u64, name: Option<&[u8]>) -> Result<(), ClientError> {
+        let name = name.map(|name| name[..name.len().min(NAME_SIZE_MAX)].to_vec());
+        self.change_pin(file, &PinStep::Pin { seconds, name }).map(drop)
     }
 
-    /// Like `pin_file`, and gives the file a name, of which the first 255 bytes are kept. An empty `name` leaves the
-    /// name unchanged.
-    pub fn name_file(&mut self, file: FileId, name: &[u8], seconds: u64) -> Result<(), ClientError> {
-        self.change_pin(file, &name[..name.len().min(NAME_SIZE_MAX)], seconds, 0).map(drop)
+    pub fn unpin_file(&mut self, file: FileId) -> Result<(), ClientError> {
+        self.change_pin(file, &PinStep::Unpin).map(drop)
     }
 
     /// Deletes a file. Returns false if a job or a tree still uses it; it is then deleted some time after its last use.
     pub fn delete_file(&mut self, file: FileId) -> Result<bool, ClientError> {
-        self.change_pin(file, b"", 0, PIN_DELETE).map(|changed| changed > 0)
+        self.change_pin(file, &PinStep::Delete).map(|changed| changed > 0)
     }
 
-    fn change_pin(&mut self, file: FileId, name: &[u8], seconds: u64, flags: u32) -> Result<u64, ClientError> {
+    fn change_pin(&mut self, file: FileId, step: &PinStep) -> Result<u64, ClientError> {
         let sender = self.cluster.node;
-        self.commit(|request| {
-            let fixed = PinFile { request, file_uuid: file, seconds, flags, ..PinFile::DEFAULT };
-            fixed.frame(sender, name)
-        })
+        self.commit(|request| PinFile { request, file_uuid: file, ..PinFile::DEFAULT }.frame(sender, &step.to_record()))
     }
 
     /// Deletes the records of a job that has ended.
@@ -101,7 +98,7 @@ impl Connection {
             let length: u64 = batch.iter().map(|file| file.record.length).sum();
             let timeout = CHECK_TIMEOUT + Duration::from_secs(length / CHECK_RATE);
             let storage = self.connect_storage(node)?;
-            let Some(are_right) = self.have(storage, &ids, HAVE_READ, timeout)? else { return Ok(false) };
+            let Some(are_right) = self.have(storage, &ids, true, timeout)? else { return Ok(false) };
             for (file, is_right) in batch.iter_mut().zip(are_right) {
                 file.right += u32::from(is_right);
                 self.add_transferred(if is_right { file.record.length } else { 0 });

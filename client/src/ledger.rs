@@ -3,10 +3,10 @@
 use ledger::action::{self, text::from_uuid};
 use ledger::{Kind, Name, Rejection, Reply, View};
 use serde_json::Value;
-use wire::{DecodeError, FixedPart, LedgerCommand, Reader, Subject, ToClient};
+use wire::query::{LedgerAnswer, ReadJournal, ViewLedger};
+use wire::{FixedPart, LedgerCommand, ToClient};
 
 use crate::key::Secret;
-use crate::query::Question;
 use crate::{ClientError, Connection};
 
 impl Connection {
@@ -24,11 +24,15 @@ impl Connection {
 
     /// Reads the ledger's view at `path`, such as `market/workers?idle=true`.
     pub fn view(&mut self, path: &str) -> Result<View, ClientError> {
-        let (mut views, _) = self.query(Question::of_ledger(path), 0, 1, decode_view)?;
-        views
-            .pop()
-            .ok_or_else(|| ClientError::Protocol("empty view of the ledger".into()))?
-            .map_err(ClientError::Ledger)
+        match self.ask(&ViewLedger { path: path.into() })? {
+            LedgerAnswer::View { json, next } => match serde_json::from_str(&json) {
+                Ok(body) => Ok(View { body, next }),
+                Err(_) => Err(ClientError::Protocol("a ledger view is not JSON".into())),
+            },
+            LedgerAnswer::Rejected { code, message } => {
+                Err(ClientError::Ledger(Rejection { code: code.into(), message }))
+            }
+        }
     }
 
     /// Reads all rows of the list at `path`.
@@ -54,8 +58,7 @@ impl Connection {
 
     /// Reads a part of the ledger's journal, starting at byte `position`. Returns no bytes at the end of the journal.
     pub fn journal(&mut self, position: u64) -> Result<Vec<u8>, ClientError> {
-        let decode = |from: &mut Reader<'_>| from.string().map(<[u8]>::to_vec);
-        Ok(self.query(Question::about(Subject::Journal), position, 1, decode)?.0.pop().unwrap_or_default())
+        Ok(self.ask(&ReadJournal { position })?.bytes)
     }
 
     /// Returns the cluster's UUID, which is part of all signed data. Its bytes are in the same order as in its text
@@ -92,17 +95,4 @@ pub fn escaped(text: &str) -> String {
         _ => format!("%{byte:02X}"),
     };
     text.bytes().map(part).collect()
-}
-
-fn decode_view(from: &mut Reader<'_>) -> Result<Result<View, Rejection>, DecodeError> {
-    let mut text = || {
-        let bytes = from.string()?.to_vec();
-        String::from_utf8(bytes).map_err(|_| DecodeError::Body { what: "a ledger view is not UTF-8" })
-    };
-    let (code, body, next) = (text()?, text()?, text()?);
-    if !code.is_empty() {
-        return Ok(Err(Rejection { code: code.into(), message: body }));
-    }
-    let body = serde_json::from_str(&body).map_err(|_| DecodeError::Body { what: "a ledger view is not JSON" })?;
-    Ok(Ok(View { body, next: Some(next).filter(|next| !next.is_empty()) }))
 }

@@ -281,11 +281,10 @@ impl Connection {
         }
         // A canceled chunk has no result, but its last run may have left output.
         let run = self.attempt_of(cursor.job, &chunk, None)?;
-        let Some((result, run)) = run.and_then(|run| Some((run.result?, run))).filter(|(_, run)| !run.node.is_nil())
-        else {
+        let Some(ChunkRecord { result: Some(result), node: Some(worker), attempt, .. }) = run else {
             return Ok(ReadOutcome::Ended(Box::new(chunk)));
         };
-        cursor.set_run(RunIdentity { worker: run.node, attempt: run.attempt, number: None });
+        cursor.set_run(RunIdentity { worker, attempt, number: None });
         let address = result.bundle.and_then(|bundle| bundle.stream(cursor.stream));
         cursor.set_length(address.and_then(|address| address.piece).map_or(0, |(_, length)| length));
         let mut writer = CursorWriter { cursor, to, differs: false };
@@ -299,7 +298,7 @@ impl Connection {
         }
         // `repeated` remains if this run wrote less than the one before.
         if writer.differs || writer.cursor.repeated.is_some() {
-            return Ok(ReadOutcome::Changed { rerun: Some(run.attempt) });
+            return Ok(ReadOutcome::Changed { rerun: Some(attempt) });
         }
         Ok(ReadOutcome::Ended(Box::new(chunk)))
     }

@@ -1,67 +1,50 @@
 //! Queries for the cluster's state: jobs, chunks, files, nodes and status.
 
-use std::ops::Range;
-
-use wire::job::Input;
-use wire::record::{ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord};
-use wire::segment::SegmentRecord;
-use wire::{
-    ClientKey, DecodeError, ErrorCode, FileId, FixedPart, JobId, MasterAddress, NodeId, QUERY_ALL, QUERY_ALL_USERS,
-    QUERY_NEWEST, QUERY_SEAL, Query, Reader, Subject, ToClient,
+use wire::query::{
+    ChunkOfJob, FindJob, GetFile, GetJob, GetStatus, ListFileUsers, ListFiles, ListInputCounts, ListJobs, ListNodes,
+    ListQuestion, ListRunning, ListStates, Paging, Question,
 };
+use wire::record::{FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord};
+use wire::{ErrorCode, FileId, JobId, MasterAddress, NodeId, ToClient};
 
 use crate::{ClientError, Connection, JobSelector};
 
-/// Largest number of records in one page.
-const PAGE_RECORDS_MAX: u32 = 10_000;
-
-/// The parameters of a query, except for those that select the page.
-#[derive(Clone, Copy)]
-pub(crate) struct Question<'a> {
-    subject: Subject,
-    flags: u32,
-    uuid: [u8; 16],
-    body: &'a [u8],
-}
-
-impl<'a> Question<'a> {
-    pub(crate) fn about(subject: Subject) -> Self {
-        Self { subject, flags: 0, uuid: [0; 16], body: b"" }
-    }
-
-    pub(crate) fn of_ledger(path: &'a str) -> Self {
-        Self { body: path.as_bytes(), ..Self::about(Subject::Ledger) }
-    }
-
-    pub(crate) fn of_token(key: &'a ClientKey) -> Self {
-        Self { body: &key.0, ..Self::about(Subject::TokenOwner) }
-    }
-
-    pub(crate) fn of_job(subject: Subject, job: JobId) -> Self {
-        Self { uuid: job.0, ..Self::about(subject) }
-    }
-
-    fn frame(&self, sender: NodeId, index: u64, after: u64, limit: u32, request: u64) -> Vec<u8> {
-        let fixed = Query {
-            request,
-            subject: self.subject as u16,
-            flags: self.flags,
-            uuid: self.uuid,
-            after,
-            limit,
-            index,
-            ..Query::DEFAULT
-        };
-        fixed.frame(sender, self.body)
-    }
-}
-
-/// Records, and the key after which the next page begins, if there is one.
-type Page<T> = (Vec<T>, Option<u64>);
-
-pub(crate) type Decode<T> = fn(&mut Reader<'_>) -> Result<T, DecodeError>;
-
 impl Connection {
+    /// Sends a query to the masters. The answer includes everything that this connection has changed or seen.
+    pub fn ask<Q: Question>(&mut self, question: &Q) -> Result<Q::Answer, ClientError> {
+        let (sender, index) = (self.cluster.node, self.index);
+        let timeout = self.timeout.min(self.query_timeout);
+        let frame = self.request_within(timeout, |request| question.frame(sender, request, index))?;
+        let ToClient::Answer(_, body) = ToClient::decode(&frame)? else {
+            return Err(ClientError::Protocol("unexpected message in answer to a query".into()));
+        };
+        Ok(Q::read_answer(body)?)
+    }
+
+    /// Returns the items of the query's page and of all following pages.
+    pub fn list<Q: ListQuestion>(&mut self, question: Q) -> Result<Vec<Q::Item>, ClientError> {
+        self.list_below(question, u64::MAX)
+    }
+
+    /// Like `list`, but reads no page that starts at the key `end` or later.
+    pub(crate) fn list_below<Q: ListQuestion>(
+        &mut self,
+        mut question: Q,
+        end: u64,
+    ) -> Result<Vec<Q::Item>, ClientError> {
+        let mut items = Vec::new();
+        loop {
+            let page = self.ask(&question)?;
+            items.extend(page.items);
+            let Some(next) = page.next.filter(|next| *next < end) else { return Ok(items) };
+            let start = question.paging().start.replace(next).unwrap_or(0);
+            if next <= start {
+                let what = format!("paging does not advance from key {start}: the next key is {next}");
+                return Err(ClientError::Protocol(what));
+            }
+        }
+    }
+
     /// Returns the jobs of this account in the order of their numbers. With `all`, also those that have ended.
     pub fn jobs(&mut self, all: bool) -> Result<Vec<JobRecord>, ClientError> {
         self.jobs_of(all, false)
@@ -69,14 +52,14 @@ impl Connection {
 
     /// Like `jobs`. With `all_users`, also the jobs of others, without their names and commands.
     pub fn jobs_of(&mut self, all: bool, all_users: bool) -> Result<Vec<JobRecord>, ClientError> {
-        let flags = if all { QUERY_ALL } else { 0 } | if all_users { QUERY_ALL_USERS } else { 0 };
-        self.query_all(Question { flags, ..Question::about(Subject::Jobs) }, JobRecord::decode)
+        self.list(ListJobs { with_ended: all, of_all_users: all_users, ..ListJobs::default() })
     }
 
     /// Returns the jobs with numbers above `first` and up to `last`.
     pub(crate) fn jobs_between(&mut self, first: u64, last: u64) -> Result<Vec<JobRecord>, ClientError> {
-        let question = Question { flags: QUERY_ALL | QUERY_ALL_USERS, ..Question::about(Subject::Jobs) };
-        let mut jobs = self.query_range(question, first..last, JobRecord::decode)?;
+        let page = Paging::starting_at(first);
+        let question = ListJobs { with_ended: true, of_all_users: true, is_newest_first: false, page };
+        let mut jobs = self.list_below(question, last)?;
         jobs.retain(|job| job.number <= last);
         Ok(jobs)
     }
@@ -86,20 +69,23 @@ impl Connection {
         let found = self.job_or_graph(selector)?;
         let JobRecord { number, num_jobs, .. } = found;
         match num_jobs {
-            0 => Ok(found),
-            1 => Err(ClientError::Request(format!("{number} is a graph with one job: use {}", number + 1))),
-            _ => {
+            None => Ok(found),
+            Some(1) => Err(ClientError::Request(format!("{number} is a graph with one job: use {}", number + 1))),
+            Some(num_jobs) => {
                 let (first, last) = (number + 1, number + num_jobs);
                 Err(ClientError::Request(format!("{number} is a graph: use one of its jobs, {first} to {last}")))
             }
         }
     }
 
-    /// Finds a job or a graph. `selector` is a number, a uuid, a unique prefix of one, or `last`.
-    pub fn job_or_graph(&mut self, selector: &str) -> Result<JobRecord, ClientError> {
-        let question = Question { body: selector.as_bytes(), ..Question::about(Subject::Job) };
-        let (mut jobs, _) = self.query(question, 0, 1, JobRecord::decode)?;
-        jobs.pop().ok_or_else(|| ClientError::NotFound(format!("no job '{selector}'")))
+    /// Finds a job or a graph by a word, as `FindJob` describes.
+    pub fn job_or_graph(&mut self, word: &str) -> Result<JobRecord, ClientError> {
+        self.ask(&FindJob { word: word.into(), is_for_change: false })
+    }
+
+    /// Reads the record of a job or a graph.
+    pub fn job_by_id(&mut self, job: JobId) -> Result<JobRecord, ClientError> {
+        self.ask(&GetJob { job })
     }
 
     /// Returns the selected jobs, and the jobs of selected graphs. `JobSelector::All` includes ended jobs only with
@@ -135,69 +121,25 @@ impl Connection {
         }
     }
 
-    /// Returns a page of at most `limit` jobs of all users after job number `after`. With `all`, also jobs that have
-    /// ended.
-    pub fn jobs_after(
-        &mut self,
-        all: bool,
-        is_newest_first: bool,
-        after: u64,
-        limit: u32,
-    ) -> Result<Page<JobRecord>, ClientError> {
-        let flags = if all { QUERY_ALL } else { 0 } | if is_newest_first { QUERY_NEWEST } else { 0 };
-        let flags = flags | QUERY_ALL_USERS;
-        self.query(Question { flags, ..Question::about(Subject::Jobs) }, after, limit, JobRecord::decode)
-    }
-
-    /// Returns a page of at most `limit` input files of a job. `after` is the number of files to skip. For a job that
-    /// has ended, masters keep only the first files.
-    pub fn job_inputs(&mut self, job: JobId, after: u64, limit: u32) -> Result<Page<(FileId, Input)>, ClientError> {
-        let decode: Decode<_> = |from| Ok((*from.plain()?, Input::decode(from)?));
-        self.query(Question::of_job(Subject::JobInputs, job), after, limit, decode)
-    }
-
-    /// Returns the segments of a job, and makes the masters start moving the records of its remaining ended chunks to
-    /// segments.
-    pub(crate) fn sealed_segments(&mut self, job: JobId) -> Result<Vec<SegmentRecord>, ClientError> {
-        self.query_all(
-            Question { flags: QUERY_SEAL, ..Question::of_job(Subject::Segments, job) },
-            SegmentRecord::decode,
-        )
-    }
-
     /// Returns the jobs that use a file, directly or in a directory.
     pub fn jobs_with_file(&mut self, file: FileId) -> Result<Vec<JobRecord>, ClientError> {
-        self.query_all(Question { uuid: file.0, ..Question::about(Subject::FileUsers) }, JobRecord::decode)
+        self.list(ListFileUsers { file, page: Paging::default() })
     }
 
     /// Returns at most `limit` chunks that run on a worker, according to its last report. Newest jobs come first.
-    pub fn running_on(&mut self, node: NodeId, limit: u32) -> Result<Vec<(JobId, ChunkRecord)>, ClientError> {
-        let question = Question { uuid: node.0, ..Question::about(Subject::Running) };
-        let decode: Decode<_> = |from| Ok((*from.plain()?, ChunkRecord::decode(from)?));
-        Ok(self.query(question, 0, limit, decode)?.0)
+    pub fn running_on(&mut self, node: NodeId, limit: u32) -> Result<Vec<ChunkOfJob>, ClientError> {
+        Ok(self.ask(&ListRunning { worker: node, page: Paging { start: None, limit: Some(limit) } })?.items)
     }
 
     /// Returns the states of a job's chunks. Chunks that are not listed are waiting.
     pub fn chunk_states(&mut self, job: JobId) -> Result<Vec<StateRecord>, ClientError> {
-        self.query_all(Question::of_job(Subject::States, job), StateRecord::decode)
-    }
-
-    /// Returns a page of at most `limit` stored files, like `jobs_after`.
-    pub fn files_after(
-        &mut self,
-        is_newest_first: bool,
-        after: u64,
-        limit: u32,
-    ) -> Result<Page<FileRecord>, ClientError> {
-        let flags = if is_newest_first { QUERY_NEWEST } else { 0 };
-        self.query(Question { flags, ..Question::about(Subject::Files) }, after, limit, FileRecord::decode)
+        self.list(ListStates { job, page: Paging::default() })
     }
 
     /// Returns the record of a stored file, if it exists.
     pub fn file(&mut self, file: FileId) -> Result<Option<FileRecord>, ClientError> {
-        let question = Question { uuid: file.0, ..Question::about(Subject::File) };
-        match self.query(question, 0, 1, FileRecord::decode) {
-            Ok((mut files, _)) => Ok(files.pop()),
+        match self.ask(&GetFile { file }) {
+            Ok(record) => Ok(Some(record)),
             Err(ClientError::Refused { code: ErrorCode::FileUnknown, .. }) => Ok(None),
             Err(error) => Err(error),
         }
@@ -206,15 +148,14 @@ impl Connection {
     /// Like `file`, for several files at the same time.
     pub(crate) fn each_file(&mut self, files: &[FileId]) -> Result<Vec<Option<FileRecord>>, ClientError> {
         let (sender, index) = (self.cluster.node, self.index);
-        let about = |file: FileId| Question { uuid: file.0, ..Question::about(Subject::File) };
         let answers =
-            self.request_each(files.len(), |at, request| about(files[at]).frame(sender, index, 0, 1, request));
+            self.request_each(files.len(), |at, request| GetFile { file: files[at] }.frame(sender, request, index));
         let mut records = Vec::with_capacity(files.len());
         for (file, answer) in files.iter().zip(answers) {
             let record = match answer.as_deref().map(ToClient::decode) {
-                Some(Ok(ToClient::Answer(answer, body))) if answer.num_records == 1 => {
+                Some(Ok(ToClient::Answer(answer, body))) => {
                     self.index = self.index.max(answer.index);
-                    Some(FileRecord::decode(&mut Reader::new(body))?)
+                    Some(GetFile::read_answer(body)?)
                 }
                 Some(Ok(ToClient::Error(error, _))) if error.code == ErrorCode::FileUnknown as u16 => None,
                 _ => self.file(*file)?,
@@ -226,12 +167,12 @@ impl Connection {
 
     /// Returns all stored files.
     pub fn files(&mut self) -> Result<Vec<FileRecord>, ClientError> {
-        self.query_all(Question::about(Subject::Files), FileRecord::decode)
+        self.list(ListFiles::default())
     }
 
     /// Returns all nodes. New masters are added to cluster.toml, so that the next command finds them.
     pub fn nodes(&mut self) -> Result<Vec<NodeRecord>, ClientError> {
-        let nodes = self.query_all(Question::about(Subject::Nodes), NodeRecord::decode)?;
+        let nodes = self.list(ListNodes::default())?;
         for address in nodes.iter().filter_map(MasterAddress::of) {
             if self.cluster.masters.iter().all(|known| known.key != address.key) {
                 // Ignore errors: the file may belong to another user, whose own client will update it.
@@ -243,61 +184,11 @@ impl Connection {
 
     /// Returns statistics about how programs read their inputs on each worker.
     pub fn inputs(&mut self) -> Result<Vec<NodeInputs>, ClientError> {
-        self.query_all(Question::about(Subject::Inputs), NodeInputs::decode)
+        self.list(ListInputCounts::default())
     }
 
     /// Returns the state of the cluster.
     pub fn status(&mut self) -> Result<StatusRecord, ClientError> {
-        let (mut status, _) = self.query(Question::about(Subject::Status), 0, 1, StatusRecord::decode)?;
-        status.pop().ok_or_else(|| ClientError::Protocol("the answer to a status query is empty".into()))
-    }
-
-    pub(crate) fn query_all<T>(&mut self, question: Question<'_>, decode: Decode<T>) -> Result<Vec<T>, ClientError> {
-        self.query_range(question, 0..u64::MAX, decode)
-    }
-
-    /// Returns all records with keys in `keys`. The result may also include records with higher keys.
-    pub(crate) fn query_range<T>(
-        &mut self,
-        question: Question<'_>,
-        keys: Range<u64>,
-        decode: Decode<T>,
-    ) -> Result<Vec<T>, ClientError> {
-        let mut records = Vec::new();
-        let mut after = keys.start;
-        loop {
-            let (page, next) = self.query(question, after, PAGE_RECORDS_MAX, decode)?;
-            records.extend(page);
-            let Some(next) = next.filter(|next| *next < keys.end) else { return Ok(records) };
-            if next <= after {
-                return Err(ClientError::Protocol(format!(
-                    "paging does not advance from key {after}: the next key is {next}"
-                )));
-            }
-            after = next;
-        }
-    }
-
-    /// Returns one page.
-    pub(crate) fn query<T>(
-        &mut self,
-        question: Question<'_>,
-        after: u64,
-        limit: u32,
-        decode: Decode<T>,
-    ) -> Result<Page<T>, ClientError> {
-        let (sender, index) = (self.cluster.node, self.index);
-        let frame = self.request_within(self.timeout.min(self.query_timeout), |request| {
-            question.frame(sender, index, after, limit, request)
-        })?;
-        let ToClient::Answer(answer, body) = ToClient::decode(&frame)? else {
-            return Err(ClientError::Protocol("unexpected message in answer to a query".into()));
-        };
-        let mut from = Reader::new(body);
-        let mut records = Vec::new();
-        for _ in 0..answer.num_records {
-            records.push(decode(&mut from)?);
-        }
-        Ok((records, Some(answer.next).filter(|next| *next != 0)))
+        self.ask(&GetStatus)
     }
 }

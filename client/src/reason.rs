@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ledger::Name;
+use wire::query::{ListJobs, Paging};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord, StatusRecord};
-use wire::{Cause, ChunkState, DependencyKind, JobState, NodeState, Role, WallTime};
+use wire::{Cause, ChunkState, DependencyKind, JobState, NodeState, Role};
 
 use crate::quantity::{cpus_text, size_text};
 use crate::{ClientError, Connection};
@@ -46,7 +46,8 @@ impl Connection {
         }
         let status = self.status()?;
         let nodes = self.nodes()?;
-        let (live, _) = self.jobs_after(false, false, 0, 1_000)?;
+        let live =
+            self.ask(&ListJobs { of_all_users: true, page: Paging::new(0, 1_000), ..ListJobs::default() })?.items;
         let reason = reason_of_workers(job, &nodes, &live, &status);
         if reason.code == "priority"
             && let Some(retry) = self.retry_reason(job)?
@@ -119,8 +120,7 @@ fn cause_text(chunk: &ChunkRecord) -> String {
 pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     let reason = |code, text| Some(WaitReason { code, text });
     let JobRecord { number, counts, control, .. } = job;
-    if job.unmet != 0 && job.state.is_terminal() {
-        let unmet = job.unmet;
+    if let Some(unmet) = job.unmet.filter(|_| job.state.is_terminal()) {
         let needs_success = job
             .after
             .iter()
@@ -153,8 +153,8 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     if control.is_held {
         return reason("held", format!("it is held; to start it: zg job release {number}"));
     }
-    if control.begin_at != WallTime(0) {
-        return reason("begin", format!("it begins at {}", control.begin_at.rfc3339()));
+    if let Some(begin_at) = control.begin_at {
+        return reason("begin", format!("it begins at {}", begin_at.rfc3339()));
     }
     if job.blocked == counts.waiting {
         let jobs: Vec<String> = job.waits_for.iter().map(u64::to_string).collect();
@@ -162,7 +162,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         return reason("dependency", format!("it waits for {word} {}", jobs.join(", ")));
     }
     if let Some(covered) = job.covered.filter(|covered| counts.running >= (*covered).into()) {
-        let payer = Name(job.payer);
+        let payer = job.payer.unwrap_or(job.owner);
         let reach = if covered == 0 { "no chunk".into() } else { format!("{covered} chunks at a time") };
         let text = format!(
             "the fund of {payer}'s protocol covers {reach} with this time limit. To add money: zg protocol fund AMOUNT \
@@ -170,7 +170,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         );
         return reason("fund", text);
     }
-    if control.running_max != 0 && counts.running >= control.running_max.into() {
+    if control.running_max.is_some_and(|max| counts.running >= max.into()) {
         return reason("cap", format!("{} chunks are running, which is the job's limit", counts.running));
     }
     None
@@ -184,7 +184,7 @@ fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], 
     let up: Vec<&&NodeRecord> = workers.iter().filter(|node| node.state == NodeState::Up).filter(serves).collect();
     let names = |nodes: &[&&NodeRecord]| nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>().join(", ");
     let is_lost = |node: &NodeRecord| node.state == NodeState::Lost;
-    if primary.is_nil() || nodes.iter().any(|node| node.node == primary && is_lost(node)) {
+    if primary.is_none() || nodes.iter().any(|node| Some(node.node) == primary && is_lost(node)) {
         let text = "no load balancer is primary; another one takes over within seconds".to_owned();
         return WaitReason { code: "unknown", text };
     }
@@ -199,9 +199,10 @@ fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], 
         };
         return WaitReason { code: "no_worker", text };
     }
-    let fits = |node: &&&NodeRecord| node.cpus_milli >= job.cpus_milli && node.memory >= job.memory;
+    let memory = job.control.memory.unwrap_or(0);
+    let fits = |node: &&&NodeRecord| node.cpus_milli >= job.cpus_milli && node.memory >= memory;
     if !up.iter().any(fits) {
-        let asked = format!("{} CPUs and {}", cpus_text(job.cpus_milli), size_text(job.memory));
+        let asked = format!("{} CPUs and {}", cpus_text(job.cpus_milli), size_text(memory));
         let has = |node: &&&NodeRecord| {
             format!("{}: {} CPUs, {}", node.name, cpus_text(node.cpus_milli), size_text(node.memory))
         };
@@ -220,7 +221,7 @@ fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], 
         let text = "no storage node responds, so inputs cannot be read. See: zg node list".to_owned();
         return WaitReason { code: "resources", text };
     }
-    let is_ahead = |other: &&JobRecord| other.job != job.job && other.num_jobs == 0 && other.counts.running > 0;
+    let is_ahead = |other: &&JobRecord| other.job != job.job && other.num_jobs.is_none() && other.counts.running > 0;
     let ahead: Vec<String> = live.iter().filter(is_ahead).map(|other| other.number.to_string()).collect();
     let text = match (ahead.len(), job.counts.running) {
         (0, 0) => "it will start in a moment".to_owned(),
@@ -251,16 +252,20 @@ pub fn cause(chunk: &ChunkRecord) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use std::str::FromStr;
 
     use super::*;
     use wire::job::JobControl;
     use wire::record::ChunkCounts;
-    use wire::{JobId, NodeId};
+    use wire::{JobId, NodeId, WallTime};
 
     fn a_job(number: u64, counts: ChunkCounts) -> JobRecord {
         let record = JobRecord::new(JobId([number as u8; 16]), number, counts);
-        JobRecord { state: JobState::Waiting, cpus_milli: 2_000, memory: 1 << 30, ..record }
+        JobRecord {
+            state: JobState::Waiting,
+            cpus_milli: 2_000,
+            control: JobControl { memory: Some(1 << 30), ..record.control },
+            ..record
+        }
     }
 
     fn a_worker(name: &str, state: NodeState, cpus_milli: u32) -> NodeRecord {
@@ -278,17 +283,12 @@ mod tests {
         let draining = a_worker("w3", NodeState::Draining, 4_000);
         let cases: [(JobRecord, &[NodeRecord], &str, &str); 10] = [
             (JobRecord { copies: vec![7, 8], ..waiting.clone() }, &[], "copies", "jobs 7, 8"),
-            (
-                JobRecord { covered: Some(0), payer: Name::from_str("ann").unwrap().0, ..waiting.clone() },
-                &[],
-                "fund",
-                "ann",
-            ),
+            (JobRecord { covered: Some(0), payer: "ann".parse().ok(), ..waiting.clone() }, &[], "fund", "ann"),
             (control(JobControl { is_held: true, ..JobControl::default() }), &[], "held", "zg job release 7"),
-            (control(JobControl { begin_at: WallTime(1), ..JobControl::default() }), &[], "begin", "1970"),
+            (control(JobControl { begin_at: Some(WallTime(1)), ..JobControl::default() }), &[], "begin", "1970"),
             (JobRecord { blocked: 4, waits_for: vec![3, 5], ..waiting.clone() }, &[], "dependency", "jobs 3, 5"),
             (
-                JobRecord { counts: running, ..control(JobControl { running_max: 2, ..JobControl::default() }) },
+                JobRecord { counts: running, ..control(JobControl { running_max: Some(2), ..JobControl::default() }) },
                 std::slice::from_ref(&up),
                 "cap",
                 "2 chunks are running",
@@ -299,20 +299,20 @@ mod tests {
             (waiting.clone(), std::slice::from_ref(&up), "priority", "job 3"),
         ];
         // A graph runs nothing itself.
-        let graph = JobRecord { num_jobs: 1, ..a_job(2, busy.counts) };
+        let graph = JobRecord { num_jobs: Some(1), ..a_job(2, busy.counts) };
         for (job, nodes, code, part) in cases {
             let live = [graph.clone(), busy.clone(), job.clone()];
             let workers = || reason_of_workers(&job, nodes, &live, &with_primary());
             let reason = logged_reason(&job).unwrap_or_else(workers);
             assert!(reason.code == code && reason.text.contains(part), "{reason:?}");
         }
-        let ended = JobRecord { state: JobState::Aborted, unmet: 3, ..waiting };
+        let ended = JobRecord { state: JobState::Aborted, unmet: Some(3), ..waiting };
         assert_eq!(logged_reason(&ended).map(|reason| reason.code), Some("dependency"));
         assert_eq!(reason_of_workers(&ended, &[], &[], &StatusRecord::default()).code, "unknown");
     }
 
     fn with_primary() -> StatusRecord {
-        StatusRecord { primary: NodeId([9; 16]), ..StatusRecord::default() }
+        StatusRecord { primary: Some(NodeId([9; 16])), ..StatusRecord::default() }
     }
 
     #[test]

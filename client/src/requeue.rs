@@ -4,7 +4,7 @@
 //! of the program, the chunk is restarted anyway.
 
 use wire::record::ChunkRecord;
-use wire::{ChunkState, Duration, FixedPart, JobId, OutputStream, READ_REQUEUE, ReadOutput, ToClient};
+use wire::{ChunkState, Duration, FixedPart, JobId, RequeueChunk, ToClient};
 
 use crate::{ClientError, Connection};
 
@@ -38,12 +38,11 @@ impl Connection {
     fn requeue_attempt(&mut self, job: JobId, chunk: &ChunkRecord) -> Result<bool, ClientError> {
         let (sender, timeout) = (self.cluster.node, self.query_timeout);
         let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {
-            let (chunk, attempt, stream) = (chunk.chunk, chunk.attempt, OutputStream::Output as u8);
-            let read = ReadOutput { request, job_uuid: job, chunk, attempt, stream, ..ReadOutput::DEFAULT };
-            ReadOutput { flags: READ_REQUEUE, ..read }.frame(sender, b"")
+            let ChunkRecord { chunk, attempt, .. } = *chunk;
+            RequeueChunk { request, job_uuid: job, chunk, attempt, ..RequeueChunk::DEFAULT }.frame(sender, b"")
         })?;
         match ToClient::decode(&frame.expect("without `end` there is an answer or an error"))? {
-            ToClient::OutputRead(answer, _) => Ok(answer.attempt != 0),
+            ToClient::ChunkRequeued(answer, _) => Ok(answer.was_running),
             _ => Err(ClientError::Protocol("unexpected message in answer to a requeue".into())),
         }
     }

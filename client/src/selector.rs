@@ -127,7 +127,7 @@ pub fn array_text(array: &ArraySpec) -> String {
         (false, 1) => format!("{first}-{last}"),
         (false, step) => format!("{first}-{last}:{step}"),
     };
-    let cap = if array.running_max == 0 { String::new() } else { format!("%{}", array.running_max) };
+    let cap = array.running_max.map(|max| format!("%{max}")).unwrap_or_default();
     array.parts.iter().map(part).collect::<Vec<_>>().join(",") + &cap
 }
 

@@ -2,8 +2,8 @@
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{
-    Duration, FixedPart, JobId, NodeId, OutputStream, ReadOutput, SESSION_ENDS, SESSION_INPUT_ENDS, SESSION_STARTS,
-    SessionCommand, ToClient,
+    Duration, FixedPart, JobId, NodeId, OutputStream, Record, SessionCommand, SessionRequest, SessionStep,
+    TerminalSize, ToClient,
 };
 
 use crate::{ClientError, Connection};
@@ -20,8 +20,8 @@ pub struct Session {
     /// Identifies the session; chosen at random.
     number: u64,
     command: SessionCommand,
-    /// Rows and columns of the terminal. Zero means no terminal: input and output are passed on unchanged.
-    pub size: (u16, u16),
+    /// `None` = no terminal: input and output are passed on unchanged.
+    pub terminal: Option<TerminalSize>,
     /// Input that the worker has not taken yet.
     pub input: Vec<u8>,
     /// True if nothing follows `input`.
@@ -46,34 +46,41 @@ pub enum SessionState {
 
 impl Session {
     /// Describes a command that starts with the first `converse`.
-    pub fn new(job: JobId, chunk: u32, command: SessionCommand, size: (u16, u16)) -> Self {
-        let number = NodeId::random().halves().0 | 1;
-        let (input, is_input_complete) = (Vec::new(), false);
-        let (taken, received, has_started) = (0, [0; 2], false);
-        Self { job, chunk, number, command, size, input, is_input_complete, taken, received, has_started }
+    pub fn new(job: JobId, chunk: u32, command: SessionCommand, terminal: Option<TerminalSize>) -> Self {
+        Self {
+            job,
+            chunk,
+            number: NodeId::random().halves().0,
+            command,
+            terminal,
+            input: Vec::new(),
+            is_input_complete: false,
+            taken: 0,
+            received: [0; 2],
+            has_started: false,
+        }
     }
 
-    /// Builds a request that carries pending input and asks for at most `length` bytes of a stream.
-    fn request(&self, request: u64, stream: OutputStream, length: u32, flags: u32) -> (ReadOutput, Vec<u8>) {
+    /// The step that carries pending input and asks for at most `length` bytes of a stream.
+    fn step(&self, stream: OutputStream, length: u32) -> SessionStep {
         let input = &self.input[..self.input.len().min(INPUT_SIZE_MAX)];
-        let is_last = self.is_input_complete && input.len() == self.input.len();
-        let starts = if self.has_started { 0 } else { SESSION_STARTS };
-        let fixed = ReadOutput {
-            request,
-            job_uuid: self.job,
-            chunk: self.chunk,
-            stream: stream as u8,
+        SessionStep {
+            start: (!self.has_started).then(|| self.command.clone()),
+            terminal: self.terminal,
+            input: input.to_vec(),
+            input_offset: self.taken,
+            is_input_complete: self.is_input_complete && input.len() == self.input.len(),
+            stream,
             offset: self.received[position(stream)],
             length,
-            session: self.number,
-            input_offset: self.taken,
-            rows: self.size.0,
-            columns: self.size.1,
-            flags: flags | starts | if is_last { SESSION_INPUT_ENDS } else { 0 },
-            ..ReadOutput::DEFAULT
-        };
-        let command = if self.has_started { &SessionCommand::default() } else { &self.command };
-        (fixed, command.encode(input))
+            is_last: false,
+        }
+    }
+
+    fn frame(&self, sender: NodeId, request: u64, step: &SessionStep) -> Vec<u8> {
+        let Self { job, chunk, number, .. } = *self;
+        let fixed = SessionRequest { request, job_uuid: job, chunk, session: number, ..SessionRequest::DEFAULT };
+        fixed.frame(sender, &step.to_record())
     }
 }
 
@@ -92,15 +99,14 @@ impl Connection {
     ) -> Result<(Vec<u8>, SessionState), ClientError> {
         let length = length.min(OUTPUT_READ_SIZE_MAX) as u32;
         let (sender, timeout) = (self.cluster.node, self.query_timeout);
-        let frame = self.request_until(None, REPEAT_INTERVAL, timeout, |request| {
-            let (fixed, body) = session.request(request, stream, length, 0);
-            fixed.frame(sender, &body)
-        })?;
+        let step = session.step(stream, length);
+        let frame =
+            self.request_until(None, REPEAT_INTERVAL, timeout, |request| session.frame(sender, request, &step))?;
         let frame = frame.expect("without `end` there is an answer or an error");
-        let ToClient::OutputRead(read, output) = ToClient::decode(&frame)? else {
+        let ToClient::SessionReply(read, output) = ToClient::decode(&frame)? else {
             return Err(ClientError::Protocol("unexpected message in answer to a session".into()));
         };
-        if read.attempt == 0 {
+        if !read.is_found {
             let state = if session.has_started { SessionState::Lost } else { SessionState::NotRunning };
             return Ok((Vec::new(), state));
         }
@@ -109,20 +115,16 @@ impl Connection {
         session.taken += taken;
         session.received[position(stream)] += output.len() as u64;
         // If the command could not start, keep sending it: the request for standard error is answered with the reason.
-        session.has_started |= read.ended == 0;
-        let state = match read.ended {
-            0 => SessionState::Running,
-            code => SessionState::Ended((code - 1) as u8),
-        };
+        session.has_started |= !read.has_ended;
+        let state = if read.has_ended { SessionState::Ended(read.exit_code) } else { SessionState::Running };
         Ok((output.to_vec(), state))
     }
 
     /// Ends the command. If no master answers soon, the worker ends it after a minute.
     pub fn end_session(&mut self, session: &Session) {
         let (sender, end) = (self.cluster.node, self.clock.now() + REPEAT_INTERVAL);
-        let _ = self.request_until(Some(end), REPEAT_INTERVAL, REPEAT_INTERVAL, |request| {
-            let (fixed, body) = session.request(request, OutputStream::Output, 0, SESSION_ENDS);
-            fixed.frame(sender, &body)
-        });
+        let step = SessionStep { is_last: true, ..session.step(OutputStream::Output, 0) };
+        let build = |request| session.frame(sender, request, &step);
+        let _ = self.request_until(Some(end), REPEAT_INTERVAL, REPEAT_INTERVAL, build);
     }
 }

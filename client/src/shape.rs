@@ -3,13 +3,11 @@
 use crate::quantity::size_text;
 use crate::reason::{FailureGroup, WaitReason, cause, logged_reason};
 use crate::{ResultEntry, array_text};
-use ledger::Name;
 use serde_json::{Value, json};
 use wire::job::Input;
 use wire::record::{ChunkRecord, FileRecord, InputCounts, JobRecord, NodeRecord, StatusRecord};
 use wire::result::OutputEntry;
-use wire::segment::CLASS_SEGMENT;
-use wire::tree::{CLASS_TREE, Tree};
+use wire::tree::Tree;
 use wire::{ArraySpec, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role, WallTime};
 
 /// The exit code of `zg job wait` for an ended job: 1 if a chunk did not finish.
@@ -23,7 +21,7 @@ pub fn job_exit(job: &JobRecord) -> Option<u8> {
 
 /// Name of the account that submitted a job. `None` = an operator.
 pub fn owner(job: &JobRecord) -> Option<String> {
-    (job.owner != 0).then(|| ledger::Name(job.owner).to_string())
+    job.owner.name().map(str::to_owned)
 }
 
 pub fn job(job: &JobRecord) -> Value {
@@ -45,8 +43,8 @@ pub fn job(job: &JobRecord) -> Value {
             "killed": counts.killed,
         },
         "submitted_at": time(job.submitted_at),
-        "started_at": time(job.started_at),
-        "finished_at": time(job.finished_at),
+        "started_at": job.started_at.and_then(time),
+        "finished_at": job.finished_at.and_then(time),
         "command": String::from_utf8_lossy(&job.command),
         "array": array_text(&job.array),
         "files_lost": job.files_lost,
@@ -54,15 +52,15 @@ pub fn job(job: &JobRecord) -> Value {
         "reason": logged_reason(job).map(|reason| reason.code),
         "waits_for": job.waits_for,
         "priority": job.control.priority,
-        "running_max": Some(job.control.running_max).filter(|max| *max != 0),
-        "begin_at": time(job.control.begin_at),
+        "running_max": job.control.running_max,
+        "begin_at": job.control.begin_at.and_then(time),
         "cpus": f64::from(job.cpus_milli) / 1000.0,
-        "memory_bytes": job.memory,
-        "time_limit_s": (job.control.time_limit_ms != 0).then(|| job.control.time_limit_ms as f64 / 1000.0),
+        "memory_bytes": job.control.memory.unwrap_or(0),
+        "time_limit_s": job.control.time_limit_ms.map(|limit| limit as f64 / 1000.0),
         "after": job.after.iter().map(|(kind, number)| format!("{kind}:{number}")).collect::<Vec<_>>(),
-        "graph": (job.graph != 0).then_some(job.graph),
-        "jobs": (job.num_jobs != 0).then_some(job.num_jobs),
-        "protocol": (job.payer != 0).then(|| Name(job.payer).to_string()),
+        "graph": job.graph,
+        "jobs": job.num_jobs,
+        "protocol": job.payer.map(|payer| payer.to_string()),
     })
 }
 
@@ -97,14 +95,14 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
         "attempt": chunk.attempt,
         "exit_code": result.and_then(|result| result.exit_code),
         "signal": result.and_then(|result| result.signal),
-        "node": node_id(chunk.node),
+        "node": chunk.node.and_then(node_id),
         "executor": result.map(|result| result.executor.word()),
         // A container is isolated by its runtime, not by the sandbox.
         "sandbox": result.filter(|result| result.executor == Executor::Process).map(|result| result.sandbox.word()),
         "cpu_us": result.map(|result| result.cpu_us),
         "max_rss_bytes": result.map(|result| result.max_rss_kib.saturating_mul(1024)),
-        "started_at": time(chunk.started_at),
-        "finished_at": time(chunk.finished_at),
+        "started_at": chunk.started_at.and_then(time),
+        "finished_at": chunk.finished_at.and_then(time),
         "stdout": address(bundle.and_then(|bundle| bundle.stdout())),
         "stderr": address(bundle.and_then(|bundle| bundle.stderr())),
         "outputs": outputs,
@@ -149,23 +147,12 @@ pub fn put_file(file: FileId, length: u64, hash: Hash) -> Value {
 pub fn file(file: &FileRecord) -> Value {
     let mut value = put_file(file.file, file.length, file.hash);
     value["name"] = (!file.name.is_empty()).then(|| String::from_utf8_lossy(&file.name)).into();
-    value["class"] = class(file.class).into();
+    value["class"] = file.class.word().into();
     value["copies"] = file.copies.into();
     value["stored_at"] = json!(time(file.stored_at));
     value["needed_by"] = file.needed_by.into();
-    value["pinned_until"] = json!(time(file.pinned_until));
+    value["pinned_until"] = json!(file.pinned_until.and_then(time));
     value
-}
-
-pub fn class(number: u8) -> &'static str {
-    match number {
-        0 => "input",
-        1 => "result",
-        2 => "temp",
-        CLASS_TREE => "tree",
-        CLASS_SEGMENT => "segment",
-        _ => "other",
-    }
 }
 
 /// A summary of a tree.
@@ -209,11 +196,7 @@ pub fn node(node: &NodeRecord) -> Value {
 
 /// The only account whose jobs a worker runs, or `operator`. `None` = all accounts.
 pub fn served_account(node: &NodeRecord) -> Option<String> {
-    match node.account {
-        0 => None,
-        wire::record::OPERATORS_ONLY => Some(ledger::OPERATOR_ACCOUNT.into()),
-        account => Some(Name(account).to_string()),
-    }
+    node.account.map(|account| account.name().unwrap_or(ledger::OPERATOR_ACCOUNT).to_owned())
 }
 
 /// The state of the cluster.
@@ -227,7 +210,7 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> Value {
         "term": status.term,
         "commit_index": status.commit_index,
         "epoch": status.epoch,
-        "primary": node_id(status.primary),
+        "primary": status.primary.and_then(node_id),
         "primary_index": status.primary_index,
         "jobs": { "live": status.jobs_live, "total": status.jobs_total },
         "chunks": { "running": status.chunks_running, "waiting": status.chunks_waiting, "ended": status.totals.ended() },
@@ -267,10 +250,11 @@ pub fn time(time: WallTime) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use wire::record::ChunkCounts;
     use wire::result::{Bundle, ChunkResult};
     use wire::{BootNonce, Cause, ChunkState, ClientKey, JobId, SandboxLevel};
+
+    use super::*;
 
     fn keys(value: &Value) -> Vec<&str> {
         value.as_object().unwrap().keys().map(String::as_str).collect()
@@ -297,7 +281,7 @@ mod tests {
         let bundle =
             Bundle { file, offset: 10, index_length: 4, stdout_length: 5, outputs_length: 7, ..Bundle::default() };
         let result = ChunkResult {
-            started_at: WallTime(1_000_000),
+            started_at: Some(WallTime(1_000_000)),
             duration_us: 500_000,
             cpu_us: 20,
             max_rss_kib: 3,
@@ -314,7 +298,7 @@ mod tests {
             state: ChunkState::Finished,
             attempt: 1,
             failures: 0,
-            node,
+            node: Some(node),
             started_at: result.started_at,
             finished_at: result.finished_at(),
             result: Some(result),
@@ -351,9 +335,9 @@ mod tests {
             state: ChunkState::Waiting,
             attempt: 1,
             failures: 0,
-            node: NodeId::NIL,
-            started_at: WallTime(0),
-            finished_at: WallTime(0),
+            node: None,
+            started_at: None,
+            finished_at: None,
             result: None,
         };
         let value = chunk(&ArraySpec::plain(1), &record, Some(&[]));

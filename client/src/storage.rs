@@ -70,17 +70,17 @@ impl Connection {
     }
 
     /// Asks a storage node which of `files` it has. Returns `None` if it does not answer within `timeout`. The request
-    /// is sent once, because with `HAVE_READ` the node reads all files each time.
+    /// is sent once, because with `true` the node reads all files each time.
     pub(crate) fn have(
         &mut self,
         storage: PeerId,
         files: &[FileId],
-        flags: u32,
+        is_checked: bool,
         timeout: Duration,
     ) -> Result<Option<Vec<bool>>, ClientError> {
         let request = self.next_request();
         let body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
-        let fixed = HaveRequest { request, num_files: files.len() as u32, flags, ..HaveRequest::DEFAULT };
+        let fixed = HaveRequest { request, num_files: files.len() as u32, is_checked, ..HaveRequest::DEFAULT };
         let frame = fixed.frame(self.cluster.node, &body);
         let mut send_at = self.clock.now();
         let deadline = send_at + timeout;

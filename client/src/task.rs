@@ -9,7 +9,7 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::result::{Bundle, OutputEntry};
 use wire::{Cause, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, JobId};
 
-use crate::{ClientError, Connection, shape};
+use crate::{ClientError, Connection};
 
 /// The statuses of results and details.
 pub const STATUSES: [&str; 6] = ["QUEUED", "RUNNING", "COMPLETE", "ERROR", "CANCELLED", "KILLED"];
@@ -53,7 +53,12 @@ impl Progress {
         let counts = job.counts;
         let canceled = (counts.canceled + counts.aborted).saturating_sub(counts.killed);
         let counts = [counts.waiting, counts.running, counts.finished, counts.failed, canceled, counts.killed];
-        Self { counts, started_us: job.started_at.0, ended_us: job.finished_at.0, job: Some(job.number) }
+        Self {
+            counts,
+            started_us: job.started_at.map_or(0, |at| at.0),
+            ended_us: job.finished_at.map_or(0, |at| at.0),
+            job: Some(job.number),
+        }
     }
 
     fn status(&self) -> &'static str {
@@ -289,7 +294,7 @@ fn result_json(run: &Value, progress: &Progress) -> Value {
 
 fn detail_json(run: &Value, job: &JobRecord, chunk: &ChunkRecord, output_digest: Option<String>) -> Value {
     let id = number(&run["first_detail_id"]) + u64::from(chunk.chunk);
-    let has_started = chunk.started_at.0 != 0;
+    let has_started = chunk.started_at.is_some();
     let status = match chunk.state {
         ChunkState::Waiting => 0,
         ChunkState::Running => 1,
@@ -307,7 +312,8 @@ fn detail_json(run: &Value, job: &JobRecord, chunk: &ChunkRecord, output_digest:
         (3, Some(cause)) => Some(cause.word().to_owned()),
         _ => None,
     };
-    let (start, end) = (seconds(chunk.started_at.0), seconds(chunk.finished_at.0));
+    let (start, end) =
+        (seconds(chunk.started_at.map_or(0, |at| at.0)), seconds(chunk.finished_at.map_or(0, |at| at.0)));
     json!({
         "id": id,
         "result_id": run["result_id"],
@@ -321,7 +327,7 @@ fn detail_json(run: &Value, job: &JobRecord, chunk: &ChunkRecord, output_digest:
         "end": end,
         "duration": duration(start, end),
         "exit_code": exit_code,
-        "worker": shape::node_id(chunk.node),
+        "worker": chunk.node.map(|node| node.to_string()),
         "container_id": has_started.then(|| format!("{}.{}.{}", job.number, chunk.chunk, chunk.attempt)),
         "cpu_us": result.map(|result| result.cpu_us),
         "output_digest": output_digest,

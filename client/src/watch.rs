@@ -2,7 +2,7 @@
 
 use wire::event::LogEvent;
 use wire::record::JobRecord;
-use wire::{BATCH_SNAPSHOT, ChunkRange, Duration, FixedPart, Instant, JobId, Reader, ToClient, Watch, WatchSubject};
+use wire::{ChunkRange, Duration, FixedPart, Instant, JobId, Reader, ToClient, Watch};
 
 use crate::{ClientError, Connection};
 
@@ -23,42 +23,30 @@ pub struct Change {
 impl Connection {
     /// Waits for changes of `job` after log index `after`, for two seconds at most and not beyond `end`.
     pub fn watch_job(&mut self, job: JobId, after: u64, end: Option<Instant>) -> Result<Change, ClientError> {
-        let (mut ended, mut job_ended) = (Vec::new(), false);
-        let (index, is_gap) = self.watch(WatchSubject::Job, job, after, end, |event| match event {
-            LogEvent::ChunksEnded { job: of, ranges, .. } if of == job => ended.extend(ranges),
-            LogEvent::JobEnded { job: of, .. } if of == job => job_ended = true,
-            // Other jobs, and events that end nothing.
-            _ => {}
-        })?;
-        Ok(Change { index, ended, job_ended, is_gap })
-    }
-
-    /// Passes the next events to `each`. Returns the log index from which to watch next, and whether events may be
-    /// missing.
-    fn watch(
-        &mut self,
-        subject: WatchSubject,
-        job: JobId,
-        after: u64,
-        end: Option<Instant>,
-        mut each: impl FnMut(LogEvent<'_>),
-    ) -> Result<(u64, bool), ClientError> {
         let sender = self.cluster.node;
         let frame = self.request_until(end, WATCH_RESEND_INTERVAL, self.timeout, |request| {
-            let fixed = Watch { request, after, subject: subject as u16, uuid: job.0, ..Watch::DEFAULT };
-            fixed.frame(sender, &[])
+            Watch { request, after, job_uuid: job, ..Watch::DEFAULT }.frame(sender, &[])
         })?;
-        let Some(frame) = frame else { return Ok((after, false)) };
+        let mut change = Change { index: after, ..Change::default() };
+        let Some(frame) = frame else { return Ok(change) };
         let ToClient::WatchBatch(batch, body) = ToClient::decode(&frame)? else {
             return Err(ClientError::Protocol("unexpected message in answer to a watch".into()));
         };
+        change.index = batch.index.max(after);
+        // Only the first part of a large answer is read. The caller queries the state instead.
+        change.is_gap = batch.is_snapshot || batch.parts > 1;
         let mut from = Reader::new(body);
         for _ in 0..batch.num_events {
-            // Newer masters may send events of unknown kinds.
-            LogEvent::decode(&mut from)?.into_iter().for_each(&mut each);
+            match LogEvent::decode(&mut from) {
+                Ok(LogEvent::ChunksEnded { job: of, ranges, .. }) if of == job => change.ended.extend(ranges),
+                Ok(LogEvent::JobEnded { job: of, .. }) if of == job => change.job_ended = true,
+                // Other jobs, and events that end nothing.
+                Ok(_) => {}
+                // Newer masters may send events that this version cannot read.
+                Err(_) => return Ok(Change { is_gap: true, ..change }),
+            }
         }
-        // Only the first part of a large answer is read. The caller queries the state instead.
-        Ok((batch.index.max(after), batch.flags & BATCH_SNAPSHOT != 0 || batch.parts > 1))
+        Ok(change)
     }
 
     /// Waits until a job has ended, and returns its record. Calls `progress` with each newer record.
@@ -71,7 +59,7 @@ impl Connection {
         const QUERY_INTERVAL: Duration = Duration::from_secs(1);
         let begun = self.clock.now();
         loop {
-            let record = self.job(&job.to_string())?;
+            let record = self.job_by_id(job)?;
             progress(&record);
             if record.state.is_terminal() {
                 return Ok(record);

@@ -10,10 +10,11 @@ use client::{ClientError, Cluster, Connection, JobDraft};
 use node::settings::Server;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use wire::event::LogEvent;
+use wire::query::{AnyQuestion, GetFile, Page};
 use wire::record::{ChunkCounts, FileRecord, JobRecord};
 use wire::{
-    Answer, BootNonce, Duration, ErrorCode, FileId, FixedPart, JobAccepted, JobId, JobState, Kind, Message, NodeId,
-    Subject, WallTime, WatchBatch, Writer, error_frame,
+    Answer, BootNonce, Duration, ErrorCode, FileClass, FileId, FixedPart, JobAccepted, JobId, JobState, Kind, Message,
+    NodeId, Record, WallTime, WatchBatch, Writer, error_frame,
 };
 
 /// Returns the frames that answer a message. The second argument counts the messages received before it.
@@ -123,10 +124,8 @@ fn a_job(number: u64, state: JobState) -> JobRecord {
 }
 
 fn jobs(request: u64, next: u64, jobs: &[JobRecord]) -> Vec<u8> {
-    let mut body = Writer::new();
-    jobs.iter().for_each(|job| job.encode(&mut body));
-    let fixed = Answer { request, next, index: 5, ..Answer::DEFAULT };
-    Answer { num_records: jobs.len() as u32, ..fixed }.frame(MASTER, &body.bytes)
+    let page = Page { items: jobs.to_vec(), next: (next > 0).then_some(next) };
+    Answer { request, index: 5, ..Answer::DEFAULT }.frame(MASTER, &page.to_record())
 }
 
 /// A leader without jobs.
@@ -147,14 +146,13 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
     files.iter().for_each(|path| std::fs::write(path, path.to_string_lossy().as_bytes()).expect("written"));
     let paths = files.clone();
     let script = move |message: Message<'_>, before| {
-        let Message::Query(query, _) = message else { panic!("{:?} was not expected", message.kind()) };
-        if query.subject == Subject::Nodes as u16 {
+        let Message::Query(query, body) = message else { panic!("{:?} was not expected", message.kind()) };
+        let Ok(AnyQuestion::GetFile(GetFile { file: asked })) = AnyQuestion::from_record(body) else {
             // After the queries about the files, the client asks for the list of storage nodes.
             return vec![Answer { request: query.request, index: 5, ..Answer::DEFAULT }.frame(MASTER, b"")];
-        }
+        };
         let content = |path: &std::path::PathBuf| content::hash_bytes(path.to_string_lossy().as_bytes());
-        let hash =
-            paths.iter().map(content).find(|hash| FileId::of(*hash) == FileId(query.uuid)).expect("it is one of ours");
+        let hash = paths.iter().map(content).find(|hash| FileId::of(*hash) == asked).expect("it is one of ours");
         match before {
             // The second query is refused as busy, and the third is lost.
             1 => return vec![refused(query.request, ErrorCode::Busy, "the backlog is full")],
@@ -165,17 +163,15 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
             file: FileId::of(hash),
             hash,
             length: 1,
-            class: 0,
+            class: FileClass::Input,
             copies: 1,
             stored_at: WallTime(1),
             needed_by: 1,
-            pinned_until: WallTime(0),
+            pinned_until: None,
             name: Vec::new(),
         };
-        let mut body = Writer::new();
-        record.encode(&mut body);
         let fixed = Answer { request: query.request, index: 5, ..Answer::DEFAULT };
-        vec![Answer { num_records: 1, ..fixed }.frame(MASTER, &body.bytes)]
+        vec![fixed.frame(MASTER, &record.to_record())]
     };
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
@@ -188,7 +184,7 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
         .collect();
     let without_storage = connection.upload_each(&described).expect_err("there is no storage node");
     assert!(without_storage.to_string().contains("storage"), "{without_storage}");
-    let is_of_file = |frame: &&Vec<u8>| matches!(Message::decode(frame), Ok(Message::Query(query, _)) if query.subject == Subject::File as u16);
+    let is_of_file = |frame: &&Vec<u8>| matches!(Message::decode(frame), Ok(Message::Query(_, body)) if matches!(AnyQuestion::from_record(body), Ok(AnyQuestion::GetFile(_))));
     assert_eq!(master.received().iter().filter(is_of_file).count(), 6, "two queries are repeated");
 }
 
@@ -325,8 +321,9 @@ fn a_refusal_is_returned_at_once_with_the_masters_message() {
 fn lists_are_read_page_by_page() {
     let (folder, own) = certificates();
     let script = |message: Message<'_>, before: usize| {
-        let Message::Query(query, _) = message else { panic!("a query is expected") };
-        assert_eq!(query.after, before as u64);
+        let Message::Query(query, body) = message else { panic!("a query is expected") };
+        let Ok(AnyQuestion::ListJobs(question)) = AnyQuestion::from_record(body) else { panic!("jobs are listed") };
+        assert_eq!(question.page.start.unwrap_or(0), before as u64);
         let next = if before == 2 { 0 } else { before as u64 + 1 };
         // The client ignores an answer to another request.
         let request = query.request;
@@ -344,7 +341,10 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
     let script = move |message: Message<'_>, before| match message {
         Message::Query(query, _) => {
             let state = if has_ended { JobState::Finished } else { JobState::Running };
-            vec![jobs(query.request, 0, &[a_job(1, state)])]
+            vec![
+                Answer { request: query.request, index: 5, ..Answer::DEFAULT }
+                    .frame(MASTER, &a_job(1, state).to_record()),
+            ]
         }
         // During the first wait nothing happens.
         Message::Watch(..) if before < 2 => vec![],

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use node::{Clock, Endpoint, Frame};
 use wire::limit::BLOCK_SIZE;
-use wire::{Duration, FileAddress, FileId, FileRequest, FixedPart, Hash, Instant, NodeId, PeerId, ToClient};
+use wire::{Duration, FileAddress, FileId, FilePart, FileRequest, FixedPart, Hash, Instant, NodeId, PeerId, ToClient};
 
 use crate::{
     BlockState, Expected, FetchError, NeededData, Outcome, Outline, Supply, SupplyAction, SupplyEvent, SupplySettings,
@@ -202,7 +202,7 @@ impl Download {
             match action {
                 SupplyAction::Send { to, request } => {
                     let begin = self.address.piece.map_or(0, |(offset, _)| offset);
-                    let part = if self.allows_damage { wire::PART_DAMAGED } else { request.part };
+                    let part = if self.allows_damage { FilePart::Damaged as u32 } else { request.part };
                     let request = FileRequest { offset: request.offset.saturating_add(begin), part, ..request };
                     self.outgoing.push((to, request.frame(self.node, &[])));
                 }

@@ -10,8 +10,8 @@ use std::path::Path;
 use node::{Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame, Frames, PeerClass};
 use wire::record::{NodeRecord, StoredFile};
 use wire::{
-    BootNonce, ClientKey, Duration, FileAddress, FileId, FixedPart, Hash, HaveRequest, Instant, NodeId, NodeState,
-    PeerId, Role, ToClient,
+    BootNonce, ClientKey, Duration, FileAddress, FileClass, FileId, FixedPart, Hash, HaveRequest, Instant, NodeId,
+    NodeState, PeerId, Role, ToClient,
 };
 
 use crate::{Download, FetchError, Put, PutAction, PutContent, PutError, Source, upload_number};
@@ -158,10 +158,10 @@ impl Holder {
         }
     }
 
-    /// Stores content of this class (0 input, 1 result, 2 temp) and returns it with its receipts for the masters.
+    /// Stores content of this class and returns it with its receipts for the masters.
     /// Nothing is sent if the holder already has the content, and an interrupted upload is resumed. Fails after
     /// `timeout` without progress.
-    pub fn put(&mut self, source: &mut Source, class: u8, timeout: Duration) -> Result<StoredFile, PutError> {
+    pub fn put(&mut self, source: &mut Source, class: FileClass, timeout: Duration) -> Result<StoredFile, PutError> {
         let hash = source.hash()?;
         self.put_hashed(source, hash, class, timeout)
     }
@@ -171,7 +171,7 @@ impl Holder {
         &mut self,
         source: &mut Source,
         hash: Hash,
-        class: u8,
+        class: FileClass,
         timeout: Duration,
     ) -> Result<StoredFile, PutError> {
         self.put_content(source, hash, class, false, timeout)
@@ -179,19 +179,19 @@ impl Holder {
 
     /// Copies a file from one storage node to another, which makes no further copies.
     pub fn copy(&mut self, source: &mut Source, hash: Hash, timeout: Duration) -> Result<StoredFile, PutError> {
-        self.put_content(source, hash, 0, true, timeout)
+        self.put_content(source, hash, FileClass::Input, true, timeout)
     }
 
     fn put_content(
         &mut self,
         source: &mut Source,
         hash: Hash,
-        class: u8,
+        class: FileClass,
         is_copy: bool,
         timeout: Duration,
     ) -> Result<StoredFile, PutError> {
         let start = self.clock.now();
-        let content = PutContent { hash, length: source.length(), class: class.into(), is_checked: false, is_copy };
+        let content = PutContent { hash, length: source.length(), class, is_checked: false, is_copy };
         // A storage node may copy one file over several connections at once: each needs a distinct upload number.
         let number = upload_number(hash) ^ if is_copy { self.salt } else { 0 };
         let mut put = Put::new(self.endpoint.node(), number, content);

@@ -7,7 +7,8 @@
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
 use wire::{
-    Duration, ErrorCode, FixedPart, Hash, Instant, Kind, NodeId, PutBegin, PutBlock, PutCommit, Reader, ToClient,
+    Duration, ErrorCode, FileClass, FixedPart, Hash, Instant, Kind, NodeId, PutBegin, PutBlock, PutCommit, Reader,
+    ToClient,
 };
 
 mod error;
@@ -30,8 +31,7 @@ pub struct PutContent {
     pub hash: Hash,
     /// Bytes.
     pub length: u64,
-    /// 0 input, 1 result, 2 temp.
-    pub class: u16,
+    pub class: FileClass,
     /// If the receiver has the file already, it verifies its copy first.
     pub is_checked: bool,
     /// A copy from one storage node to another, which makes no further copies.
@@ -168,7 +168,7 @@ impl Put {
         match message {
             ToClient::PutGrant(grant, _) if grant.upload == self.upload && self.state == PutState::Beginning => {
                 self.has_response = true;
-                if grant.flags & wire::GRANT_EXISTS != 0 {
+                if grant.exists {
                     self.held = self.content.length;
                     self.progressed_at = Some(now);
                     self.go_to(PutState::Committing);
@@ -308,8 +308,8 @@ impl Put {
             upload: self.upload,
             file_length: self.content.length,
             hash: self.content.hash,
-            class: self.content.class,
-            flags: if self.content.is_checked && !self.has_response { wire::PUT_CHECKED } else { 0 },
+            class: self.content.class as u16,
+            is_checked: self.content.is_checked && !self.has_response,
             ..PutBegin::DEFAULT
         };
         fixed.frame(self.sender, &[])
@@ -321,7 +321,7 @@ impl Put {
             upload: self.upload,
             file_length: self.content.length,
             hash: self.content.hash,
-            flags: if self.content.is_copy { wire::COMMIT_COPY } else { 0 },
+            is_copy: self.content.is_copy,
             ..PutCommit::DEFAULT
         };
         fixed.frame(self.sender, &[])

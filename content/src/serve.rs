@@ -11,7 +11,7 @@ use std::sync::Arc;
 use memmap2::{Advice, Mmap};
 use node::{Frame, Frames};
 use wire::limit::{BLOCK_SIZE, WHOLE_FILE_SIZE_MAX};
-use wire::{ErrorCode, FileId, FileRequest, FileResponse, FixedPart, JobId, Kind, NodeId};
+use wire::{ErrorCode, FileId, FilePart, FileRequest, FileResponse, FixedPart, JobId, Kind, NodeId};
 
 use crate::{Outline, Store, StoreError, outline_size};
 
@@ -65,13 +65,18 @@ pub struct Served {
 impl Ask {
     pub fn of(request: &FileRequest) -> Self {
         let FileRequest { offset, length, part, .. } = *request;
-        let range = match part {
+        let range = match FilePart::from_number(part) {
             _ if request.header.length < RANGED_HEADER_SIZE_MIN => AskRange::Whole,
-            0 | wire::PART_DAMAGED => AskRange::Part { offset, length },
-            wire::PART_OUTLINE => AskRange::Outline { offset, length },
-            part => AskRange::Unknown { part },
+            Some(FilePart::Content | FilePart::Damaged) => AskRange::Part { offset, length },
+            Some(FilePart::Outline) => AskRange::Outline { offset, length },
+            None => AskRange::Unknown { part },
         };
-        Self { file: request.file_uuid, request: request.request, range, allows_damage: part == wire::PART_DAMAGED }
+        Self {
+            file: request.file_uuid,
+            request: request.request,
+            range,
+            allows_damage: part == FilePart::Damaged as u32,
+        }
     }
 
     /// Maximum size of the response's payload in bytes.
@@ -90,9 +95,7 @@ impl Ask {
         match self.range {
             AskRange::Whole => fixed.seed_frame(sender, &[]),
             AskRange::Part { offset, .. } => FileResponse { offset, ..fixed }.frame(sender, &[]),
-            AskRange::Outline { offset, .. } => {
-                FileResponse { offset, flags: wire::RESPONSE_OUTLINE, ..fixed }.frame(sender, &[])
-            }
+            AskRange::Outline { offset, .. } => FileResponse { offset, is_outline: true, ..fixed }.frame(sender, &[]),
             AskRange::Unknown { .. } => unreachable!("requests for unknown parts are refused"),
         }
     }

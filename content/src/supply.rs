@@ -12,8 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use wire::{Duration, ErrorCode, FileAddress, FileId, FileRequest, FileResponse, Instant, PART_OUTLINE, PeerId};
-use wire::{RESPONSE_OUTLINE, ToClient};
+use wire::{Duration, ErrorCode, FileAddress, FileId, FileRequest, FileResponse, Instant, PeerId, ToClient};
 
 use crate::outline_size;
 

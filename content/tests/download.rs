@@ -4,8 +4,7 @@ use content::{Download, FetchError, OutlineHasher, hash_bytes};
 use node::Frame;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{
-    ErrorCode, FileId, FileResponse, FixedPart, Instant, JobId, Kind, Message, NodeId, PART_OUTLINE, PeerId,
-    RESPONSE_OUTLINE, error_frame,
+    ErrorCode, FileId, FilePart, FileResponse, FixedPart, Instant, JobId, Kind, Message, NodeId, PeerId, error_frame,
 };
 
 const ME: NodeId = NodeId([1; 16]);
@@ -52,8 +51,8 @@ fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Rang
             FileResponse { file_uuid: asked.file_uuid, file_length, offset, request, ..FileResponse::DEFAULT };
         let mut outline = OutlineHasher::default();
         let mut source = content.to_vec();
-        if asked.part == PART_OUTLINE {
-            fixed.flags = RESPONSE_OUTLINE;
+        if asked.part == FilePart::Outline as u32 {
+            fixed.is_outline = true;
             outline.update(content);
             source = outline.finish().encode();
         } else {
@@ -61,7 +60,7 @@ fn answer(download: &mut Download, content: &[u8], holders: [Holder; 2]) -> Rang
         }
         let end = (offset + asked.length).min(source.len() as u64);
         let mut payload = source[offset as usize..end as usize].to_vec();
-        if holder == Holder::Wrong && asked.part != PART_OUTLINE {
+        if holder == Holder::Wrong && asked.part != FilePart::Outline as u32 {
             payload[0] ^= 1;
         }
         download.receive(to, vec![fixed.frame(THEM, &[]).into(), payload.into()], NOW);

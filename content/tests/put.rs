@@ -4,8 +4,8 @@ use content::{Put, PutAction, PutContent, PutError, hash_bytes};
 use wire::limit::BLOCK_SIZE;
 use wire::record::Receipt;
 use wire::{
-    Duration, ErrorCode, FileId, FixedPart, Instant, JobId, Kind, Message, NodeId, PutAck, PutDone, PutGrant, ToClient,
-    Writer,
+    Duration, ErrorCode, FileClass, FileId, FixedPart, Instant, JobId, Kind, Message, NodeId, PutAck, PutDone,
+    PutGrant, ToClient, Writer,
 };
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -14,7 +14,7 @@ const THEM: NodeId = NodeId([2; 16]);
 const UPLOAD: u64 = 77;
 
 fn content(length: u64) -> PutContent {
-    PutContent { hash: hash_bytes(b"any content"), length, class: 1, is_checked: false, is_copy: false }
+    PutContent { hash: hash_bytes(b"any content"), length, class: FileClass::Result, is_checked: false, is_copy: false }
 }
 
 fn a_put(length: u64) -> Put {
@@ -38,8 +38,8 @@ fn block(number: u64) -> String {
     format!("{number}+{BLOCK}")
 }
 
-fn grant(put: &mut Put, contiguous: u64, credit: u32, flags: u32, now: Instant) {
-    let fixed = PutGrant { request: UPLOAD, upload: UPLOAD, contiguous, credit, flags, ..PutGrant::DEFAULT };
+fn grant(put: &mut Put, contiguous: u64, credit: u32, exists: bool, now: Instant) {
+    let fixed = PutGrant { request: UPLOAD, upload: UPLOAD, contiguous, credit, exists, ..PutGrant::DEFAULT };
     let frame = fixed.frame(THEM, &[]);
     put.receive(&ToClient::decode(&frame).expect("valid"), now).expect("valid");
 }
@@ -77,7 +77,7 @@ fn blocks_are_sent_within_the_credit_and_committed_after_the_last_ack() {
     let mut put = a_put(3 * BLOCK + 5);
     assert_eq!(sent(&mut put, now), ["begin"]);
     assert_eq!(sent(&mut put, now), [""; 0]);
-    grant(&mut put, 0, 2, 0, now);
+    grant(&mut put, 0, 2, false, now);
     assert_eq!(sent(&mut put, now), [block(0), block(1)]);
     assert_eq!(sent(&mut put, now), [""; 0]);
     ack(&mut put, BLOCK, 2, now);
@@ -97,7 +97,7 @@ fn an_empty_file_is_committed_at_once() {
     let now = Instant(0);
     let mut put = a_put(0);
     assert_eq!(sent(&mut put, now), ["begin"]);
-    grant(&mut put, 0, 16, 0, now);
+    grant(&mut put, 0, 16, false, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
 }
 
@@ -106,7 +106,7 @@ fn an_existing_file_is_not_sent() {
     let now = Instant(0);
     let mut put = a_put(100 * BLOCK);
     assert_eq!(sent(&mut put, now), ["begin"]);
-    grant(&mut put, 0, 16, wire::GRANT_EXISTS, now);
+    grant(&mut put, 0, 16, true, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
 }
 
@@ -117,12 +117,12 @@ fn an_upload_resumes_after_a_timeout() {
     assert_eq!(sent(&mut put, now), ["begin"]);
     now = put.next_deadline().expect("a deadline is set");
     assert_eq!(sent(&mut put, now), ["begin"]);
-    grant(&mut put, 0, 2, 0, now);
+    grant(&mut put, 0, 2, false, now);
     assert_eq!(sent(&mut put, now), [block(0), block(1)]);
     now = put.next_deadline().expect("a deadline is set");
     assert_eq!(sent(&mut put, now), ["begin"]);
     // One block arrived, but its ack was lost.
-    grant(&mut put, BLOCK, 2, 0, now);
+    grant(&mut put, BLOCK, 2, false, now);
     assert_eq!(sent(&mut put, now), [block(1), block(2)]);
     ack(&mut put, 3 * BLOCK, 2, now);
     assert_eq!(sent(&mut put, now), [block(3)]);
@@ -137,7 +137,7 @@ fn an_upload_starts_over_after_the_receiver_restarts() {
     let now = Instant(0);
     let mut put = a_put(3 * BLOCK);
     sent(&mut put, now);
-    grant(&mut put, 0, 3, 0, now);
+    grant(&mut put, 0, 3, false, now);
     assert_eq!(sent(&mut put, now).len(), 3);
     ack(&mut put, BLOCK, 3, now);
     for _ in 0..2 {
@@ -145,7 +145,7 @@ fn an_upload_starts_over_after_the_receiver_restarts() {
     }
     assert_eq!(sent(&mut put, now), ["begin"]);
     assert_eq!(sent(&mut put, now), [""; 0], "one restart for all refused blocks");
-    grant(&mut put, 0, 3, 0, now);
+    grant(&mut put, 0, 3, false, now);
     assert_eq!(sent(&mut put, now), [block(0), block(1), block(2)]);
 }
 
@@ -155,12 +155,12 @@ fn an_upload_starts_over_once_if_the_receiver_restarted_before_the_commit() {
     let mut put = a_put(2 * BLOCK);
     sent(&mut put, now);
     // The receiver restarts after this grant, and loses the upload.
-    grant(&mut put, 2 * BLOCK, 2, 0, now);
+    grant(&mut put, 2 * BLOCK, 2, false, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
     refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now).expect("not fatal");
     assert_eq!(sent(&mut put, now), ["begin"]);
     refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now).expect("not fatal");
-    grant(&mut put, 0, 2, 0, now);
+    grant(&mut put, 0, 2, false, now);
     assert_eq!((put.held(), sent(&mut put, now)), (0, vec![block(0), block(1)]));
     ack(&mut put, 2 * BLOCK, 2, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
@@ -174,16 +174,16 @@ fn an_upload_starts_over_if_a_late_commit_ends_it() {
     let now = Instant(0);
     let mut put = a_put(2 * BLOCK);
     sent(&mut put, now);
-    grant(&mut put, 2 * BLOCK, 2, 0, now);
+    grant(&mut put, 2 * BLOCK, 2, false, now);
     assert_eq!(sent(&mut put, now), ["commit"]);
     refuse(&mut put, Kind::PutCommit, ErrorCode::UploadUnknown, now).expect("not fatal");
     assert_eq!(sent(&mut put, now), ["begin"]);
-    grant(&mut put, 0, 2, 0, now);
+    grant(&mut put, 0, 2, false, now);
     assert_eq!(sent(&mut put, now).len(), 2);
     // A late response to a resent copy of the first commit.
     refuse(&mut put, Kind::PutCommit, ErrorCode::HashMismatch, now).expect("not fatal");
     assert_eq!(sent(&mut put, now), ["begin"]);
-    grant(&mut put, 0, 2, 0, now);
+    grant(&mut put, 0, 2, false, now);
     assert_eq!(sent(&mut put, now), [block(0), block(1)]);
 }
 
@@ -217,7 +217,7 @@ fn without_credit_nothing_is_sent() {
     let now = Instant(0);
     let mut put = a_put(BLOCK);
     sent(&mut put, now);
-    grant(&mut put, 0, 0, 0, now);
+    grant(&mut put, 0, 0, false, now);
     assert_eq!(sent(&mut put, now), [""; 0]);
     ack(&mut put, 0, 1, now);
     assert_eq!(sent(&mut put, now), [block(0)]);
@@ -228,13 +228,13 @@ fn responses_without_new_bytes_do_not_count_as_progress() {
     let at = |ms| Instant(0) + Duration::from_millis(ms);
     let mut put = a_put(3 * BLOCK);
     sent(&mut put, at(0));
-    grant(&mut put, 0, 2, 0, at(1));
+    grant(&mut put, 0, 2, false, at(1));
     sent(&mut put, at(1));
     assert_eq!(put.progressed_at(), None);
     ack(&mut put, BLOCK, 2, at(2));
     assert_eq!(put.progressed_at(), Some(at(2)));
     sent(&mut put, at(5_000));
-    grant(&mut put, BLOCK, 2, 0, at(5_001));
+    grant(&mut put, BLOCK, 2, false, at(5_001));
     assert_eq!(put.progressed_at(), Some(at(2)), "no new bytes");
     ack(&mut put, 3 * BLOCK, 2, at(5_002));
     assert_eq!(put.progressed_at(), Some(at(5_002)));
@@ -245,7 +245,7 @@ fn a_busy_response_to_a_commit_counts_as_progress() {
     let at = |ms| Instant(0) + Duration::from_millis(ms);
     let mut put = a_put(BLOCK);
     sent(&mut put, at(0));
-    grant(&mut put, BLOCK, 2, 0, at(1));
+    grant(&mut put, BLOCK, 2, false, at(1));
     assert_eq!(sent(&mut put, at(1)), ["commit"]);
     for repetition in 1..60 {
         assert_eq!(sent(&mut put, at(1 + repetition * 2_000)), ["commit"]);
@@ -261,7 +261,7 @@ fn unlimited_credit_is_cut_to_a_window() {
     let now = Instant(0);
     let mut put = a_put(1_000 * BLOCK);
     sent(&mut put, now);
-    grant(&mut put, 0, u32::MAX, 0, now);
+    grant(&mut put, 0, u32::MAX, false, now);
     assert_eq!(sent(&mut put, now).len(), 64);
     ack(&mut put, 2 * BLOCK, u32::MAX, now);
     assert_eq!(sent(&mut put, now), [block(64), block(65)]);

@@ -2,7 +2,7 @@
 
 use content::{Ask, Expected, Outline, Store, hash_bytes, outline_size};
 use wire::limit::MIB;
-use wire::{ErrorCode, FileId, FileRequest, FixedPart, Message, NodeId, ToClient};
+use wire::{ErrorCode, FileId, FilePart, FileRequest, FixedPart, Message, NodeId, ToClient};
 
 const NODE: NodeId = NodeId([1; 16]);
 
@@ -19,14 +19,14 @@ fn bytes(length: usize) -> Vec<u8> {
     (0..length).map(|at| (at * 31 % 251) as u8).collect()
 }
 
-/// The response's flags, file length and payload, or the refusal.
+/// The response's is_outline, file length and payload, or the refusal.
 fn ask(
     store: &Store,
     file: FileId,
     part: u32,
     offset: u64,
     length: u64,
-) -> Result<(u32, u64, Vec<u8>), (ErrorCode, String)> {
+) -> Result<(bool, u64, Vec<u8>), (ErrorCode, String)> {
     let fixed = FileRequest { file_uuid: file, offset, length, request: 9, part, ..FileRequest::DEFAULT };
     let frame = fixed.frame(NODE, &[]);
     let Ok(Message::FileRequest(request, _)) = Message::decode(&frame) else { panic!("not a file_request") };
@@ -35,7 +35,7 @@ fn ask(
         ToClient::FileResponse(response, _) => {
             assert_eq!((response.offset, response.request), (offset, 9));
             let bytes = frames[1..].iter().flat_map(|frame| frame.to_vec()).collect();
-            Ok((response.flags, response.file_length, bytes))
+            Ok((response.is_outline, response.file_length, bytes))
         }
         ToClient::Error(error, detail) => {
             let code = ErrorCode::from_number(error.code).expect("a code");
@@ -50,15 +50,15 @@ fn an_outline_is_sent_in_ranges_and_verifies_the_blocks() {
     let content = bytes(3 * MIB + 7);
     let (_dir, store, file) = a_store(&content);
     let length = content.len() as u64;
-    let (flags, file_length, first) = ask(&store, file, wire::PART_OUTLINE, 0, 96).expect("found");
-    assert_eq!((flags, file_length, first.len()), (wire::RESPONSE_OUTLINE, length, 96));
-    let (.., rest) = ask(&store, file, wire::PART_OUTLINE, 96, MIB as u64).expect("found");
+    let (is_outline, file_length, first) = ask(&store, file, FilePart::Outline as u32, 0, 96).expect("found");
+    assert_eq!((is_outline, file_length, first.len()), (true, length, 96));
+    let (.., rest) = ask(&store, file, FilePart::Outline as u32, 96, MIB as u64).expect("found");
     let outline = [first, rest].concat();
     assert_eq!(outline.len() as u64, outline_size(length));
     let outline = Outline::decode(&outline, length, Expected::Hash(hash_bytes(&content))).expect("valid");
     for block in 0..4 {
-        let (flags, _, bytes) = ask(&store, file, 0, block << 20, MIB as u64).expect("found");
-        assert_eq!(flags, 0);
+        let (is_outline, _, bytes) = ask(&store, file, 0, block << 20, MIB as u64).expect("found");
+        assert!(!is_outline);
         assert!(outline.holds(block, &bytes));
     }
 }
@@ -66,20 +66,20 @@ fn an_outline_is_sent_in_ranges_and_verifies_the_blocks() {
 #[test]
 fn a_file_of_one_block_has_an_empty_outline() {
     let (_dir, store, file) = a_store(b"abc");
-    assert_eq!(ask(&store, file, wire::PART_OUTLINE, 0, 64), Ok((wire::RESPONSE_OUTLINE, 3, vec![])));
+    assert_eq!(ask(&store, file, FilePart::Outline as u32, 0, 64), Ok((true, 3, vec![])));
 }
 
 #[test]
 fn invalid_requests_are_refused_with_a_reason() {
     let (_dir, store, file) = a_store(&bytes(MIB + 1));
     let refused = |part, offset, length| ask(&store, file, part, offset, length).expect_err("refused");
-    let (code, detail) = refused(wire::PART_OUTLINE, 65, 1);
+    let (code, detail) = refused(FilePart::Outline as u32, 65, 1);
     assert_eq!(code, ErrorCode::InvalidRequest);
     assert!(detail.contains("65+1 of the outline of file") && detail.contains("64 bytes"), "{detail}");
     let (code, detail) = refused(0, 0, MIB as u64 + 1);
     assert_eq!((code, detail.contains("at most 1048576")), (ErrorCode::InvalidRequest, true));
     let (code, detail) = refused(3, 0, 1);
     assert_eq!((code, detail.contains("unknown part 3 of file")), (ErrorCode::InvalidRequest, true));
-    let none = ask(&store, FileId::of(hash_bytes(b"none")), wire::PART_OUTLINE, 0, 64).expect_err("unknown");
+    let none = ask(&store, FileId::of(hash_bytes(b"none")), FilePart::Outline as u32, 0, 64).expect_err("unknown");
     assert_eq!(none.0, ErrorCode::FileUnknown);
 }

@@ -2,9 +2,14 @@
 //!
 //! They share a small set of nodes, jobs and numbers, so that one message often refers to the subject of another.
 
+use wire::change::*;
 use wire::event::{JobOwner, LogEvent};
-use wire::job::{Dependency, Input, JobBody, JobControl, JobSpec, Service};
-use wire::record::{ChunkItem, NodeRecord, RunningItem, StoredFile, holding, records_bytes};
+use wire::job::{
+    ChunkLimits, Dependency, Input, Invocation, JobAdditions, JobBody, JobControl, JobInputs, JobOutputs, JobSpec,
+    RetryOn, RetryPolicy, Service, StartRules,
+};
+use wire::query::*;
+use wire::record::{ChunkItem, NodeList, NodeRecord, RunningItem, StoredFile, holding, records_bytes};
 use wire::result::{Bundle, ChunkResult};
 use wire::run::Run;
 use wire::running::encode_running;
@@ -13,7 +18,7 @@ use wire::*;
 pub use crate::messages::{BALANCER, CLIENT, RECEIPT_KEY, STORAGE, W1 as WORKER, W2 as OTHER_WORKER};
 use crate::messages::{
     J1, J2, a_file, a_node, a_result, a_spec, balancer_heartbeat, failed, hello, record_file, submit_graph,
-    submit_with, succeeded,
+    submit_with, submit_with_additions, succeeded,
 };
 
 pub const MASTER: NodeId = NodeId([0xA1; 16]);
@@ -74,36 +79,45 @@ pub fn nodes() -> [NodeRecord; 5] {
 }
 
 pub fn stored_file(content: &[u8]) -> StoredFile {
-    StoredFile { class: 1, ..a_file(content) }
+    StoredFile { class: FileClass::Result, ..a_file(content) }
 }
 
-/// A spec that uses every field.
+/// A spec that uses fields of most subjects.
 pub fn spec() -> JobSpec {
     let input = stored_file(b"input");
     JobSpec {
         name: b"name".to_vec(),
-        arguments: vec![b"sh".to_vec(), b"-c".to_vec(), b"echo {}".to_vec()],
-        environment: vec![(b"KEY".to_vec(), b"VALUE".to_vec())],
-        array: ArraySpec { parts: vec![(1, 19, 2), (40, 41, 1)], running_max: 3 },
-        inputs: vec![Input {
-            hash: input.hash,
-            file_length: input.length,
-            piece: Some((1, 2)),
-            path: b"a/b".to_vec(),
-            ..Input::default()
-        }],
-        stdin_input: Some(0),
-        outputs: vec![b"*.txt".to_vec()],
-        retries: 2,
-        retry_exit_codes: vec![1, 2],
-        max_fails: Some(5),
-        time_limit_ms: 60_000,
+        array: ArraySpec { parts: vec![(1, 19, 2), (40, 41, 1)], running_max: Some(3) },
+        command: Invocation {
+            arguments: vec![b"sh".to_vec(), b"-c".to_vec(), b"echo {}".to_vec()],
+            environment: [(b"KEY".to_vec(), b"VALUE".to_vec())].into(),
+            ..Invocation::default()
+        },
+        inputs: JobInputs {
+            files: vec![Input {
+                hash: input.hash,
+                file_length: input.length,
+                piece: Some((1, 2)),
+                path: b"a/b".to_vec(),
+                ..Input::default()
+            }],
+            stdin: Some(0),
+            ..JobInputs::default()
+        },
+        outputs: JobOutputs { patterns: vec![b"*.txt".to_vec()], ..JobOutputs::default() },
+        retry: RetryPolicy {
+            count: 2,
+            on: RetryOn { exit_codes: Some(vec![1, 2]), ..RetryOn::default() },
+            max_fails: Some(5),
+            ..RetryPolicy::default()
+        },
+        limits: ChunkLimits { time_limit_ms: Some(60_000), ..ChunkLimits::default() },
         ..JobSpec::default()
     }
 }
 
 pub fn plain_spec() -> JobSpec {
-    JobSpec { retries: 1, crash_limit: 2, ..a_spec(CHUNKS) }
+    JobSpec { retry: RetryPolicy { count: 1, crash_limit: 2, ..a_spec(CHUNKS).retry }, ..a_spec(CHUNKS) }
 }
 
 pub fn submit(request: u64, job: JobId, spec: &JobSpec) -> Vec<u8> {
@@ -111,7 +125,7 @@ pub fn submit(request: u64, job: JobId, spec: &JobSpec) -> Vec<u8> {
 }
 
 fn input_files(spec: &JobSpec) -> Vec<FileId> {
-    spec.inputs.iter().map(|input| FileId::of(input.hash)).collect()
+    spec.inputs.files.iter().map(|input| FileId::of(input.hash)).collect()
 }
 
 pub fn items(job: JobId) -> Vec<ChunkItem> {
@@ -136,11 +150,11 @@ fn all_results() -> Vec<Vec<u8>> {
         digest: Hash([8; 32]),
         ..Bundle::default()
     };
-    let result = ChunkResult { started_at: WallTime(WALL), ..a_result() };
+    let result = ChunkResult { started_at: Some(WallTime(WALL)), ..a_result() };
     let written = ChunkResult { bundle: Some(bundle), ..result };
     let killed = ChunkResult { exit_code: None, signal: Some(9), cause: Cause::Signal, ..result };
-    let exited = ChunkResult { exit_code: Some(2), cause: Cause::Exit, started_at: WallTime(WALL + 5), ..result };
-    let never = ChunkResult { started_at: WallTime(0), exit_code: None, cause: Cause::Policy, ..result };
+    let exited = ChunkResult { exit_code: Some(2), cause: Cause::Exit, started_at: Some(WallTime(WALL + 5)), ..result };
+    let never = ChunkResult { started_at: None, exit_code: None, cause: Cause::Policy, ..result };
     let mut frames = Vec::new();
     for job in JOBS {
         let runs = [Run::new(0, [result, result, written]), Run::new(5, [result])];
@@ -154,7 +168,7 @@ fn all_results() -> Vec<Vec<u8>> {
     frames
 }
 
-fn lost(job: JobId, flags: u32) -> Vec<u8> {
+fn lost(job: JobId, has_newer_boot: bool) -> Vec<u8> {
     let items = items(job);
     let fixed = Lost {
         request: 4,
@@ -163,7 +177,7 @@ fn lost(job: JobId, flags: u32) -> Vec<u8> {
         epoch: EPOCH,
         boot: BOOT,
         num_items: items.len() as u32,
-        flags,
+        has_newer_boot,
         ..Lost::DEFAULT
     };
     fixed.frame(BALANCER, records_bytes(&items))
@@ -175,67 +189,84 @@ pub fn requests() -> Vec<Vec<u8>> {
     let mut frames = vec![record_file(3, &file)];
     frames.extend([submit(1, JOBS[0], &plain_spec()), submit(2, JOBS[1], &spec())]);
     let after = vec![Dependency { kind: DependencyKind::Each, job: JOBS[0] }];
-    let parts = [(JobId([21; 16]), plain_spec()), (JobId([22; 16]), JobSpec { after, ..plain_spec() })];
+    let parts = [
+        (JobId([21; 16]), plain_spec()),
+        (JobId([22; 16]), JobSpec { start: StartRules { after, ..plain_spec().start }, ..plain_spec() }),
+    ];
     frames.push(submit_graph(3, JobId([20; 16]), b"graph", &parts));
     frames.extend(nodes().iter().map(|node| hello(1, node)));
     frames.extend(all_results());
-    for flags in [0, DROP_LOST] {
-        let fixed = DropFiles { request: 7, boot: BOOT, flags, num_files: 1, ..DropFiles::DEFAULT };
+    for are_lost in [false, true] {
+        let fixed = DropFiles { request: 7, boot: BOOT, are_lost, num_files: 1, ..DropFiles::DEFAULT };
         frames.push(fixed.frame(STORAGE, &file.file.0));
     }
-    for (seconds, flags) in [(60, 0), (0, 0), (0, PIN_DELETE)] {
-        frames.push(PinFile { file_uuid: file.file, seconds, flags, ..PinFile::DEFAULT }.frame(CLIENT, b""));
+    for step in [PinStep::Pin { seconds: 60, name: Some(b"name".to_vec()) }, PinStep::Unpin, PinStep::Delete] {
+        frames.push(PinFile { file_uuid: file.file, ..PinFile::DEFAULT }.frame(CLIENT, &step.to_record()));
     }
     for job in JOBS {
-        frames.extend([lost(job, 0), lost(job, LOST_NEWER_BOOT)]);
-        let change = ChangeMaster {
-            request: 6,
-            subject: OTHER_WORKER,
-            public_key: ClientKey([8; 32]),
-            change: 1,
-            ..ChangeMaster::DEFAULT
-        };
-        let mut body = Writer::new();
-        body.string(b"m2").string(b"tcp://127.0.0.1:3").string(b"tcp://127.0.0.1:4");
-        frames.push(change.frame(CLIENT, &body.bytes));
-        frames.extend([2, 3].map(|number| ChangeMaster { change: number, ..change }.frame(CLIENT, b"")));
-        for (change, subject) in [(NODE_DRAIN, STORAGE), (NODE_UNDRAIN, STORAGE), (NODE_FORGET, OTHER_WORKER)] {
-            frames.push(ChangeNode { request: 7, subject, change, ..ChangeNode::DEFAULT }.frame(CLIENT, b""));
-        }
-        for (change, public_key) in [
-            (ACCESS_INVITE, KEYS[1]),
-            (ACCESS_JOIN, KEYS[2]),
-            (ACCESS_REMOVE, KEYS[1]),
-            (ACCESS_REVOKE, KEYS[2]),
-            (ACCESS_REVOKE_JOINED, KEYS[1]),
-            (ACCESS_TOKEN, KEYS[2]),
-            (ACCESS_UNIX_USER, KEYS[1]),
-        ] {
-            let fixed = ChangeAccess {
-                request: 7,
-                change,
-                public_key,
-                account: 5,
-                seconds: 60,
-                subject: CLIENT,
-                user_id: 1001,
-                ..ChangeAccess::DEFAULT
-            };
-            frames.push(fixed.frame(CLIENT, b""));
-        }
+        frames.extend([lost(job, false), lost(job, true)]);
+        frames.extend(membership_changes());
+        frames.extend(access_changes());
         let cancel = CancelJob { request: 5, job_uuid: job, ..CancelJob::DEFAULT };
         frames.push(CancelJob { first: 4, count: 3, ..cancel }.frame(CLIENT, b""));
         frames.push(cancel.frame(CLIENT, b""));
-        let share = ShareJob { request: 8, job_uuid: job, is_shared: 1, ..ShareJob::DEFAULT };
-        frames.push(share.frame(CLIENT, b""));
-        for change in [JOB_HOLD, JOB_RELEASE, JOB_PRIORITY, JOB_RUNNING_MAX, JOB_BEGIN, JOB_TIME_LIMIT, JOB_MEMORY] {
-            let fixed = ChangeJob { request: 9, job_uuid: job, change, value: 5, ..ChangeJob::DEFAULT };
-            frames.push(fixed.frame(CLIENT, b""));
+        let sharing = Sharing { with: Audience::Everybody, is_shared: true };
+        frames.push(ShareJob { request: 8, job_uuid: job, ..ShareJob::DEFAULT }.frame(CLIENT, &sharing.to_record()));
+        for step in [
+            JobStep::Hold,
+            JobStep::Release,
+            JobStep::SetPriority(5),
+            JobStep::SetRunningMax(Some(5)),
+            JobStep::BeginAt(Some(WallTime(5))),
+            JobStep::SetTimeLimit(Some(5)),
+            JobStep::SetMemory(5),
+        ] {
+            frames.push(ChangeJob { request: 9, job_uuid: job, ..ChangeJob::DEFAULT }.frame(CLIENT, &step.to_record()));
         }
         frames.push(ForgetJob { job_uuid: job, ..ForgetJob::DEFAULT }.frame(CLIENT, b""));
     }
     frames.extend(commands());
     frames
+}
+
+fn membership_changes() -> Vec<Vec<u8>> {
+    let mut frames = Vec::new();
+    let new = NewMaster {
+        public_key: ClientKey([8; 32]),
+        name: "m2".into(),
+        endpoint: "tcp://127.0.0.1:3".into(),
+        raft_endpoint: "tcp://127.0.0.1:4".into(),
+    };
+    for step in [MasterStep::Add(new), MasterStep::Promote, MasterStep::Remove] {
+        let fixed = ChangeMaster { request: 6, subject: OTHER_WORKER, ..ChangeMaster::DEFAULT };
+        frames.push(fixed.frame(CLIENT, &step.to_record()));
+    }
+    let forget = NodeStep::Forget { are_lost: false };
+    for (step, subject) in [(NodeStep::Drain, STORAGE), (NodeStep::Undrain, STORAGE), (forget, OTHER_WORKER)] {
+        frames.push(ChangeNode { request: 7, subject, ..ChangeNode::DEFAULT }.frame(CLIENT, &step.to_record()));
+    }
+    frames
+}
+
+fn access_changes() -> Vec<Vec<u8>> {
+    let account = "ann".parse().expect("it is a valid name");
+    let changes = [
+        AccessChange::Invite(NewInvitation { account, key: KEYS[1], role: Role::Client, uses: 1, seconds: 60 }),
+        AccessChange::Join { key: KEYS[2], node: CLIENT },
+        AccessChange::Remove { account, heir: None },
+        AccessChange::Revoke { key: KEYS[2], with_joined: false },
+        AccessChange::Revoke { key: KEYS[1], with_joined: true },
+        AccessChange::AddToken(NewToken {
+            account,
+            key: KEYS[2],
+            scope: Scope::Read,
+            seconds: Some(60),
+            note: "n".into(),
+        }),
+        AccessChange::SetUnixUser { account, user: Some(NamedUser { id: 1001, name: "ann".into() }) },
+    ];
+    let fixed = ChangeAccess { request: 7, ..ChangeAccess::DEFAULT };
+    changes.iter().map(|change| fixed.frame(CLIENT, &change.to_record())).collect()
 }
 
 fn worker_statuses() -> Vec<Vec<u8>> {
@@ -309,8 +340,7 @@ fn balancer_messages() -> Vec<Vec<u8>> {
         let body = JobBody::encode(b"", &inputs, &spec);
         frames.extend([request.frame(BALANCER, &body), request.seed_frame(BALANCER, &body)]);
         for (first, sequence) in [(4, 2), (8, 3), (12, 4)] {
-            let flags = REQUEST_KNOWN;
-            let known = WorkerRequest { num_input_files: 0, first, sequence, flags, ..request };
+            let known = WorkerRequest { num_input_files: 0, first, sequence, is_known: true, ..request };
             frames.push(known.frame(BALANCER, b""));
         }
         let retract =
@@ -345,11 +375,11 @@ pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
             number: 2,
             submitted_at: WallTime(WALL),
             owner: JobOwner::default(),
-            frame: &submits[1],
-            ended: vec![(ChunkState::Failed, ChunkSet::full(3).to_bytes())],
+            frame: (&submits[1][..]).into(),
+            ended: vec![(ChunkState::Failed, ChunkSet::full(3))],
             attempts: vec![(ChunkRange::new(4, 2), 3)],
-            blocked: ChunkSet::full(1).to_bytes(),
-            control: JobControl { running_max: 2, ..JobControl::default() },
+            blocked: ChunkSet::full(1),
+            control: JobControl { running_max: Some(2), ..JobControl::default() },
         },
         LogEvent::ChunksReleased { job: second, ranges: vec![ChunkRange::new(0, 1)] },
         LogEvent::JobChanged { job: second, control: JobControl { is_held: true, ..JobControl::default() } },
@@ -359,8 +389,7 @@ pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
 
 /// Messages from masters.
 fn master_messages() -> Vec<Vec<u8>> {
-    let mut list = Writer::new();
-    nodes().iter().for_each(|node| node.encode(&mut list));
+    let list = NodeList { nodes: nodes().into() }.to_record();
     let mut frames = vec![
         NodeWelcome {
             request: BOOT.0.rotate_left(32) + 1,
@@ -370,15 +399,18 @@ fn master_messages() -> Vec<Vec<u8>> {
             nodes_version: 1,
             ..NodeWelcome::DEFAULT
         }
-        .frame(MASTER, &list.bytes),
-        LeaderHeartbeat { term: 1, index: 5, epoch: 1, flags: HEARTBEAT_LEADER, ..LeaderHeartbeat::DEFAULT }
-            .frame(MASTER, b""),
+        .frame(MASTER, &list),
+        LeaderHeartbeat { term: 1, index: 5, epoch: 1, is_leader: true, ..LeaderHeartbeat::DEFAULT }.frame(MASTER, b""),
         LedgerReply { request: 1, term: 1, index: 5, ..LedgerReply::DEFAULT }.frame(MASTER, &[0; 38]),
         OutputRead { request: 1, attempt: 1, ..OutputRead::DEFAULT }.frame(MASTER, b"line"),
         ReadOutput { request: 1, job_uuid: JOBS[0], attempt: 1, stream: 1, ..ReadOutput::DEFAULT }.frame(MASTER, b""),
+        RequeueChunk { request: 1, job_uuid: JOBS[0], attempt: 1, ..RequeueChunk::DEFAULT }.frame(MASTER, b""),
+        ChunkRequeued { request: 1, was_running: true, ..ChunkRequeued::DEFAULT }.frame(MASTER, b""),
+        session(MASTER),
+        SessionReply { request: 1, is_found: true, ..SessionReply::DEFAULT }.frame(MASTER, b"line"),
         Committed { request: 1, term: 1, index: 5, changed: 1, ..Committed::DEFAULT }.frame(MASTER, b""),
         JobAccepted { request: 1, job_uuid: JOBS[0], number: 1, index: 5, ..JobAccepted::DEFAULT }.frame(MASTER, b""),
-        Answer { request: 1, index: 5, subject: 6, num_records: 5, ..Answer::DEFAULT }.frame(MASTER, &list.bytes),
+        Answer { request: 1, index: 5, ..Answer::DEFAULT }.frame(MASTER, &list),
         CopyFiles { num_files: 1, ..CopyFiles::DEFAULT }.frame(MASTER, &[7; 16]),
         ReconcileFiles { last: FileId([0xFF; 16]), num_files: 1, ..ReconcileFiles::DEFAULT }.frame(MASTER, &[7; 17]),
         StateHash { index: 5, hash: Hash([3; 32]), ..StateHash::DEFAULT }.frame(MASTER, b""),
@@ -400,7 +432,7 @@ fn master_messages() -> Vec<Vec<u8>> {
             index: at + 1,
             term: 1,
             num_events: 1,
-            flags: u32::from(matches!(event, LogEvent::JobSnapshot { .. })) * BATCH_SNAPSHOT,
+            is_snapshot: matches!(event, LogEvent::JobSnapshot { .. }),
             ..WatchBatch::DEFAULT
         };
         frames.push(batch.frame(MASTER, &body.bytes));
@@ -408,23 +440,67 @@ fn master_messages() -> Vec<Vec<u8>> {
     frames
 }
 
+fn session(sender: NodeId) -> Vec<u8> {
+    let step = SessionStep {
+        start: Some(SessionCommand { terminal: b"dumb".to_vec(), words: vec![b"sh".to_vec()] }),
+        terminal: Some(TerminalSize { rows: 24, columns: 80 }),
+        input: b"ls\n".to_vec(),
+        input_offset: 0,
+        is_input_complete: false,
+        stream: OutputStream::Output,
+        offset: 0,
+        length: 100,
+        is_last: false,
+    };
+    let fixed = SessionRequest { request: 1, job_uuid: JOBS[0], attempt: 1, session: 1, ..SessionRequest::DEFAULT };
+    fixed.frame(sender, &step.to_record())
+}
+
+/// One query of each kind.
+pub fn questions() -> Vec<AnyQuestion> {
+    let (job, file, page) = (JOBS[0], stored_file(b"input").file, Paging::new(1, 3));
+    vec![
+        ListJobs { with_ended: true, page, ..ListJobs::default() }.into(),
+        GetJob { job }.into(),
+        FindJob { word: "last".into(), is_for_change: true }.into(),
+        ListChunks { job, page }.into(),
+        ListSegments { job, wants_all: true, page }.into(),
+        ListStates { job, page }.into(),
+        ListRemains { job, first_chunk: 1, page }.into(),
+        ListJobInputs { job, page }.into(),
+        GetDefinition { job }.into(),
+        ListRunning { worker: WORKER, page }.into(),
+        ListFiles { is_newest_first: true, page }.into(),
+        GetFile { file }.into(),
+        ListFileUsers { file, page }.into(),
+        CheckReadable { key: KEYS[2], files: vec![file] }.into(),
+        CheckShown { job, files: vec![file] }.into(),
+        ListNodes { page }.into(),
+        ListInputCounts { page }.into(),
+        GetStatus.into(),
+        ListAccounts { page }.into(),
+        GetOwnAccount.into(),
+        FindTokenOwner { key: KEYS[2] }.into(),
+        ListEvents { page }.into(),
+        GetReceiptKey.into(),
+        ViewLedger { path: "accounts".into() }.into(),
+        ReadJournal { position: 1 }.into(),
+    ]
+}
+
 /// Queries and watches.
 fn queries() -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
-    for subject in 1..=24 {
-        let query = Query { request: subject.into(), subject, ..Query::DEFAULT };
-        frames.push(query.frame(CLIENT, b"last"));
-        let query = Query { uuid: JOBS[0].0, flags: QUERY_ALL, after: 1, limit: 3, ..query };
-        frames.push(query.frame(CLIENT, b""));
+    for (request, question) in (1..).zip(questions()) {
+        frames.push(Query { request, ..Query::DEFAULT }.frame(CLIENT, &question.to_record()));
     }
-    for (flags, session) in [(0, 0), (READ_REQUEUE, 0), (0, 1)] {
-        let read = ReadOutput { job_uuid: JOBS[0], attempt: 1, stream: 1, flags, session, ..ReadOutput::DEFAULT };
-        frames.push(read.frame(CLIENT, b""));
-    }
-    for flags in [0, WATCH_FRESH] {
-        let watch = Watch { request: 7, flags, ..Watch::DEFAULT };
+    frames.push(ReadOutput { job_uuid: JOBS[0], attempt: 1, stream: 1, ..ReadOutput::DEFAULT }.frame(CLIENT, b""));
+    frames.push(RequeueChunk { job_uuid: JOBS[0], attempt: 1, ..RequeueChunk::DEFAULT }.frame(CLIENT, b""));
+    frames.push(session(CLIENT));
+    for is_fresh in [false, true] {
+        let watch = Watch { request: 7, is_fresh, ..Watch::DEFAULT };
         frames.push(watch.frame(BALANCER, b""));
-        frames.push(Watch { subject: 1, uuid: JOBS[0].0, ..watch }.frame(CLIENT, b""));
+        frames.push(Watch { job_uuid: JOBS[0], ..watch }.frame(CLIENT, b""));
     }
     frames
 }
@@ -439,10 +515,9 @@ fn transfers() -> Vec<Vec<u8>> {
     vec![
         request.frame(CLIENT, b""),
         request.seed_frame(CLIENT, b""),
-        FileRequest { part: PART_OUTLINE, ..request }.frame(WORKER, b""),
+        FileRequest { part: FilePart::Outline as u32, ..request }.frame(WORKER, b""),
         FileResponse { file_uuid, file_length, request: 1, ..FileResponse::DEFAULT }.frame(STORAGE, b""),
-        PutBegin { request: 1, upload: 6, file_length, hash, flags: PUT_CHECKED, ..PutBegin::DEFAULT }
-            .frame(CLIENT, b""),
+        PutBegin { request: 1, upload: 6, file_length, hash, is_checked: true, ..PutBegin::DEFAULT }.frame(CLIENT, b""),
         PutBegin { request: 1, upload: 6, ..PutBegin::DEFAULT }.frame(WORKER, b""),
         PutBlock { upload: 6, ..PutBlock::DEFAULT }.frame(CLIENT, b""),
         PutCommit { request: 1, upload: 6, file_length, hash, ..PutCommit::DEFAULT }.frame(CLIENT, b""),
@@ -495,7 +570,7 @@ pub fn master_opening() -> Vec<Vec<u8>> {
     let mut frames = of_kinds(requests(), &[Kind::NodeHello, Kind::RecordFile]);
     frames.extend(of_kinds(worker_statuses(), &[Kind::WorkerStatus]));
     frames.extend([balancer_heartbeat(BOOT, 0, &[]), submit(1, JOBS[0], &plain_spec())]);
-    frames.push(submit(2, JOBS[1], &JobSpec { redundancy: 2, ..plain_spec() }));
+    frames.push(submit(2, JOBS[1], &JobSpec { redundancy: Some(2), ..plain_spec() }));
     frames.extend(commands());
     frames
 }
@@ -504,20 +579,20 @@ pub fn master_opening() -> Vec<Vec<u8>> {
 /// job that was placed on it, as copies are.
 pub fn balancer_opening() -> Vec<Vec<u8>> {
     let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(u64::MAX), volumes: Vec::new() };
-    let reserved = JobSpec { service: Some(service), priority: i32::MAX, ..a_spec(1) };
-    let submits =
-        [submit(1, JOBS[0], &plain_spec()), submit(2, JOBS[1], &plain_spec()), submit(3, RESERVED, &reserved)];
+    let reserved = JobSpec { start: StartRules { priority: i32::MAX, ..a_spec(1).start }, ..a_spec(1) };
+    let reserved = submit_with_additions(RESERVED, &reserved, &JobAdditions { service: Some(service), copy: None });
+    let submits = [submit(1, JOBS[0], &plain_spec()), submit(2, JOBS[1], &plain_spec()), reserved];
     let accepted = |number: usize| LogEvent::JobAccepted {
         number: number as u64 + 1,
         submitted_at: WallTime(WALL),
         owner: JobOwner::default(),
         frame: (&submits[number][..]).into(),
     };
-    let batch = |events: &[LogEvent<'_>], flags| {
+    let batch = |events: &[LogEvent<'_>], is_snapshot| {
         let mut body = Writer::new();
         events.iter().for_each(|event| event.encode(&mut body));
         let num_events = events.len() as u32;
-        WatchBatch { term: 1, num_events, flags, ..WatchBatch::DEFAULT }.frame(MASTER, &body.bytes)
+        WatchBatch { term: 1, num_events, is_snapshot, ..WatchBatch::DEFAULT }.frame(MASTER, &body.bytes)
     };
     let mut events: Vec<_> = nodes().into_iter().map(|node| LogEvent::NodeRegistered { node }).collect();
     events.extend([
@@ -527,13 +602,13 @@ pub fn balancer_opening() -> Vec<Vec<u8>> {
     ]);
     events.push(LogEvent::JobPlaced { job: JOBS[1], nodes: vec![OTHER_WORKER], is_exclusive: false });
     let mut frames = of_kinds(master_messages(), &[Kind::NodeWelcome]);
-    frames.push(batch(&events, BATCH_SNAPSHOT));
+    frames.push(batch(&events, true));
     let idle =
         Inventory { boot: BOOT, epoch: EPOCH, credit: 3, cpus_milli: 2_000, memory: 1 << 30, ..Inventory::DEFAULT };
     frames.extend([WORKER, OTHER_WORKER].map(|worker| idle.frame(worker, b"")));
     frames.push(batch(
         &[accepted(2), LogEvent::JobPlaced { job: RESERVED, nodes: vec![WORKER], is_exclusive: false }],
-        0,
+        false,
     ));
     frames
 }

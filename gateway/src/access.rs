@@ -17,7 +17,7 @@ use ledger::Name;
 use ledger::action::text::{from_hex, hex};
 use node::{Certificate, Clock};
 use wire::record::{AccountRecord, KeyRecord};
-use wire::{Duration, Instant, Scope, WallTime};
+use wire::{Duration, Instant, Scope};
 
 use crate::config::Config;
 use crate::pool::Pool;
@@ -101,7 +101,7 @@ impl AccessControl {
             }
         };
         let caller = self.caller(pool, token).await?;
-        if caller.ends_at != WallTime(0) && caller.ends_at <= self.clock.wall() {
+        if caller.ends_at.is_some_and(|end| end <= self.clock.wall()) {
             return Err(Problem::new("unauthorized", "the token has expired").hint("Create another with: zg token new"));
         }
         if caller.scope < scope {
@@ -141,8 +141,8 @@ impl AccessControl {
         let owner = pool.masters.query(move |connection| Ok(connection.token_owner(key)?)).await?;
         let AccountRecord { account, keys, .. } = owner.ok_or_else(unknown)?;
         let KeyRecord { scope, ends_at, .. } = *keys.first().ok_or_else(unknown)?;
-        let is_operator = account == 0;
-        let account = if is_operator { OPERATOR.parse()? } else { Name(account) };
+        let is_operator = account.is_operators();
+        let account = if is_operator { OPERATOR.parse()? } else { Name::of(account) };
         let caller = TokenOwner { account, is_operator, scope, ends_at, token };
         let mut cache = self.cache.lock().expect("no panic while locked");
         if cache.len() >= CACHED_TOKENS_MAX {

@@ -9,6 +9,7 @@ use client::{Connection, escaped};
 use ledger::{Name, text};
 use serde_json::Value;
 use wire::Scope;
+use wire::query::Paging;
 
 use crate::field::{ApiField, FieldType, JsonBody, LIMIT_MAX};
 use crate::pool::Pool;
@@ -198,6 +199,12 @@ impl Call {
         limit.ok_or_else(|| Problem::new("limit_invalid", format!("limit must be from 1 to {LIMIT_MAX}")))
     }
 
+    /// The page that the parameters `after` and `limit` select.
+    pub fn paging(&self) -> Result<Paging, Problem> {
+        let after = self.number("after")?;
+        Ok(Paging { start: (after > 0).then_some(after), limit: Some(self.limit()?) })
+    }
+
     /// A number in the query; 0 if it is missing.
     pub fn number(&self, name: &str) -> Result<u64, Problem> {
         let Some(text) = self.query.get(name) else { return Ok(0) };
@@ -216,7 +223,7 @@ impl Call {
     /// The field `researcher`: the account that pays. Only an operator may name an account other than the caller's.
     pub fn researcher(&self) -> Result<Option<String>, Problem> {
         let researcher = self.fields.text("researcher")?;
-        let is_other = |name: &String| name.parse::<Name>().is_ok_and(|name| name != self.caller.account);
+        let is_other = |name: &String| name.parse().is_ok_and(|name| Name::of(name) != self.caller.account);
         if !self.caller.is_operator && researcher.as_ref().is_some_and(is_other) {
             return Err(Problem::new("not_authorized", "researcher must be the caller"));
         }

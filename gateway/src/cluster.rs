@@ -2,6 +2,7 @@
 
 use client::{Connection, shape};
 use serde_json::json;
+use wire::query::ChunkOfJob;
 use wire::record::{JobRecord, NodeRecord};
 
 use crate::call::Call;
@@ -33,10 +34,10 @@ pub fn node(connection: &mut Connection, call: &Call) -> ApiResult {
 pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
     let node = select(connection, call)?.node;
     let (mut rows, mut job) = (Vec::new(), None);
-    for (id, chunk) in connection.running_on(node, call.limit()?)? {
+    for ChunkOfJob { job: id, chunk } in connection.running_on(node, call.limit()?)? {
         // Chunks are grouped by job, so each job is read once.
         if job.as_ref().is_none_or(|job: &JobRecord| job.job != id) {
-            job = Some(connection.job(&id.to_string())?);
+            job = Some(connection.job_by_id(id)?);
         }
         let job = job.as_ref().expect("read above");
         let mut row = shape::chunk(&job.array, &chunk, Some(&[]));

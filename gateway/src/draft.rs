@@ -4,13 +4,12 @@
 
 use std::borrow::Cow;
 
-use client::ParseError;
-use client::definition::{RetryOn, parse_signal, program_bytes};
+use client::definition::{parse_retry_on, parse_signal, program_bytes};
 use client::quantity::{parse_cpus_milli, parse_duration_ms, parse_size, parse_wait_ms};
-use client::{Connection, FutureResults, InputSource, JobDraft, ParentJob, RETRY_WAIT_MS};
+use client::{Connection, FutureResults, InputSource, JobDraft, ParentJob, ParseError, RETRY_WAIT_MS};
 use serde_json::Value;
-use wire::job::{Dependency, Input, Variable, replace};
-use wire::{ArraySpec, DependencyKind, FileAddress, Keep, WallTime};
+use wire::job::{Dependency, Input, JobPayment, Variables, replace};
+use wire::{AccountId, ArraySpec, DependencyKind, FileAddress, Keep, WallTime};
 
 use crate::field::FieldType::{Flag, Number, Text};
 use crate::field::{ACCOUNT, COUNT, JsonBody, PAIRS, TEXTS, objects};
@@ -81,9 +80,10 @@ fn number(fields: &JsonBody, name: &str) -> Result<Option<u32>, Problem> {
 }
 
 /// Reads an absolute path. Relative paths are refused because a job submitted over HTTP has no submit directory.
-fn absolute_path(fields: &JsonBody, name: &str) -> Result<Vec<u8>, Problem> {
+fn absolute_path(fields: &JsonBody, name: &str) -> Result<Option<Vec<u8>>, Problem> {
     match fields.text(name)?.unwrap_or_default() {
-        path if path.is_empty() || path.starts_with('/') => Ok(path.into_bytes()),
+        path if path.is_empty() => Ok(None),
+        path if path.starts_with('/') => Ok(Some(path.into_bytes())),
         path => Err(Problem::field(name, format!("'{path}' is not an absolute path"))),
     }
 }
@@ -95,28 +95,28 @@ pub fn read(connection: &mut Connection, fields: &JsonBody) -> Result<JobDraft, 
         draft.job = connection.job_of_key(&key)?;
     }
     let spec = &mut draft.spec;
-    spec.is_noop = fields.flag("noop")?;
-    if spec.arguments.is_empty() && fields.get("image").is_none() {
-        if !spec.is_noop {
+    spec.command.is_noop = fields.flag("noop")?;
+    if spec.command.arguments.is_empty() && fields.get("image").is_none() {
+        if !spec.command.is_noop {
             return Err(Problem::field("command", "missing").hint(r#"Example: "command": ["echo", "hi"]"#));
         }
-        spec.arguments = vec![b":noop".to_vec()];
+        spec.command.arguments = vec![b":noop".to_vec()];
     }
     spec.name = fields.text("name")?.unwrap_or_default().into_bytes();
     if let Some(text) = fields.text("replace")?.filter(|text| !text.is_empty()) {
         let is_in = |argument: &Vec<u8>| matches!(replace(argument, text.as_bytes(), b""), Cow::Owned(_));
-        if !spec.arguments.iter().any(is_in) {
+        if !spec.command.arguments.iter().any(is_in) {
             return Err(Problem::field("replace", format!("the command does not contain '{text}'")));
         }
-        spec.replace = text.into_bytes();
+        spec.command.replace = Some(text.into_bytes());
     }
-    spec.cwd = fields.text("cwd")?.unwrap_or_default().into_bytes();
-    (spec.stdout, spec.stderr) = (absolute_path(fields, "stdout")?, absolute_path(fields, "stderr")?);
-    (spec.no_sandbox, spec.host_tmp) = (fields.flag("no_sandbox")?, fields.flag("host_tmp")?);
-    let variables = |name| -> Result<Vec<Variable>, Problem> {
+    spec.host.cwd = fields.text("cwd")?.map(String::into_bytes);
+    (spec.host.stdout, spec.host.stderr) = (absolute_path(fields, "stdout")?, absolute_path(fields, "stderr")?);
+    (spec.host.no_sandbox, spec.host.host_tmp) = (fields.flag("no_sandbox")?, fields.flag("host_tmp")?);
+    let variables = |name| -> Result<Variables, Problem> {
         Ok(fields.pairs(name)?.into_iter().map(|(name, value)| (name.into_bytes(), value.into_bytes())).collect())
     };
-    (spec.environment, spec.chunk_environment) = (variables("env")?, variables("chunk_env")?);
+    (spec.command.environment, spec.command.chunk_environment) = (variables("env")?, variables("chunk_env")?);
     let entries = fields.texts("entries")?;
     if entries.as_ref().is_some_and(Vec::is_empty) {
         return Err(Problem::field("entries", "the list is empty, but a job needs at least one chunk"));
@@ -129,72 +129,71 @@ pub fn read(connection: &mut Connection, fields: &JsonBody) -> Result<JobDraft, 
         spec.array = ArraySpec::parse(&array).map_err(|error| Problem::field("array", error))?;
     }
     if let Some(cpus) = quantity(fields, "cpus")? {
-        spec.cpus_milli = parse_cpus_milli(&cpus).map_err(wrong("cpus"))?;
+        spec.limits.cpus_milli = parse_cpus_milli(&cpus).map_err(wrong("cpus"))?;
     }
     if let Some(memory) = quantity(fields, "mem")? {
-        spec.memory = parse_size(&memory).map_err(wrong("mem"))?;
+        spec.limits.memory = Some(parse_size(&memory).map_err(wrong("mem"))?);
     }
     if let Some(limit) = fields.text("time_limit")? {
-        spec.time_limit_ms = parse_duration_ms(&limit).map_err(wrong("time_limit"))?;
+        spec.limits.time_limit_ms = Some(parse_duration_ms(&limit).map_err(wrong("time_limit"))?);
     }
-    spec.signal = fields.text("signal")?.map(|signal| parse_signal(&signal).map_err(wrong("signal"))).transpose()?;
+    spec.limits.signal =
+        fields.text("signal")?.map(|signal| parse_signal(&signal).map_err(wrong("signal"))).transpose()?;
     if let Some(interval) = fields.text("save_every")? {
-        spec.save_every_ms = parse_duration_ms(&interval).map_err(wrong("save_every"))?;
+        spec.outputs.save_every_ms = Some(parse_duration_ms(&interval).map_err(wrong("save_every"))?);
     }
     if let Some(time) = fields.text("grace")? {
-        spec.grace_ms = parse_duration_ms(&time).map_err(wrong("grace"))?;
+        spec.limits.grace_ms = parse_duration_ms(&time).map_err(wrong("grace"))?;
     }
     if let Some(word) = fields.text("keep")? {
         let unknown = || Problem::field("keep", format!("'{word}' is not all, streams or none"));
-        spec.keep = Keep::from_word(&word).ok_or_else(unknown)?;
+        spec.outputs.keep = Keep::from_word(&word).ok_or_else(unknown)?;
     }
     let priority = |value: &Value| value.as_i64()?.try_into().ok();
-    spec.priority = fields.read("priority", "an integer", priority)?.unwrap_or(0);
-    spec.retries = number(fields, "retries")?.unwrap_or(0);
+    spec.start.priority = fields.read("priority", "an integer", priority)?.unwrap_or(0);
+    spec.retry.count = number(fields, "retries")?.unwrap_or(0);
     let retry_wait = fields.text("retry_wait")?.map(|wait| parse_wait_ms(&wait).map_err(wrong("retry_wait")));
-    spec.retry_wait_ms = retry_wait.transpose()?.unwrap_or(RETRY_WAIT_MS);
+    spec.retry.wait_ms = retry_wait.transpose()?.unwrap_or(RETRY_WAIT_MS);
     if let Some(text) = fields.text("retry_on")? {
-        let RetryOn { causes, exit_codes } = text.parse().map_err(|error: String| Problem::field("retry_on", error))?;
-        (spec.retry_on, spec.retry_exit_codes) = (causes, exit_codes);
+        spec.retry.on = parse_retry_on(&text).map_err(|error| Problem::field("retry_on", error))?;
     }
-    spec.crash_limit = number(fields, "crash_limit")?.unwrap_or(spec.crash_limit);
-    spec.max_fails = number(fields, "max_fails")?;
-    spec.redundancy = number(fields, "redundancy")?.unwrap_or(0);
-    spec.outputs = bytes(fields.texts("output")?);
-    spec.prefetch = fields.flag("prefetch")?;
-    spec.is_held = fields.flag("hold")?;
+    spec.retry.crash_limit = number(fields, "crash_limit")?.unwrap_or(spec.retry.crash_limit);
+    spec.retry.max_fails = number(fields, "max_fails")?;
+    spec.redundancy = number(fields, "redundancy")?;
+    spec.outputs.patterns = bytes(fields.texts("output")?);
+    spec.inputs.prefetch = fields.flag("prefetch")?;
+    spec.start.is_held = fields.flag("hold")?;
     if let Some(wait) = fields.text("begin")? {
         let wait_ms = parse_wait_ms(&wait).map_err(wrong("begin"))?;
-        spec.begin_at = WallTime(connection.clock().wall().0 + wait_ms * 1_000);
+        spec.start.begin_at = Some(WallTime(connection.clock().wall().0 + wait_ms * 1_000));
     }
     for text in fields.texts("after")?.unwrap_or_default() {
         if text == client::SINGLETON {
-            spec.after.extend(connection.after_namesakes(&spec.name)?);
+            spec.start.after.extend(connection.after_namesakes(&spec.name)?);
             continue;
         }
         let (kind, job) = text.split_once(':').unwrap_or(("ok", &text));
         let unknown = || Problem::field("after", format!("'{text}' does not begin with ok:, any:, fail: or each:"));
         let kind = DependencyKind::from_word(kind).ok_or_else(unknown)?;
-        spec.after.push(Dependency { kind, job: connection.job(job)?.job });
+        spec.start.after.push(Dependency { kind, job: connection.job(job)?.job });
     }
-    if let Some(name) = fields.text("researcher")? {
-        spec.researcher = name.parse::<ledger::Name>()?.0;
-    }
+    let account = |name| -> Result<Option<AccountId>, Problem> {
+        fields.text(name)?.map(|text| text.parse().map_err(|error| Problem::field(name, error))).transpose()
+    };
+    let protocol = account("protocol")?;
+    spec.payment = account("researcher")?.map(|researcher| JobPayment { researcher, protocol });
     let program = fields.text("program")?.unwrap_or_default();
-    if let Some(name) = fields.text("protocol")? {
-        spec.payer = name.parse::<ledger::Name>()?.0;
-    }
     draft.program = program_bytes(&program).ok_or_else(|| Problem::field("program", "invalid base64"))?;
     if let Some(address) = fields.text("program_file")? {
         let position = add_input(connection, &mut draft, "program_file", &address, ".zg/program")?;
-        draft.spec.inputs[position as usize].executable = true;
-        draft.spec.program_input = Some(position);
+        draft.spec.inputs.files[position as usize].executable = true;
+        draft.spec.inputs.program = Some(position);
     }
     if let Some(address) = fields.text("image")? {
-        draft.spec.image_input = Some(add_input(connection, &mut draft, "image", &address, ".zg/image")?);
+        draft.spec.inputs.image = Some(add_input(connection, &mut draft, "image", &address, ".zg/image")?);
     }
     if let Some(address) = fields.text("stdin")? {
-        draft.spec.stdin_input = Some(add_input(connection, &mut draft, "stdin", &address, ".zg/stdin")?);
+        draft.spec.inputs.stdin = Some(add_input(connection, &mut draft, "stdin", &address, ".zg/stdin")?);
     }
     for input in fields.texts("input")?.unwrap_or_default() {
         if let Some(word) = input.strip_prefix("job:") {
@@ -230,7 +229,7 @@ fn add_input(
     let address: FileAddress = address.parse().map_err(malformed)?;
     let staged = connection.describe(&InputSource::Stored(address))?;
     draft.inputs.push(staged.file);
-    draft.spec.inputs.push(Input {
+    draft.spec.inputs.files.push(Input {
         hash: staged.hash,
         file_length: staged.length,
         piece: staged.piece,

@@ -22,6 +22,7 @@ use tokio::sync::broadcast;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::BroadcastStream;
 use wire::JobId;
+use wire::query::{ListJobs, Paging};
 use wire::record::JobRecord;
 
 use crate::reply;
@@ -149,8 +150,10 @@ impl Feed {
                 let status = json!({ "status": shape::status(&status, &nodes), "nodes": nodes_json });
                 self.send(FeedMessage::new("status", None, &status));
             }
-            let (newest, _) = connection.jobs_after(true, true, 0, JOBS_MAX)?;
-            let (live, _) = connection.jobs_after(false, true, 0, JOBS_MAX)?;
+            let page = Paging { start: None, limit: Some(JOBS_MAX) };
+            let question = ListJobs { with_ended: true, of_all_users: true, is_newest_first: true, page };
+            let newest = connection.ask(&question)?.items;
+            let live = connection.ask(&ListJobs { with_ended: false, ..question })?.items;
             let jobs = newest.into_iter().chain(live).map(|job| (job.job, job)).collect();
             changes(known.as_ref(), &jobs).into_iter().for_each(|message| self.send(message));
             known = Some(jobs);

@@ -8,6 +8,7 @@ use axum::http::header::{
 use axum::response::IntoResponse;
 use client::{Connection, InputSource, shape};
 use serde_json::json;
+use wire::query::{ListFiles, Page};
 use wire::record::FileRecord;
 use wire::{FileAddress, FileId};
 
@@ -18,7 +19,8 @@ use crate::reply::{self, ApiResult};
 use crate::uploads::ReceivedFile;
 
 pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
-    let (files, next) = connection.files_after(call.flag("last")?, call.number("after")?, call.limit()?)?;
+    let Page { items: files, next } =
+        connection.ask(&ListFiles { is_newest_first: call.flag("last")?, page: call.paging()? })?;
     call.page(files.iter().map(shape::file).collect(), next.map(|next| next.to_string()))
 }
 
@@ -140,7 +142,7 @@ pub fn put_new(connection: &mut Connection, call: &Call) -> ApiResult {
     }
     let staged = connection.put_file(&upload.path)?;
     if let Some(name) = call.query.get("name") {
-        connection.name_file(staged.file, name.as_bytes(), NAMED_SECONDS)?;
+        connection.pin_file(staged.file, NAMED_SECONDS, Some(name.as_bytes()))?;
     }
     upload.keep_id(staged.file);
     created(staged.file, staged.length, staged.hash)

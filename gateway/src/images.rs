@@ -131,7 +131,7 @@ impl Importer {
                 (staged.file, Imported { hash: staged.hash, length: staged.length, is_program: false })
             }
         };
-        connection.pin_file(file, PIN_SECONDS)?;
+        connection.pin_file(file, PIN_SECONDS, None)?;
         Ok(imported)
     }
 

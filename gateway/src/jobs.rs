@@ -10,8 +10,10 @@ use client::{
     ClientError, Connection, OutputCursor, ReadOutcome, RemainsChoice, ResultPages, ResultSelector, Submitted, shape,
 };
 use serde_json::{Value, json};
+use wire::change::JobStep;
+use wire::query::{ListJobInputs, ListJobs, Page, StoredInput};
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, JOB_HOLD, JOB_RELEASE, JobId, OutputStream};
+use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, JobId, OutputStream};
 
 use crate::call::Call;
 use crate::draft;
@@ -27,7 +29,8 @@ const STATES_MAX: u64 = 16 << 20;
 pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
     let is_newest_first = call.flag("last")?;
     let all = call.flag("all")? || is_newest_first;
-    let (jobs, next) = connection.jobs_after(all, is_newest_first, call.number("after")?, call.limit()?)?;
+    let question = ListJobs { with_ended: all, of_all_users: true, is_newest_first, page: call.paging()? };
+    let Page { items: jobs, next } = connection.ask(&question)?;
     call.page(jobs.iter().map(shape::job).collect(), next.map(|next| next.to_string()))
 }
 
@@ -41,7 +44,7 @@ fn job(connection: &mut Connection, call: &Call) -> Result<JobRecord, Problem> {
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     let record = connection.job_or_graph(call.part("id"))?;
     let mut value = shape::job(&record);
-    value["spec"] = if record.num_jobs == 0 { connection.spec(&record)?.unwrap_or_default() } else { Value::Null };
+    value["spec"] = if record.num_jobs.is_none() { connection.spec(&record)?.unwrap_or_default() } else { Value::Null };
     reply::json(value)
 }
 
@@ -82,17 +85,17 @@ pub fn explain(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 pub fn hold(connection: &mut Connection, call: &Call) -> ApiResult {
-    change(connection, call, JOB_HOLD)
+    change(connection, call, JobStep::Hold)
 }
 
 pub fn release(connection: &mut Connection, call: &Call) -> ApiResult {
-    change(connection, call, JOB_RELEASE)
+    change(connection, call, JobStep::Release)
 }
 
-fn change(connection: &mut Connection, call: &Call, change: u8) -> ApiResult {
+fn change(connection: &mut Connection, call: &Call, step: JobStep) -> ApiResult {
     let record = connection.job_or_graph(call.part("id"))?;
     for job in connection.jobs_in(&record)? {
-        connection.change_job(job.job, change, 0).map_err(Problem::of_change)?;
+        connection.change_job(job.job, step).map_err(Problem::of_change)?;
     }
     reply::json(shape::job(&connection.job_or_graph(call.part("id"))?))
 }
@@ -124,8 +127,8 @@ fn submitted(submitted: &Submitted) -> ApiResult {
 
 pub fn inputs(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
-    let (inputs, next) = connection.job_inputs(job.job, call.number("after")?, call.limit()?)?;
-    let rows = inputs.iter().map(|(file, input)| shape::job_input(*file, input)).collect();
+    let Page { items: inputs, next } = connection.ask(&ListJobInputs { job: job.job, page: call.paging()? })?;
+    let rows = inputs.iter().map(|StoredInput { file, input }| shape::job_input(*file, input)).collect();
     call.page(rows, next.map(|next| next.to_string()))
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use client::Connection;
 use serde_json::{Value, json};
+use wire::query::{ListJobs, Page, Paging};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{ChunkState, NodeState, Role};
 
@@ -165,7 +166,7 @@ fn task(job: &JobRecord, chunk: &ChunkRecord) -> Value {
         "id": format!("{}.{}.{}", job.job, chunk.chunk, chunk.attempt),
         "name": String::from_utf8_lossy(if job.name.is_empty() { &job.command } else { &job.name }),
         "framework_id": "ziggurat",
-        "slave_id": client::shape::node_id(chunk.node),
+        "slave_id": chunk.node.map(|node| node.to_string()),
         "state": state,
         "resources": { "cpus": 1.0, "mem": 0.0 },
     })
@@ -173,9 +174,11 @@ fn task(job: &JobRecord, chunk: &ChunkRecord) -> Value {
 
 /// Returns up to `limit` chunks after the first `offset`, those of the newest jobs first.
 fn newest(connection: &mut Connection, limit: usize, mut offset: u64) -> Result<Vec<Value>, Problem> {
-    let (mut tasks, mut after) = (Vec::new(), 0);
+    let (mut tasks, mut after) = (Vec::new(), None);
     loop {
-        let (jobs, next) = connection.jobs_after(true, true, after, LIMIT_MAX)?;
+        let page = Paging { start: after, limit: Some(LIMIT_MAX) };
+        let question = ListJobs { with_ended: true, of_all_users: true, is_newest_first: true, page };
+        let Page { items: jobs, next } = connection.ask(&question)?;
         for job in jobs {
             let total = job.counts.total();
             if offset >= total {
@@ -191,7 +194,7 @@ fn newest(connection: &mut Connection, limit: usize, mut offset: u64) -> Result<
             }
         }
         match next {
-            Some(next) => after = next,
+            Some(_) => after = next,
             None => return Ok(tasks),
         }
     }

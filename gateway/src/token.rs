@@ -23,7 +23,7 @@ pub struct TokenOwner {
     /// True if the token acts for the operators.
     pub is_operator: bool,
     pub scope: Scope,
-    /// When the token expires; zero = never.
-    pub ends_at: WallTime,
+    /// When the token expires; `None` = never.
+    pub ends_at: Option<WallTime>,
     pub token: AccessToken,
 }

@@ -3,7 +3,7 @@
 //! A ledger depends only on its inputs. A replay applies all records again, verifies their signatures, and compares the
 //! hash after each one. The hash differs if any record was changed, added or left out.
 
-pub use crate::record::{LedgerInput, Record};
+pub use crate::record::{JournalRecord, LedgerInput};
 
 use crate::ledger::Ledger;
 
@@ -31,8 +31,8 @@ impl Replay {
     }
 
     /// Applies the next record.
-    pub fn take(&mut self, record: Record<'_>) -> Result<(), JournalError> {
-        let Record { number, epoch_us, input, hash } = record;
+    pub fn take(&mut self, record: JournalRecord<'_>) -> Result<(), JournalError> {
+        let JournalRecord { number, epoch_us, input, hash } = record;
         let expected = self.number() + 1;
         if number != expected {
             return Err(JournalError::OutOfPlace { expected, found: number });

@@ -10,7 +10,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use crate::crypto::sha256;
 use crate::event::{EventValue, LedgerEvent};
 use crate::packed::{halves_of, pack};
-use crate::record::{LedgerInput, Record};
+use crate::record::{JournalRecord, LedgerInput};
 use crate::table::accounts::{Account, Accounts, GATEWAY, OPERATOR};
 use crate::table::earnings::{Earning, Earnings, Work};
 use crate::table::jobs::Jobs;
@@ -30,7 +30,7 @@ const EVENTS_MAX: usize = 1024;
 pub struct Applied {
     pub reply: Reply,
     pub events: Vec<LedgerEvent>,
-    /// The encoded `Record` for the journal; empty if the input changed nothing.
+    /// The encoded `JournalRecord` for the journal; empty if the input changed nothing.
     pub record: Vec<u8>,
 }
 
@@ -207,7 +207,7 @@ impl Ledger {
     fn record(&mut self, input: LedgerInput<'_>, reply: &[u8]) -> Vec<u8> {
         self.number += 1;
         self.hash = sha256(&[&self.hash, &pack(&(self.number, self.epoch_us, &input, reply, &self.events))]);
-        Record { number: self.number, epoch_us: self.epoch_us, input, hash: self.hash }.encode()
+        JournalRecord { number: self.number, epoch_us: self.epoch_us, input, hash: self.hash }.encode()
     }
 
     /// Completes an input other than a command.

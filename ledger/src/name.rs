@@ -4,6 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use sha2::{Digest, Sha256};
+use wire::AccountId;
 
 use crate::{Rejection, Result};
 
@@ -13,6 +15,26 @@ const LENGTH_MAX: usize = 13;
 /// Zero is the empty name, which no account has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Name(pub u64);
+
+impl Name {
+    /// The id of a cluster's account in the ledger's formats: its user name if that can be packed, otherwise `u.` and ten
+    /// characters of the name's hash. The masters refuse a new account whose id is taken. Empty for the operators.
+    pub fn of(account: AccountId) -> Self {
+        let Some(name) = account.name() else { return Self::default() };
+        name.parse().unwrap_or_else(|_| {
+            let mut alias = String::from("u.");
+            for byte in &Sha256::digest(name)[..10] {
+                alias.push(char::from(ALPHABET[1 + usize::from(byte % 31)]));
+            }
+            alias.parse().expect("it has 12 valid characters")
+        })
+    }
+
+    /// The account with this text as its name. `Name::of` turns it into this name again.
+    pub fn account(self) -> AccountId {
+        self.to_string().parse().unwrap_or_default()
+    }
+}
 
 impl FromStr for Name {
     type Err = Rejection;

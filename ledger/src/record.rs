@@ -44,7 +44,7 @@ pub enum LedgerInput<'a> {
 ///
 /// The hash is chained over all inputs, replies and events, so any change to a journal is detected.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
-pub struct Record<'a> {
+pub struct JournalRecord<'a> {
     /// Records are numbered from 1 without gaps.
     pub number: u64,
     /// Time at which the input was applied, in microseconds since 1970.
@@ -53,7 +53,7 @@ pub struct Record<'a> {
     pub hash: Digest,
 }
 
-impl Record<'_> {
+impl JournalRecord<'_> {
     pub fn encode(&self) -> Vec<u8> {
         pack(self)
     }
@@ -64,9 +64,9 @@ impl Record<'_> {
     }
 
     /// Takes the first record off the bytes, or returns `None` if it is incomplete or malformed.
-    pub fn decode(from: &mut &[u8]) -> Option<Record<'static>> {
+    pub fn decode(from: &mut &[u8]) -> Option<JournalRecord<'static>> {
         let mut rest = *from;
-        let record = Record::deserialize(&mut rest).ok()?;
+        let record = JournalRecord::deserialize(&mut rest).ok()?;
         *from = rest;
         Some(record)
     }

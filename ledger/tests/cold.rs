@@ -1,7 +1,7 @@
 //! Moving long shards to files: ledger spec §3.6.
 
 use crate::support::*;
-use ledger::journal::{JournalError, LedgerInput, Record, Replay};
+use ledger::journal::{JournalError, JournalRecord, LedgerInput, Replay};
 use ledger::{Kind, Ledger, StoredShard};
 use sha2::{Digest, Sha256};
 
@@ -71,7 +71,7 @@ fn the_journal_records_the_file_of_a_cold_segment() {
     let before = at_work(&times).ledger;
     let mut ledger = before.clone();
     let record = ledger.push_stored(&stored(&before), NOW).record;
-    let record = Record::decode(&mut &record[..]).expect("a complete record");
+    let record = JournalRecord::decode(&mut &record[..]).expect("a complete record");
     let mut replay = Replay { ledger: Some(before.clone()) };
     replay.take(record.clone()).unwrap();
     assert!(replay.ledger == Some(ledger));
@@ -80,7 +80,7 @@ fn the_journal_records_the_file_of_a_cold_segment() {
     for other in [StoredShard { file: [8; 16], ..stored(&before) }, StoredShard { digest: [0; 32], ..stored(&before) }]
     {
         let mut replay = Replay { ledger: Some(before.clone()) };
-        let record = Record { input: LedgerInput::ShardStored(other), ..record.clone() };
+        let record = JournalRecord { input: LedgerInput::ShardStored(other), ..record.clone() };
         assert_eq!(replay.take(record), Err(JournalError::Different { number }));
     }
 }

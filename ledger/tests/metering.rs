@@ -1,7 +1,7 @@
 //! Recording the CPU time of chunks in the jobs contract: ledger spec §7, K-2 and K-3.
 
 use crate::support::*;
-use ledger::journal::{Record, Replay};
+use ledger::journal::{JournalRecord, Replay};
 use ledger::{ContributorRole, EventValue, Genesis, Kind, Ledger, LedgerEvent, MeteredWork};
 
 const BOB: [u8; 16] = [3; 16];
@@ -158,7 +158,7 @@ fn the_journal_replays_metered_work() {
     let mut replay = Replay::default();
     let mut rest = &journal[..];
     while !rest.is_empty() {
-        replay.take(Record::decode(&mut rest).unwrap()).unwrap();
+        replay.take(JournalRecord::decode(&mut rest).unwrap()).unwrap();
     }
     assert_eq!(replay.ledger, Some(ledger));
 }

@@ -3,7 +3,7 @@
 use crate::scenario::*;
 use loadbalancer::core::Event;
 use wire::event::LogEvent;
-use wire::job::{Dependency, Input, JobControl, JobSpec, Service};
+use wire::job::{ChunkLimits, Dependency, Input, JobControl, JobInputs, JobSpec, Service, StartRules};
 use wire::{ArraySpec, ChunkState, DependencyKind, JobState, WallTime};
 
 #[test]
@@ -60,7 +60,14 @@ fn the_highest_priority_goes_first_and_equal_jobs_take_turns() {
     balancer.join(&mut one);
     assert_eq!(balancer.submit(j(1), 100), [""; 0]);
     assert_eq!(balancer.submit(j(2), 100), [""; 0]);
-    assert_eq!(balancer.submit_with(j(3), 1, &JobSpec { priority: 5, ..JobSpec::default() }), [""; 0]);
+    assert_eq!(
+        balancer.submit_with(
+            j(3),
+            1,
+            &JobSpec { start: StartRules { priority: 5, ..StartRules::default() }, ..JobSpec::default() }
+        ),
+        [""; 0]
+    );
     one.credit = 2;
     assert_eq!(
         balancer.heartbeat(&one),
@@ -78,7 +85,11 @@ fn the_priority_of_a_waiting_job_rises() {
     balancer.join(&mut one);
     balancer.submit(j(1), 1);
     balancer.wait_with(ms(65_000), &[&one]);
-    balancer.submit_with(j(2), 1, &JobSpec { priority: 1, ..JobSpec::default() });
+    balancer.submit_with(
+        j(2),
+        1,
+        &JobSpec { start: StartRules { priority: 1, ..StartRules::default() }, ..JobSpec::default() },
+    );
     one.credit = 1;
     assert_eq!(balancer.heartbeat(&one), ["w1: assign #1 j1 0+1 attempt 1 with body"]);
 }
@@ -89,8 +100,22 @@ fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
     let (mut small, mut large) = (Worker::number(1), Worker::number(2));
     large.cpus_milli = 8_000;
     balancer.join(&mut small);
-    assert_eq!(balancer.submit_with(j(1), 1, &JobSpec { cpus_milli: 4_000, ..JobSpec::default() }), [""; 0]);
-    assert_eq!(balancer.submit_with(j(2), 1, &JobSpec { memory: 1 << 40, ..JobSpec::default() }), [""; 0]);
+    assert_eq!(
+        balancer.submit_with(
+            j(1),
+            1,
+            &JobSpec { limits: ChunkLimits { cpus_milli: 4_000, ..ChunkLimits::default() }, ..JobSpec::default() }
+        ),
+        [""; 0]
+    );
+    assert_eq!(
+        balancer.submit_with(
+            j(2),
+            1,
+            &JobSpec { limits: ChunkLimits { memory: Some(1 << 40), ..ChunkLimits::default() }, ..JobSpec::default() }
+        ),
+        [""; 0]
+    );
     assert_eq!(
         balancer.join(&mut large),
         ["w2: request inventory epoch 1", "w2: assign #1 j1 0+1 attempt 1 with body"]
@@ -99,7 +124,10 @@ fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
 
 #[test]
 fn a_job_in_an_image_waits_for_workers_that_run_containers_if_there_are_any() {
-    let in_image = JobSpec { image_input: Some(0), inputs: vec![Input::default()], ..JobSpec::default() };
+    let in_image = JobSpec {
+        inputs: JobInputs { image: Some(0), files: vec![Input::default()], ..JobInputs::default() },
+        ..JobSpec::default()
+    };
     let (mut plain, mut able) = (Worker::number(1), Worker::number(2));
     plain.lacks_containers = true;
     let mut balancer = a_load_balancer();
@@ -117,7 +145,10 @@ fn a_job_in_an_image_waits_for_workers_that_run_containers_if_there_are_any() {
 
 #[test]
 fn a_job_waits_an_hour_for_a_missing_worker_that_runs_containers() {
-    let in_image = JobSpec { image_input: Some(0), inputs: vec![Input::default()], ..JobSpec::default() };
+    let in_image = JobSpec {
+        inputs: JobInputs { image: Some(0), files: vec![Input::default()], ..JobInputs::default() },
+        ..JobSpec::default()
+    };
     let (mut plain, mut able) = (Worker::number(1), Worker::number(2));
     plain.lacks_containers = true;
     let mut balancer = a_load_balancer();
@@ -236,8 +267,8 @@ fn a_changed_time_limit_reaches_the_workers_that_hold_chunks() {
         job: j(1),
         control: JobControl { time_limit_ms, ..JobControl::default() },
     };
-    assert_eq!(balancer.log(&[limit(5_000)]), ["w1: assign #2 nothing, time limit 5000 ms"]);
-    assert_eq!(balancer.log(&[limit(0)]), ["w1: assign #3 nothing, no time limit"]);
+    assert_eq!(balancer.log(&[limit(Some(5_000))]), ["w1: assign #2 nothing, time limit 5000 ms"]);
+    assert_eq!(balancer.log(&[limit(None)]), ["w1: assign #3 nothing, no time limit"]);
 }
 
 #[test]
@@ -257,7 +288,14 @@ fn a_job_with_dependencies_starts_only_released_chunks() {
     let mut one = Worker::number(1);
     balancer.join(&mut one);
     let after = vec![Dependency { kind: DependencyKind::Each, job: j(9) }];
-    assert_eq!(balancer.submit_with(j(1), 10, &JobSpec { after, ..JobSpec::default() }), [""; 0]);
+    assert_eq!(
+        balancer.submit_with(
+            j(1),
+            10,
+            &JobSpec { start: StartRules { after, ..StartRules::default() }, ..JobSpec::default() }
+        ),
+        [""; 0]
+    );
     let released = LogEvent::ChunksReleased { job: j(1), ranges: vec![r(2, 1), r(7, 1)] };
     assert_eq!(
         balancer.log(&[released]),
@@ -279,7 +317,7 @@ fn a_held_job_starts_nothing_and_its_queued_chunks_are_retracted() {
     assert_eq!(balancer.wait_with(ms(101), &[&one]), [""; 0]);
     one.credit = 9;
     assert_eq!(balancer.heartbeat(&one), [""; 0]);
-    let postponed = change(JobControl { begin_at: WallTime(5), ..JobControl::default() });
+    let postponed = change(JobControl { begin_at: Some(WallTime(5)), ..JobControl::default() });
     assert_eq!(balancer.log(&[postponed]), [""; 0], "its begin time has not come yet");
     assert_eq!(balancer.log(&[change(JobControl::default())]), ["w1: assign #3 j1 4+6 attempt 1"]);
 }
@@ -324,7 +362,7 @@ fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
     balancer.join(&mut one);
     balancer.join(&mut two);
     let mut own = two.record();
-    own.account = 7;
+    own.account = "ann".parse().ok();
     assert_eq!(balancer.log(&[LogEvent::NodeRegistered { node: own }]), [""; 0]);
     assert_eq!(balancer.submit(j(1), 4), [""; 0]);
     assert_eq!(balancer.log(&[LogEvent::JobPlaced { job: j(1), nodes: vec![w(2)], is_exclusive: false }]), [""; 0]);
@@ -364,11 +402,20 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(9), volumes: Vec::new() };
-    let reserved = JobSpec { service: Some(service), cpus_milli: 1_500, ..JobSpec::default() };
-    balancer.submit_with(j(1), 1, &reserved);
+    let reserved =
+        JobSpec { limits: ChunkLimits { cpus_milli: 1_500, ..ChunkLimits::default() }, ..JobSpec::default() };
+    balancer.submit_service(j(1), &reserved, service);
     balancer.log(&[LogEvent::JobPlaced { job: j(1), nodes: vec![w(1)], is_exclusive: false }]);
-    balancer.submit_with(j(2), 1, &JobSpec { cpus_milli: 1_000, ..JobSpec::default() });
-    balancer.submit_with(j(3), 2, &JobSpec { cpus_milli: 500, ..JobSpec::default() });
+    balancer.submit_with(
+        j(2),
+        1,
+        &JobSpec { limits: ChunkLimits { cpus_milli: 1_000, ..ChunkLimits::default() }, ..JobSpec::default() },
+    );
+    balancer.submit_with(
+        j(3),
+        2,
+        &JobSpec { limits: ChunkLimits { cpus_milli: 500, ..ChunkLimits::default() }, ..JobSpec::default() },
+    );
     balancer.log(&[LogEvent::ChunksWaiting { job: j(1), attempt: 2, wait_ms: 1_000, ranges: vec![r(0, 1)] }]);
     // The worker has just started, and its container waits after a failure.
     assert_eq!(balancer.join(&mut one), ["w1: request inventory epoch 1"]);

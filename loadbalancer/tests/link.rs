@@ -26,7 +26,7 @@ fn the_watch_and_hello_go_to_a_new_leader_at_once_and_heartbeats_to_all_masters(
     balancer.receives(MASTER, &error_frame(NODE_OF_MASTER, ErrorCode::NotLeader, kind, 0, JobId::NIL, &detail));
     balancer.step(Event::Connecting { peer: NEW_MASTER, address: &address_of(NEW_MASTER) });
     balancer.shows_routine = true;
-    let leads = LeaderHeartbeat { term: 2, flags: HEARTBEAT_LEADER, ..LeaderHeartbeat::DEFAULT };
+    let leads = LeaderHeartbeat { term: 2, is_leader: true, ..LeaderHeartbeat::DEFAULT };
     let leads = leads.frame(NODE_OF_MASTER, &[]);
     assert_eq!(balancer.receives(MASTER, &leads), ["master: watch after 0 fresh", "master: hello l1 boot 7"]);
     assert_eq!(balancer.receives(MASTER, &leads), [""; 0]);

@@ -84,7 +84,7 @@ fn the_chunks_of_a_stopped_worker_are_lost_at_once_and_it_gets_no_others() {
     let (mut balancer, mut one, _) = two_workers(2);
     balancer.submit(j(1), 2);
     balancer.accept(&mut one, 1, 0, j(1), r(0, 2));
-    let stopped = Inventory { boot: BootNonce(1), flags: INVENTORY_STOPPED, ..Inventory::DEFAULT };
+    let stopped = Inventory { boot: BootNonce(1), has_stopped: true, ..Inventory::DEFAULT };
     assert_eq!(
         balancer.receives(one.peer, &stopped.frame(w(1), &[])),
         ["master: lost w1 boot 1 stopped, j1 0+2 attempt 1"]
@@ -100,7 +100,7 @@ fn a_clean_restart_of_a_worker_is_not_reported_as_a_crash() {
     // The inventory of the restarted process overtakes the final inventory of the stopped one.
     let new = Inventory { boot: BootNonce(2), epoch: balancer.epoch, ..Inventory::DEFAULT };
     balancer.receives(one.peer, &new.frame(w(1), &[]));
-    let stopped = Inventory { boot: BootNonce(1), flags: INVENTORY_STOPPED, ..Inventory::DEFAULT };
+    let stopped = Inventory { boot: BootNonce(1), has_stopped: true, ..Inventory::DEFAULT };
     balancer.receives(one.peer, &stopped.frame(w(1), &[]));
     assert_eq!(balancer.wait(ms(1_100)), ["master: lost w1 boot 1 stopped restarted, j1 0+2 attempt 1"; 2]);
 }
@@ -110,7 +110,7 @@ fn a_worker_gets_and_holds_only_chunks_of_accounts_that_it_serves() {
     let mut balancer = a_load_balancer();
     balancer.submit(j(1), 2);
     // One worker has not registered, and the other serves another account.
-    let (mut one, mut two) = (Worker::number(1), Worker { account: 7, ..Worker::number(2) });
+    let (mut one, mut two) = (Worker::number(1), Worker { account: "ann".parse().ok(), ..Worker::number(2) });
     (one.epoch, one.credit) = (balancer.epoch, 2);
     two.credit = 2;
     assert_eq!(balancer.inventory(&one, &[running(j(1), r(0, 1), 1)]), ["w1: kill j1 0+1 index 2"]);

@@ -53,17 +53,17 @@ impl Peer {
     }
 
     /// Answers the next watch with these events.
-    fn answer_watch(&mut self, index: u64, flags: u32, events: &[LogEvent<'_>]) {
+    fn answer_watch(&mut self, index: u64, is_snapshot: bool, events: &[LogEvent<'_>]) {
         let (from, frame) = self.next(Kind::Watch);
         let Ok(Message::Watch(watch, _)) = Message::decode(&frame) else { panic!("a watch") };
-        assert_eq!(watch.flags & WATCH_FRESH != 0, flags & BATCH_SNAPSHOT != 0);
+        assert_eq!(watch.is_fresh, is_snapshot);
         let mut body = Writer::new();
         events.iter().for_each(|event| event.encode(&mut body));
         let batch = WatchBatch {
             request: watch.request,
             after: watch.after,
             index,
-            flags,
+            is_snapshot,
             num_events: events.len() as u32,
             ..WatchBatch::DEFAULT
         };
@@ -146,17 +146,17 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     assert_eq!(Some(load_balancer), us.node());
     let welcome = NodeWelcome { request, ..NodeWelcome::DEFAULT };
     masters.send(from, welcome.frame(masters.node, &[]));
-    masters.answer_watch(1, BATCH_SNAPSHOT, &[]);
+    masters.answer_watch(1, true, &[]);
     let worker_boot = BootNonce::new(1, 0);
     let registered = LogEvent::NodeRegistered { node: record_of(&worker, worker_boot) };
-    masters.answer_watch(2, 0, &[LogEvent::EpochGranted { load_balancer, boot, epoch: 1 }, registered]);
-    let spec = JobSpec { arguments: vec![b"true".to_vec()], ..JobSpec::default() };
+    masters.answer_watch(2, false, &[LogEvent::EpochGranted { load_balancer, boot, epoch: 1 }, registered]);
+    let spec = JobSpec::of_command(["true"]);
     let body = JobBody::encode(b"", &[], &spec);
     let submit = SubmitJob { job_uuid: JOB, chunk_count: 5, ..SubmitJob::DEFAULT };
     let frame = submit.frame(NodeId([1; 16]), &body);
     masters.answer_watch(
         3,
-        0,
+        false,
         &[LogEvent::JobAccepted {
             number: 1,
             submitted_at: WallTime(0),

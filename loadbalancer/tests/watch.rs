@@ -71,7 +71,7 @@ fn a_snapshot_is_applied_when_all_its_parts_have_arrived() {
         event.encode(&mut body);
         let batch = WatchBatch {
             request,
-            flags: BATCH_SNAPSHOT,
+            is_snapshot: true,
             num_events: 1,
             part: part as u16,
             parts: 2,
@@ -92,15 +92,15 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
     balancer.accept(&mut one, 1, 0, j(1), r(0, 4));
     // Meanwhile chunk 0 has finished, chunk 1 was canceled, chunk 2 has failed once, and job 2 has ended.
     let frame = submit(j(1), 4, &JobSpec::default());
-    let set = |range| ChunkSet::from_iter([range]).to_bytes();
+    let set = |range| ChunkSet::from_iter([range]);
     let job = LogEvent::JobSnapshot {
         number: 1,
         submitted_at: WallTime(0),
         owner: JobOwner::default(),
-        frame: &frame,
+        frame: (&frame[..]).into(),
         ended: vec![(ChunkState::Finished, set(r(0, 1))), (ChunkState::Canceled, set(r(1, 1)))],
         attempts: vec![(r(2, 1), 2)],
-        blocked: ChunkSet::new().to_bytes(),
+        blocked: ChunkSet::new(),
         control: JobControl::default(),
     };
     let grant = LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch: 1 };

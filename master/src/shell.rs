@@ -192,8 +192,8 @@ impl Shell {
             match event {
                 DiskEvent::Persisted(ticket) => self.step(Event::Persisted { ticket }),
                 DiskEvent::SnapshotSaved(ticket) => self.step(Event::SnapshotSaved { ticket }),
-                DiskEvent::JournalRead { to, request, position, bytes } => {
-                    self.step(Event::JournalRead { to, request, position, bytes: &bytes });
+                DiskEvent::JournalRead { to, request, bytes } => {
+                    self.step(Event::JournalRead { to, request, bytes: &bytes });
                 }
                 DiskEvent::Full => self.step(Event::DiskFull),
                 DiskEvent::Low(is_low) => self.step(Event::DiskLow { is_low }),

@@ -2,15 +2,16 @@
 
 use crate::scenario::MASTER;
 use crate::scenario::frames::*;
-use master::core::entry::{CANCEL_RUNNING_MAX, EpochGrant, stamped_cancel};
+use master::core::entry::{CANCEL_RUNNING_MAX, EpochGrant};
 use master::core::state::{Epoch, RequestOutcome, State};
 use proptest::prelude::*;
+use wire::change::JobStep;
 use wire::event::LogEvent;
-use wire::job::{Dependency, JobSpec};
+use wire::job::{Dependency, JobSpec, RetryOn, RetryPolicy, StartRules};
 use wire::result::ChunkResult;
 use wire::{
-    Cause, ChangeJob, ChunkRange, ChunkState, DependencyKind, FixedPart, JOB_BEGIN, JOB_HOLD, JOB_PRIORITY,
-    JOB_RELEASE, JOB_RUNNING_MAX, JobId, JobState, LOST_STOPPED, Lost, NodeId, Role, WallTime, log,
+    AccountId, Cause, ChunkRange, ChunkState, DependencyKind, FixedPart, JobId, JobState, Lost, NodeId, Role, WallTime,
+    log,
 };
 
 /// A state, with the outcomes and events of its last entry.
@@ -80,7 +81,12 @@ fn word(event: &LogEvent<'_>) -> String {
         LogEvent::ChunksReleased { ranges, .. } => format!("released {}", list(ranges)),
         LogEvent::JobChanged { control, .. } => {
             let held = if control.is_held { "held, " } else { "" };
-            format!("{held}priority {}, cap {}, begin {}", control.priority, control.running_max, control.begin_at.0)
+            format!(
+                "{held}priority {}, cap {}, begin {}",
+                control.priority,
+                control.running_max.unwrap_or(0),
+                control.begin_at.map_or(0, |at| at.0)
+            )
         }
     }
 }
@@ -134,19 +140,19 @@ fn the_last_chunk_ends_the_job_at_the_stamp_of_its_entry() {
     let mut replica = a_replica(a_spec(1));
     let (_, events) = replica.one(succeeded(W1, J1, &[a_run(0, &[a_result()])]).frame());
     assert_eq!(events, ["finished 0+1", "job finished at 2000"]);
-    assert_eq!((replica.job().started_at, replica.job().finished_at), (WallTime(5_000), WallTime(2_000)));
+    assert_eq!((replica.job().started_at, replica.job().finished_at), (time(5_000), time(2_000)));
     assert!(replica.state.jobs_live.is_empty());
 }
 
 #[test]
 fn a_chunk_that_never_started_does_not_set_the_start_of_its_job() {
     let mut replica = a_replica(a_spec(4));
-    let never = ChunkResult { started_at: WallTime(0), ..exit(1) };
+    let never = ChunkResult { started_at: None, ..exit(1) };
     replica.one(failed(W1, J1, 1, &[a_run(0, &[never])]).frame());
-    assert_eq!(replica.job().started_at, WallTime(0));
+    assert_eq!(replica.job().started_at, None);
     replica.one(succeeded(W1, J1, &[a_run(1, &[a_result()])]).frame());
     replica.one(failed(W1, J1, 1, &[a_run(2, &[never])]).frame());
-    assert_eq!(replica.job().started_at, WallTime(5_000));
+    assert_eq!(replica.job().started_at, Some(WallTime(5_000)));
 }
 
 #[test]
@@ -168,8 +174,14 @@ fn a_failure_without_a_retry_left_is_terminal() {
 
 #[test]
 fn a_failure_is_retried_while_retries_are_left_and_its_cause_is_listed() {
-    let spec =
-        JobSpec { retries: 1, retry_on: Cause::Exit.bit() | Cause::Oom.bit(), retry_exit_codes: vec![75], ..a_spec(4) };
+    let spec = JobSpec {
+        retry: RetryPolicy {
+            count: 1,
+            on: RetryOn { causes: [Cause::Exit, Cause::Oom].into(), exit_codes: Some(vec![75]) },
+            ..a_spec(4).retry
+        },
+        ..a_spec(4)
+    };
     let mut replica = a_replica(spec);
     let oom = ChunkResult { cause: Cause::Oom, exit_code: None, signal: Some(9), ..a_result() };
     let timeout = ChunkResult { cause: Cause::Timeout, ..oom };
@@ -183,7 +195,8 @@ fn a_failure_is_retried_while_retries_are_left_and_its_cause_is_listed() {
 
 #[test]
 fn the_wait_before_a_retry_doubles_but_not_after_a_crash() {
-    let mut replica = a_replica(JobSpec { retries: 9, retry_wait_ms: 1_000, ..a_spec(1) });
+    let mut replica =
+        a_replica(JobSpec { retry: RetryPolicy { count: 9, wait_ms: 1_000, ..a_spec(1).retry }, ..a_spec(1) });
     let fails = |attempt| failed(W1, J1, attempt, &[a_run(0, &[exit(1)])]).frame();
     assert_eq!(replica.one(fails(1)).1[1], "waiting 1000 ms for 2: 0+1");
     assert_eq!(replica.one(fails(2)).1[1], "waiting 2000 ms for 3: 0+1");
@@ -194,7 +207,7 @@ fn the_wait_before_a_retry_doubles_but_not_after_a_crash() {
 
 #[test]
 fn lost_attempts_do_not_count_as_retries() {
-    let mut replica = a_replica(JobSpec { retries: 1, ..a_spec(1) });
+    let mut replica = a_replica(JobSpec { retry: RetryPolicy { count: 1, ..a_spec(1).retry }, ..a_spec(1) });
     replica.apply(&[lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, 1)])]);
     let (_, events) = replica.one(failed(W2, J1, 2, &[a_run(0, &[exit(1)])]).frame());
     assert_eq!(events, ["freed w12 ≤2 0+1", "waiting for 3: 0+1"]);
@@ -202,7 +215,7 @@ fn lost_attempts_do_not_count_as_retries() {
 
 #[test]
 fn a_lost_attempt_is_retried_until_the_crash_limit() {
-    let mut replica = a_replica(JobSpec { crash_limit: 3, ..a_spec(3) });
+    let mut replica = a_replica(JobSpec { retry: RetryPolicy { crash_limit: 3, ..a_spec(3).retry }, ..a_spec(3) });
     for attempt in 1..=2 {
         let (outcome, events) = replica.one(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 2, attempt)]));
         assert_eq!(outcome, changed(2));
@@ -216,7 +229,7 @@ fn a_lost_attempt_is_retried_until_the_crash_limit() {
 
 #[test]
 fn a_loss_that_a_run_has_survived_is_forgiven_once() {
-    let mut replica = a_replica(JobSpec { crash_limit: 3, ..a_spec(1) });
+    let mut replica = a_replica(JobSpec { retry: RetryPolicy { crash_limit: 3, ..a_spec(1).retry }, ..a_spec(1) });
     let survived = |attempt| master::core::entry::survived_frame(&[an_item(J1, 0, 1, attempt)]);
     for attempt in 1..=2 {
         replica.one(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, attempt)]));
@@ -229,7 +242,8 @@ fn a_loss_that_a_run_has_survived_is_forgiven_once() {
 
 #[test]
 fn the_loss_of_a_stopped_worker_is_not_a_crash() {
-    let mut replica = a_replica(JobSpec { crash_limit: 1, retries: 1, ..a_spec(1) });
+    let mut replica =
+        a_replica(JobSpec { retry: RetryPolicy { crash_limit: 1, count: 1, ..a_spec(1).retry }, ..a_spec(1) });
     for attempt in 1..=3 {
         let stopped = Lost {
             worker_uuid: W1,
@@ -237,7 +251,7 @@ fn the_loss_of_a_stopped_worker_is_not_a_crash() {
             epoch: 1,
             boot: boot(1),
             num_items: 1,
-            flags: LOST_STOPPED,
+            was_stopped: true,
             ..Lost::DEFAULT
         };
         replica.one(stopped.frame(BALANCER, wire::record::records_bytes(&[an_item(J1, 0, 1, attempt)])));
@@ -252,7 +266,8 @@ fn the_loss_of_a_stopped_worker_is_not_a_crash() {
 
 #[test]
 fn a_requeued_chunk_starts_again_without_using_a_retry() {
-    let mut replica = a_replica(JobSpec { retries: 1, max_fails: Some(0), ..a_spec(1) });
+    let mut replica =
+        a_replica(JobSpec { retry: RetryPolicy { count: 1, max_fails: Some(0), ..a_spec(1).retry }, ..a_spec(1) });
     let requeued = || [a_run(0, &[ChunkResult { cause: Cause::Requeued, ..exit(0) }])];
     for attempt in 1..=3 {
         replica.one(failed(W1, J1, attempt, &requeued()).frame());
@@ -314,21 +329,21 @@ fn a_cancel_records_where_its_chunks_ran() {
         running(9, 1, 1, W2, 900),
         running(18, 90, 1, W2, 600),
     ];
-    let (outcome, events) = replica.one(stamped_cancel(&cancel(1, J1, 0, 8), &running));
+    let (outcome, events) = replica.one(cancel_running(0, 8, &running));
     assert_eq!((outcome, events), (changed(7), words(&["canceled 0+2,3+5"])));
     let ran = |replica: &Replica, chunk| {
         let run = replica.job().canceled.of(chunk)?;
-        Some((run.worker, run.started_at.0, run.canceled_at.0))
+        Some((run.worker, run.started_at.map_or(0, |at| at.0), run.canceled_at.0))
     };
     // Chunk 2 had finished, the attempt of chunk 4 was already lost, and 9 and 18 are outside the canceled range.
     let answers: Vec<_> = (0..20).filter_map(|chunk| ran(&replica, chunk).map(|ran| (chunk, ran))).collect();
     assert_eq!(answers, [(1, (W1, 700, 3_000)), (3, (W1, 700, 3_000)), (6, (W2, 0, 3_000))]);
-    assert_eq!(replica.job().started_at.0, 700);
+    assert_eq!(replica.job().started_at, time(700));
 
-    replica.apply(&[stamped_cancel(&cancel(2, J1, 0, u32::MAX), &running[4..])]);
+    replica.apply(&[cancel_running(0, u32::MAX, &running[4..])]);
     assert_eq!((ran(&replica, 1), ran(&replica, 9)), (Some((W1, 700, 3_000)), None));
     assert_eq!(ran(&replica, 19), Some((W2, 600, 4_000)));
-    let again = replica.one(stamped_cancel(&cancel(2, J1, 0, u32::MAX), &[running[2]]));
+    let again = replica.one(cancel_running(0, u32::MAX, &[running[2]]));
     assert_eq!((again.0, ran(&replica, 6)), (changed(0), Some((W2, 0, 3_000))));
 }
 
@@ -344,17 +359,15 @@ fn a_cancel_with_invalid_running_ranges_is_refused() {
         (0..=CANCEL_RUNNING_MAX as u32).map(|chunk| running(chunk, 1, 1, W1, 0)).collect(),
     ];
     for ranges in &wrong {
-        let outcome = replica.one(stamped_cancel(&cancel(1, J1, 0, 9), ranges)).0;
+        let outcome = replica.one(cancel_running(0, 9, ranges)).0;
         assert!(matches!(outcome, RequestOutcome::Refused(_)), "{outcome:?} for {:?}", ranges[0]);
     }
-    let no_cancel = stamped_cancel(&submit(1, J2, &a_spec(1)), &[one]);
-    assert!(matches!(replica.one(no_cancel).0, RequestOutcome::Refused(_)));
     assert_eq!(replica.job().counts().waiting, 9);
 }
 
 #[test]
 fn a_job_is_aborted_when_more_chunks_failed_than_it_allows() {
-    let mut replica = a_replica(JobSpec { max_fails: Some(1), ..a_spec(9) });
+    let mut replica = a_replica(JobSpec { retry: RetryPolicy { max_fails: Some(1), ..a_spec(9).retry }, ..a_spec(9) });
     let (_, events) = replica.one(failed(W1, J1, 1, &[a_run(0, &[exit(1)])]).frame());
     assert_eq!(events, ["freed w11 ≤1 0+1", "failed 0+1"]);
     let (outcome, events) = replica.one(failed(W1, J1, 1, &[a_run(4, &[exit(1)])]).frame());
@@ -368,7 +381,7 @@ const J3: JobId = JobId([0x83; 16]);
 /// A job that starts after others.
 fn a_follower(count: u32, after: &[(DependencyKind, JobId)]) -> JobSpec {
     let after = after.iter().map(|(kind, job)| Dependency { kind: *kind, job: *job }).collect();
-    JobSpec { after, ..a_spec(count) }
+    JobSpec { start: StartRules { after, ..a_spec(count).start }, ..a_spec(count) }
 }
 
 #[test]
@@ -384,11 +397,11 @@ fn chunks_are_released_when_their_dependencies_have_finished() {
     // A failed chunk aborts the chunk of J2 that depends on it. This later aborts J3, which needs all chunks of J2.
     let (_, events) = replica.one(failed(W1, J1, 1, &[a_run(2, &[exit(1)])]).frame());
     assert_eq!(events[..4], ["freed w11 ≤1 2+1", "failed 2+1", "job failed at 6000", "aborted 2+1"]);
-    assert_eq!(replica.state.jobs[&J2].unmet, 1);
+    assert_eq!(replica.state.jobs[&J2].unmet, Some(1));
     let runs = [a_run(0, &[a_result(), a_result()]), a_run(3, &[a_result()])];
     let (_, events) = replica.one(succeeded(W1, J2, &runs).frame());
     assert_eq!(events, ["finished 0+2,3+1", "job aborted at 7000", "aborted 0+2", "job aborted at 7000"]);
-    assert_eq!((replica.state.jobs[&J3].unmet, replica.state.jobs_live.len()), (2, 0));
+    assert_eq!((replica.state.jobs[&J3].unmet, replica.state.jobs_live.len()), (Some(2), 0));
 }
 
 #[test]
@@ -424,7 +437,7 @@ fn a_long_chain_ends_in_one_entry() {
     replica.apply(&(1..5_000).map(next).collect::<Vec<_>>());
     replica.one(cancel(1, J1, 0, 1));
     assert!(replica.state.jobs_live.is_empty());
-    assert_eq!(replica.state.jobs[&job(4_999)].unmet, 5_000);
+    assert_eq!(replica.state.jobs[&job(4_999)].unmet, Some(5_000));
 }
 
 #[test]
@@ -438,22 +451,20 @@ fn a_canceled_job_waits_for_nothing() {
 #[test]
 fn a_job_can_be_held_released_and_changed_until_it_ends() {
     let mut replica = a_replica(a_spec(1));
-    let change =
-        |change, value| ChangeJob { request: 1, job_uuid: J1, change, value, ..ChangeJob::DEFAULT }.frame(CLIENT, b"");
     let changes = [
-        (JOB_HOLD, 0, "held, priority 0, cap 0, begin 0"),
-        (JOB_PRIORITY, -2_i64 as u64, "held, priority -2, cap 0, begin 0"),
-        (JOB_RUNNING_MAX, 3, "held, priority -2, cap 3, begin 0"),
-        (JOB_BEGIN, 9, "held, priority -2, cap 3, begin 9"),
-        (JOB_RELEASE, 0, "priority -2, cap 3, begin 9"),
+        (JobStep::Hold, "held, priority 0, cap 0, begin 0"),
+        (JobStep::SetPriority(-2), "held, priority -2, cap 0, begin 0"),
+        (JobStep::SetRunningMax(Some(3)), "held, priority -2, cap 3, begin 0"),
+        (JobStep::BeginAt(time(9)), "held, priority -2, cap 3, begin 9"),
+        (JobStep::Release, "priority -2, cap 3, begin 9"),
     ];
-    for (kind, value, event) in changes {
-        assert_eq!(replica.one(change(kind, value)), (changed(1), words(&[event])));
-        assert_eq!(replica.one(change(kind, value)), (changed(0), vec![]), "the same again");
+    for (step, event) in changes {
+        assert_eq!(replica.one(change_job(J1, step)), (changed(1), words(&[event])));
+        assert_eq!(replica.one(change_job(J1, step)), (changed(0), vec![]), "the same again");
     }
-    assert!(matches!(replica.one(change(99, 0)).0, RequestOutcome::Refused(_)));
+    assert!(matches!(replica.one(change_job(J1, JobStep::SetRunningMax(Some(0)))).0, RequestOutcome::Refused(_)));
     replica.apply(&[cancel(1, J1, 0, 1)]);
-    assert_eq!(replica.one(change(JOB_HOLD, 0)), (changed(0), vec![]));
+    assert_eq!(replica.one(change_job(J1, JobStep::Hold)), (changed(0), vec![]));
 }
 
 #[test]
@@ -475,7 +486,7 @@ fn a_file_is_recorded_once_and_gains_copies() {
     assert_eq!(replica.one(record_file(1, &file)).0, changed(0));
     file.receipts[0].node = W1;
     assert_eq!(replica.one(record_file(1, &file)).0, changed(1));
-    assert_eq!(replica.state.files.record(file.file, 0).unwrap().copies, 2);
+    assert_eq!(replica.state.files.record(file.file, AccountId::Operators).unwrap().copies, 2);
     let other = wire::record::StoredFile { length: 3, ..file.clone() };
     assert!(matches!(replica.one(record_file(1, &other)).0, RequestOutcome::ExistsDifferent { .. }));
     let misnamed = wire::record::StoredFile { hash: a_hash(3), ..file };
@@ -520,7 +531,7 @@ proptest! {
         requests in proptest::collection::vec(a_request(12), 1..60),
         max_fails in proptest::option::of(3u32..12),
     ) {
-        let mut replica = a_replica(JobSpec { retries: 2, max_fails, ..a_spec(12) });
+        let mut replica = a_replica(JobSpec { retry: RetryPolicy { count: 2, max_fails, ..a_spec(12).retry }, ..a_spec(12) });
         let mut answers = [None; 12];
         for request in requests {
             let before: Vec<_> = (0..12).map(|chunk| replica.state_of(chunk)).collect();

@@ -5,16 +5,15 @@ use std::collections::BTreeMap;
 use crate::scenario::frames::*;
 use crate::scenario::*;
 use master::core::Event;
-use master::core::entry::{ArchivedSegment, EpochGrant, stamped_cancel};
+use master::core::entry::{ArchivedSegment, EpochGrant};
 use master::core::state::{AcceptedJob, RequestOutcome, State};
 use proptest::prelude::*;
-use wire::job::JobSpec;
+use wire::job::{Invocation, JobSpec, RetryPolicy};
+use wire::query::{ListChunks, ListQuestion, ListSegments, Paging};
 use wire::record::{ChunkRecord, StoredFile};
 use wire::result::Bundle;
-use wire::segment::{CLASS_SEGMENT, Segment, SegmentRecord};
-use wire::{
-    ChunkRange, ChunkState, Duration, FileId, FixedPart, Message, PeerId, Query, Reader, Role, Subject, WallTime, log,
-};
+use wire::segment::Segment;
+use wire::{ChunkRange, ChunkState, Duration, FileClass, FileId, PeerId, Role, WallTime, log};
 
 const STORAGE_PEER: PeerId = PeerId(9);
 /// Longer than any delay after a failed upload.
@@ -76,19 +75,19 @@ impl Replica {
 }
 
 fn a_segment_file(bytes: &[u8]) -> StoredFile {
-    StoredFile { class: CLASS_SEGMENT, ..a_file(bytes) }
+    StoredFile { class: FileClass::Segment, ..a_file(bytes) }
 }
 
 /// A job of eight chunks, four of which have ended: finished, failed, lost, and canceled while running.
 fn a_replica_with_ends() -> Replica {
-    let mut replica = a_replica(JobSpec { crash_limit: 1, ..a_spec(8) });
+    let mut replica = a_replica(JobSpec { retry: RetryPolicy { crash_limit: 1, ..a_spec(8).retry }, ..a_spec(8) });
     let file = a_file(b"outputs");
     let bundle = Bundle { file: file.file, stdout_length: 7, ..Bundle::default() };
     let written = wire::result::ChunkResult { bundle: Some(bundle), ..a_result() };
     replica.apply(succeeded(W1, J1, &[a_run(0, &[written])]).file(file).frame());
     replica.apply(failed(W2, J1, 1, &[a_run(1, &[exit(3)])]).frame());
     replica.apply(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 2, 1, 1)]));
-    replica.apply(stamped_cancel(&cancel(1, J1, 3, 1), &[running(3, 1, 1, W2, 77)]));
+    replica.apply(cancel_running(3, 1, &[running(3, 1, 1, W2, 77)]));
     replica
 }
 
@@ -104,7 +103,7 @@ fn archived_chunks_keep_their_records_and_use_no_memory() {
     assert_eq!(replica.state.record_bytes, 0);
     let counts = replica.job().counts();
     assert_eq!((counts.finished, counts.failed, counts.canceled, counts.waiting), (1, 2, 1, 4));
-    assert_eq!(replica.state.files.get(archived.file.file).unwrap().class, CLASS_SEGMENT);
+    assert_eq!(replica.state.files.get(archived.file.file).unwrap().class, FileClass::Segment);
 
     let read = State::decode(&replica.state.encode()).expect("a valid snapshot");
     assert!(read == replica.state, "a snapshot contains the whole state");
@@ -336,7 +335,10 @@ fn results_wait_while_the_memory_for_records_is_full() {
 #[test]
 fn retries_use_no_memory_for_records() {
     let mut master = a_master_with_little_room(4, 170);
-    master.receives(CLIENT_PEER, submit(1, J1, &JobSpec { retries: 1, ..a_spec(20) }));
+    master.receives(
+        CLIENT_PEER,
+        submit(1, J1, &JobSpec { retry: RetryPolicy { count: 1, ..a_spec(20).retry }, ..a_spec(20) }),
+    );
     // The failures are not adjacent, and open chunks cannot be archived.
     for chunk in (0..20).step_by(2) {
         let batch = u64::from(chunk) + 1;
@@ -397,20 +399,10 @@ fn chunks_that_end_during_an_upload_are_archived_next() {
     assert_eq!(master.core.state().record_bytes, 0);
 }
 
-/// Sends a query. Returns the records in the answer, and the key of the next page.
-fn ask<T>(
-    master: &mut Scenario,
-    subject: Subject,
-    after: u64,
-    limit: u32,
-    decode: impl Fn(&mut Reader<'_>) -> Result<T, wire::DecodeError>,
-) -> (Vec<T>, u64) {
-    let query = Query { uuid: J1.0, after, limit, ..query(1, subject) };
-    let sent = master.receives_frames(&[(CLIENT_PEER, query.frame(CLIENT, b""))]);
-    let Ok(Message::Answer(fixed, body)) = Message::decode(&sent[0].1) else { panic!("not answered") };
-    let mut from = Reader::new(body);
-    let records = (0..fixed.num_records).map(|_| decode(&mut from).expect("a record")).collect();
-    (records, fixed.next)
+/// Returns the items of a page, and the key of the next one, or 0.
+fn ask<Q: ListQuestion>(master: &mut Scenario, question: Q) -> (Vec<Q::Item>, u64) {
+    let page = master.asks(question).expect("a page");
+    (page.items, page.next.unwrap_or(0))
 }
 
 #[test]
@@ -423,27 +415,27 @@ fn queries_list_segments_separately_from_chunks() {
         stores(&mut master);
     }
     let mut chunks = |after, limit| {
-        let (records, next) = ask(&mut master, Subject::Chunks, after, limit, ChunkRecord::decode);
+        let (records, next) = ask(&mut master, ListChunks { job: J1, page: Paging::new(after, limit) });
         (records.iter().map(|record| record.chunk).collect::<Vec<_>>(), next)
     };
     assert_eq!(chunks(0, 100), (vec![0, 1, 2, 3, 12, 13], 0));
     assert_eq!(chunks(0, 3), (vec![0, 1, 2], 3));
-    assert_eq!(chunks(0, 4), (vec![0, 1, 2, 3], 4));
+    assert_eq!(chunks(0, 4), (vec![0, 1, 2, 3], 12));
     assert_eq!(chunks(3, 2), (vec![3, 12], 13));
     assert_eq!(chunks(5, 1), (vec![12], 13));
     assert_eq!(chunks(13, 1), (vec![13], 0));
     assert_eq!(chunks(14, 1), (vec![], 0));
 
-    let (segments, next) = ask(&mut master, Subject::Segments, 0, 100, SegmentRecord::decode);
+    let (segments, next) = ask(&mut master, ListSegments { job: J1, wants_all: false, page: Paging::new(0, 100) });
     let known = &master.core.state().jobs[&J1].segments;
     assert!(segments.iter().map(|segment| (segment.range, segment.file)).eq(known.iter()) && next == 0);
     for segment in &segments {
         let file = master.core.state().files.get(segment.file).unwrap();
         assert_eq!((segment.hash, segment.length), (file.hash, file.length));
     }
-    let (first, next) = ask(&mut master, Subject::Segments, 0, 1, SegmentRecord::decode);
+    let (first, next) = ask(&mut master, ListSegments { job: J1, wants_all: false, page: Paging::new(0, 1) });
     assert_eq!((first.as_slice(), next), (&segments[..1], 8));
-    let (rest, next) = ask(&mut master, Subject::Segments, 9, 1, SegmentRecord::decode);
+    let (rest, next) = ask(&mut master, ListSegments { job: J1, wants_all: false, page: Paging::new(9, 1) });
     assert_eq!((rest.as_slice(), next), (&segments[1..], 0));
 }
 
@@ -455,7 +447,7 @@ proptest! {
         steps in proptest::collection::vec((a_request(24), proptest::option::of((0u32..24, 1u32..9))), 1..60),
         max_fails in proptest::option::of(6u32..24),
     ) {
-        let spec = JobSpec { retries: 2, max_fails, ..a_spec(24) };
+        let spec = JobSpec { retry: RetryPolicy { count: 2, max_fails, ..a_spec(24).retry }, ..a_spec(24) };
         let (mut replica, mut model) = (a_replica(spec.clone()), a_replica(spec));
         for (request, range) in steps {
             let (outcome, expected) = (replica.apply(request.clone()), model.apply(request));
@@ -492,8 +484,11 @@ proptest! {
 fn old_definitions_move_to_files() {
     let mut master = a_master().limits(|limits| limits.definition_bytes_max = 0).build();
     master.registers(STORAGE_PEER, &a_node(STORAGE, Role::Storage, 1));
-    let environment = vec![(b"MODE".to_vec(), b"fast".to_vec())];
-    master.receives(CLIENT_PEER, submit(1, J1, &JobSpec { environment, ..a_spec(1) }));
+    let environment = [(b"MODE".to_vec(), b"fast".to_vec())].into();
+    master.receives(
+        CLIENT_PEER,
+        submit(1, J1, &JobSpec { command: Invocation { environment, ..a_spec(1).command }, ..a_spec(1) }),
+    );
     let definition = master.core.state().jobs[&J1].definition().expect("it is new").to_vec();
     master.wait(Duration::from_secs(1));
     assert!(master.segments.is_empty(), "the job is live");

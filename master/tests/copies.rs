@@ -3,7 +3,7 @@
 use master::core::entry::EpochGrant;
 use master::core::state::{AcceptedJob, RequestOutcome};
 use proptest::prelude::*;
-use wire::job::JobSpec;
+use wire::job::{JobAdditions, JobCopy, JobSpec, RetryPolicy};
 use wire::result::{Bundle, ChunkResult};
 use wire::{Cause, ChunkState, Hash, JobId, JobState, NodeId, Role};
 
@@ -20,7 +20,15 @@ fn three_copies(count: u32) -> (Replica, Vec<JobId>) {
     for worker in WORKERS {
         replica.apply(&[hello(1, &a_node(worker, Role::Worker, 1))]);
     }
-    replica.apply(&[submit(1, J1, &JobSpec { redundancy: 3, max_fails: Some(0), ..a_spec(count) })]);
+    replica.apply(&[submit(
+        1,
+        J1,
+        &JobSpec {
+            redundancy: Some(3),
+            retry: RetryPolicy { max_fails: Some(0), ..a_spec(count).retry },
+            ..a_spec(count)
+        },
+    )]);
     let copies = by_worker(&replica);
     (replica, copies)
 }
@@ -62,14 +70,16 @@ fn copies_run_on_workers_of_different_owners_instead_of_the_job() {
     assert!(copies.iter().all(|copy| replica.state.jobs[copy].is_hidden));
 
     let mut replica = Replica::default();
-    replica.apply(&[hello(1, &a_node(W1, Role::Worker, 1)), submit(1, J1, &JobSpec { redundancy: 2, ..a_spec(1) })]);
+    replica
+        .apply(&[hello(1, &a_node(W1, Role::Worker, 1)), submit(1, J1, &JobSpec { redundancy: Some(2), ..a_spec(1) })]);
     let refusal = format!("{:?}", replica.outcomes[1]);
     assert!(
         refusal.contains("--redundancy 2 needs workers of 2 different owners, but the maximum here is 1"),
         "{refusal}"
     );
-    let copy = JobSpec { copy_of: J2, ..a_spec(1) };
-    assert!(matches!(replica.one(submit(1, J1, &copy)).0, RequestOutcome::Refused(_)));
+    let copy = JobCopy { original: J2, original_number: 2, number: 1, seller: None, after: Vec::new() };
+    let forged = submit_with_additions(J1, &a_spec(1), &JobAdditions { copy: Some(copy), service: None });
+    assert!(matches!(replica.one(forged).0, RequestOutcome::Refused(_)));
 }
 
 #[test]

@@ -3,13 +3,13 @@
 use crate::scenario::frames::*;
 use master::core::entry::Expiry;
 use master::core::state::{RequestOutcome, State};
+use wire::change::{NodeStep, PinStep};
 use wire::job::Input;
 use wire::record::{Receipt, StoredFile};
 use wire::result::{Bundle, ChunkResult};
-use wire::tree::CLASS_TREE;
 use wire::{
-    ChangeNode, DROP_LOST, DropFiles, FORGET_FILES, FileId, FixedPart, ForgetJob, JobId, NODE_DRAIN, NODE_FORGET,
-    NODE_UNDRAIN, NodeId, NodeState, PIN_DELETE, PinFile, RecordFile, Role, WallTime, Writer, log,
+    AccountId, DropFiles, FileClass, FileId, FixedPart, ForgetJob, JobId, NodeId, NodeState, RecordFile, Role,
+    WallTime, Writer, log,
 };
 
 const SECOND: u64 = 1_000_000;
@@ -51,7 +51,7 @@ impl Log {
     fn submit(&mut self, job: JobId, inputs: &[FileId]) -> RequestOutcome {
         let mut spec = a_spec(1);
         let input = |at| Input { path: format!("in{at}").into_bytes(), ..Input::default() };
-        spec.inputs = (0..inputs.len()).map(input).collect();
+        spec.inputs.files = (0..inputs.len()).map(input).collect();
         self.apply(submit_with(1, job, &spec, inputs))
     }
 
@@ -62,23 +62,26 @@ impl Log {
         self.apply(Expiry { jobs_before: WallTime(0), remains_before: WallTime(0), files_before }.frame())
     }
 
-    fn drop(&mut self, node: NodeId, flags: u32, files: &[FileId]) -> RequestOutcome {
-        let fixed = DropFiles { boot: boot(1), flags, num_files: files.len() as u32, ..DropFiles::DEFAULT };
+    fn drop(&mut self, node: NodeId, are_lost: bool, files: &[FileId]) -> RequestOutcome {
+        let fixed = DropFiles { boot: boot(1), are_lost, num_files: files.len() as u32, ..DropFiles::DEFAULT };
         self.apply(fixed.frame(node, &files.iter().flat_map(|file| file.0).collect::<Vec<_>>()))
     }
 
-    fn pin(&mut self, file: FileId, seconds: u64, flags: u32) -> RequestOutcome {
-        let (file_uuid, seconds, flags) = (file, seconds, flags);
-        self.apply(PinFile { file_uuid, seconds, flags, ..PinFile::DEFAULT }.frame(CLIENT, b""))
+    /// Pins a file, or unpins it if `seconds` is 0.
+    fn pin(&mut self, file: FileId, seconds: u64) -> RequestOutcome {
+        self.apply(pin_file(file, if seconds > 0 { PinStep::Pin { seconds, name: None } } else { PinStep::Unpin }))
+    }
+
+    fn delete(&mut self, file: FileId) -> RequestOutcome {
+        self.apply(pin_file(file, PinStep::Delete))
     }
 
     fn forget(&mut self, job: JobId) -> RequestOutcome {
         self.apply(ForgetJob { job_uuid: job, ..ForgetJob::DEFAULT }.frame(CLIENT, b""))
     }
 
-    fn change_node(&mut self, node: NodeId, change: u8, flags: u32) -> RequestOutcome {
-        let fixed = ChangeNode { subject: node, change, flags, ..ChangeNode::DEFAULT };
-        self.apply(fixed.frame(CLIENT, b""))
+    fn change_node(&mut self, node: NodeId, step: NodeStep) -> RequestOutcome {
+        self.apply(change_node(1, node, step))
     }
 
     fn is_known(&self, file: FileId) -> bool {
@@ -96,16 +99,16 @@ fn an_unused_file_is_deleted_with_its_last_copy() {
     let file = log.put(b"a");
     assert_eq!(log.passes(IDLE - 1), changed(0));
     assert_eq!(
-        log.drop(STORAGE, 0, &[file]),
+        log.drop(STORAGE, false, &[file]),
         RequestOutcome::NeededFile { file },
         "the file is not marked for deletion"
     );
     assert_eq!(log.passes(1), changed(1));
     assert!(!log.is_known(file) && log.state.files.by_number.len() == 1);
     assert_eq!(log.submit(J1, &[file]), RequestOutcome::UnknownFile { file }, "the file is being deleted");
-    assert_eq!(log.drop(STORAGE, 0, &[file]), changed(1));
+    assert_eq!(log.drop(STORAGE, false, &[file]), changed(1));
     assert!(log.state.files.by_number.is_empty());
-    assert_eq!(log.drop(STORAGE, 0, &[file]), changed(1), "a repetition changes nothing");
+    assert_eq!(log.drop(STORAGE, false, &[file]), changed(1), "a repetition changes nothing");
 }
 
 #[test]
@@ -161,10 +164,10 @@ fn old_jobs_are_deleted() {
 fn a_pin_is_never_shortened() {
     let mut log = Log::new();
     let file = log.put(b"a");
-    log.pin(file, 1_000, 0);
-    log.pin(file, 10, 0);
+    log.pin(file, 1_000);
+    log.pin(file, 10);
     assert_eq!(log.passes(1_000), changed(0), "the longer pin counts");
-    log.pin(file, 0, 0);
+    log.pin(file, 0);
     assert_eq!((log.passes(IDLE - 1), log.passes(1)), (changed(0), changed(1)));
 }
 
@@ -172,14 +175,14 @@ fn a_pin_is_never_shortened() {
 fn a_pinned_file_is_kept_until_the_pin_ends_or_is_removed() {
     let mut log = Log::new();
     let (file, other) = (log.put(b"a"), log.put(b"b"));
-    assert_eq!(log.pin(file, 1_000, 0), changed(1));
+    assert_eq!(log.pin(file, 1_000), changed(1));
     assert_eq!(log.passes(500), changed(1), "only the other file");
     assert!(log.is_known(file) && !log.is_known(other));
-    assert_eq!(log.pin(other, 1_000, 0), RequestOutcome::UnknownFile { file: other });
+    assert_eq!(log.pin(other, 1_000), RequestOutcome::UnknownFile { file: other });
     assert_eq!((log.passes(500 + IDLE - 1), log.passes(1)), (changed(0), changed(1)));
     let file = log.put(b"c");
-    log.pin(file, 1_000, 0);
-    log.pin(file, 0, 0);
+    log.pin(file, 1_000);
+    log.pin(file, 0);
     assert_eq!(log.passes(IDLE), changed(1));
 }
 
@@ -187,11 +190,11 @@ fn a_pinned_file_is_kept_until_the_pin_ends_or_is_removed() {
 fn a_file_can_be_deleted_unless_it_is_referenced() {
     let mut log = Log::new();
     let (file, needed) = (log.put(b"a"), log.put(b"b"));
-    log.pin(file, 1_000, 0);
-    assert_eq!(log.pin(file, 0, PIN_DELETE), changed(1));
+    log.pin(file, 1_000);
+    assert_eq!(log.delete(file), changed(1));
     assert!(!log.is_known(file));
     log.submit(J1, &[needed]);
-    assert_eq!(log.pin(needed, 0, PIN_DELETE), changed(0));
+    assert_eq!(log.delete(needed), changed(0));
     assert!(log.is_known(needed));
 }
 
@@ -199,10 +202,10 @@ fn a_file_can_be_deleted_unless_it_is_referenced() {
 fn uploading_a_file_marked_for_deletion_restores_it() {
     let mut log = Log::new();
     let file = log.put(b"a");
-    log.pin(file, 0, PIN_DELETE);
+    log.delete(file);
     assert_eq!(log.put(b"a"), file);
     assert!(log.is_known(file));
-    assert_eq!(log.drop(STORAGE, 0, &[file]), RequestOutcome::NeededFile { file }, "the file is restored");
+    assert_eq!(log.drop(STORAGE, false, &[file]), RequestOutcome::NeededFile { file }, "the file is restored");
     assert!(matches!(log.submit(J1, &[file]), RequestOutcome::Accepted { .. }));
 }
 
@@ -210,11 +213,11 @@ fn uploading_a_file_marked_for_deletion_restores_it() {
 fn a_node_may_not_drop_referenced_files_but_can_lose_them() {
     let mut log = Log::new();
     let (gone, needed) = (log.put(b"a"), log.put(b"b"));
-    log.pin(gone, 0, PIN_DELETE);
+    log.delete(gone);
     log.submit(J1, &[needed]);
-    assert_eq!(log.drop(STORAGE, 0, &[gone, needed]), RequestOutcome::NeededFile { file: needed });
+    assert_eq!(log.drop(STORAGE, false, &[gone, needed]), RequestOutcome::NeededFile { file: needed });
     assert_eq!(log.state.files.by_number.len(), 2);
-    assert_eq!(log.drop(STORAGE, DROP_LOST, &[needed]), changed(1));
+    assert_eq!(log.drop(STORAGE, true, &[needed]), changed(1));
     assert_eq!(log.state.files.get(needed).unwrap().copies, [], "the file exists without copies");
     log.put(b"b");
     assert_eq!(log.state.files.get(needed).unwrap().copies, [STORAGE]);
@@ -224,8 +227,8 @@ fn a_node_may_not_drop_referenced_files_but_can_lose_them() {
 fn an_unknown_copy_of_a_referenced_file_is_recorded() {
     let mut log = Log::new();
     let file = log.put(b"a");
-    log.drop(STORAGE, DROP_LOST, &[file]);
-    assert_eq!(log.drop(W1, 0, &[file]), RequestOutcome::NeededFile { file });
+    log.drop(STORAGE, true, &[file]);
+    assert_eq!(log.drop(W1, false, &[file]), RequestOutcome::NeededFile { file });
     assert_eq!(log.state.files.get(file).unwrap().copies, [W1], "the copy is recorded");
 }
 
@@ -234,7 +237,7 @@ fn requests_of_an_earlier_boot_are_refused() {
     let mut log = Log::new();
     let file = log.put(b"a");
     log.apply(hello(1, &a_node(STORAGE, Role::Storage, 2)));
-    assert!(matches!(log.drop(STORAGE, DROP_LOST, &[file]), RequestOutcome::Refused(_)));
+    assert!(matches!(log.drop(STORAGE, true, &[file]), RequestOutcome::Refused(_)));
     assert_eq!(log.state.files.get(file).unwrap().copies, [STORAGE]);
 }
 
@@ -248,12 +251,12 @@ fn copies_reported_by_storage_nodes_do_not_restore_a_file() {
     assert_eq!(log.apply(copied.clone()), changed(0), "it is unknown");
     assert!(log.state.files.by_number.is_empty());
     let file = log.put(b"a");
-    log.pin(file, 0, PIN_DELETE);
+    log.delete(file);
     assert_eq!(log.apply(copied), changed(1));
     assert!(!log.is_known(file));
-    assert_eq!(log.drop(STORAGE, 0, &[file]), changed(1));
+    assert_eq!(log.drop(STORAGE, false, &[file]), changed(1));
     assert_eq!(log.state.files.by_number.len(), 1, "there is another copy");
-    assert_eq!(log.drop(W1, 0, &[file]), changed(1));
+    assert_eq!(log.drop(W1, false, &[file]), changed(1));
     assert!(log.state.files.by_number.is_empty());
 }
 
@@ -265,7 +268,7 @@ fn record_with(nodes: &[NodeId], content: &[u8]) -> Vec<u8> {
 
 fn record_tree(tree: &StoredFile, parts: &[FileId]) -> Vec<u8> {
     let mut body = Writer::new();
-    StoredFile { class: CLASS_TREE, ..tree.clone() }.encode(&mut body);
+    StoredFile { class: FileClass::Tree, ..tree.clone() }.encode(&mut body);
     parts.iter().for_each(|part| {
         body.plain(part);
     });
@@ -301,11 +304,11 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
     let (both, alone) = (log.put(b"both"), log.put(b"alone"));
     log.apply(record_with(&[STORAGE, W1], b"both"));
     assert_eq!(log.state.files.short, [alone].into());
-    assert_eq!(log.change_node(STORAGE, NODE_DRAIN, 0), changed(1));
-    assert_eq!(log.change_node(STORAGE, NODE_DRAIN, 0), changed(0));
+    assert_eq!(log.change_node(STORAGE, NodeStep::Drain), changed(1));
+    assert_eq!(log.change_node(STORAGE, NodeStep::Drain), changed(0));
     assert_eq!(log.state.files.short, [alone].into(), "with one remaining node, one copy is enough");
     assert!(
-        matches!(log.change_node(STORAGE, NODE_FORGET, 0), RequestOutcome::Refused(_)),
+        matches!(log.change_node(STORAGE, NodeStep::Forget { are_lost: false }), RequestOutcome::Refused(_)),
         "the node has the only copy of a file"
     );
     log.apply(record_with(&[W1], b"alone"));
@@ -313,11 +316,15 @@ fn a_drained_node_can_be_removed_when_its_files_have_other_copies() {
     // A restarted node stays drained.
     log.apply(hello(1, &a_node(STORAGE, Role::Storage, 2)));
     assert_eq!(log.state.nodes[&STORAGE].state, NodeState::Draining);
-    assert_eq!(log.change_node(STORAGE, NODE_FORGET, 0), changed(1));
+    assert_eq!(log.change_node(STORAGE, NodeStep::Forget { are_lost: false }), changed(1));
     assert!(!log.state.nodes.contains_key(&STORAGE));
-    assert_eq!(log.state.files.record(both, 0).map(|record| record.copies), Some(1));
-    assert_eq!(log.change_node(STORAGE, NODE_FORGET, 0), changed(0), "a repetition changes nothing");
-    assert!(matches!(log.change_node(STORAGE, NODE_DRAIN, 0), RequestOutcome::Refused(_)), "it is unknown");
+    assert_eq!(log.state.files.record(both, AccountId::Operators).map(|record| record.copies), Some(1));
+    assert_eq!(
+        log.change_node(STORAGE, NodeStep::Forget { are_lost: false }),
+        changed(0),
+        "a repetition changes nothing"
+    );
+    assert!(matches!(log.change_node(STORAGE, NodeStep::Drain), RequestOutcome::Refused(_)), "it is unknown");
 }
 
 #[test]
@@ -325,24 +332,32 @@ fn removing_a_node_with_the_only_copy_of_a_file_needs_a_flag() {
     let mut log = Log::new();
     let file = log.put(b"a");
     log.submit(J1, &[file]);
-    assert!(matches!(log.change_node(STORAGE, NODE_FORGET, 0), RequestOutcome::Refused(_)));
-    assert_eq!(log.change_node(STORAGE, NODE_FORGET, FORGET_FILES), changed(1));
+    assert!(matches!(log.change_node(STORAGE, NodeStep::Forget { are_lost: false }), RequestOutcome::Refused(_)));
+    assert_eq!(log.change_node(STORAGE, NodeStep::Forget { are_lost: true }), changed(1));
     assert_eq!(
-        log.state.files.record(file, 0).map(|record| record.copies),
+        log.state.files.record(file, AccountId::Operators).map(|record| record.copies),
         Some(0),
         "the file exists, because a job uses it"
     );
     log.put(b"a");
     assert_eq!(
-        log.state.files.record(file, 0).map(|record| record.copies),
+        log.state.files.record(file, AccountId::Operators).map(|record| record.copies),
         Some(0),
         "receipts of a removed node are ignored"
     );
     log.apply(record_with(&[W1], b"a"));
-    assert_eq!(log.state.files.record(file, 0).map(|record| record.copies), Some(1), "another node has a copy");
+    assert_eq!(
+        log.state.files.record(file, AccountId::Operators).map(|record| record.copies),
+        Some(1),
+        "another node has a copy"
+    );
     log.apply(hello(1, &a_node(STORAGE, Role::Storage, 2)));
     log.put(b"a");
-    assert_eq!(log.state.files.record(file, 0).map(|record| record.copies), Some(2), "the node registered again");
+    assert_eq!(
+        log.state.files.record(file, AccountId::Operators).map(|record| record.copies),
+        Some(2),
+        "the node registered again"
+    );
 }
 
 #[test]
@@ -351,8 +366,8 @@ fn copies_on_an_undrained_node_count_again() {
     log.put(b"a");
     log.apply(record_with(&[STORAGE, W1], b"a"));
     log.apply(hello(1, &a_node(W2, Role::Storage, 1)));
-    log.change_node(W1, NODE_DRAIN, 0);
+    log.change_node(W1, NodeStep::Drain);
     assert_eq!(log.state.files.short.len(), 1);
-    assert_eq!(log.change_node(W1, NODE_UNDRAIN, 0), changed(1));
+    assert_eq!(log.change_node(W1, NodeStep::Undrain), changed(1));
     assert!(log.state.files.short.is_empty());
 }

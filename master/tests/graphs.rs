@@ -3,7 +3,7 @@
 use master::core::entry::LogRequest;
 use master::core::state::{RequestOutcome, State};
 use wire::event::LogEvent;
-use wire::job::{Dependency, JobSpec};
+use wire::job::{ChunkLimits, Dependency, JobInputs, JobSpec, RetryPolicy, StartRules};
 use wire::record::ChunkCounts;
 use wire::{DependencyKind, JobId, JobState, Role, WallTime, log};
 
@@ -12,7 +12,7 @@ use crate::scenario::messages::*;
 const GRAPH: JobId = JobId([0xD0; 16]);
 
 fn after(kind: DependencyKind, job: JobId) -> JobSpec {
-    JobSpec { after: vec![Dependency { kind, job }], ..a_spec(1) }
+    JobSpec { start: StartRules { after: vec![Dependency { kind, job }], ..a_spec(1).start }, ..a_spec(1) }
 }
 
 /// Applies one request, and returns its outcome and the number of its events.
@@ -54,14 +54,20 @@ fn the_jobs_of_a_graph_get_the_numbers_after_its_own() {
 fn a_graph_with_one_invalid_job_is_refused() {
     let mut state = State::default();
     let (first, last) = (JobId([0xD1; 16]), JobId([0xD2; 16]));
-    let unlike = JobSpec { after: after(DependencyKind::Each, first).after, ..a_spec(3) };
+    let unlike = JobSpec {
+        start: StartRules { after: after(DependencyKind::Each, first).start.after, ..a_spec(3).start },
+        ..a_spec(3)
+    };
     let wrong = [
         vec![(first, a_spec(1)), (last, after(DependencyKind::Ok, J1))],
         // A job can depend only on earlier jobs, so there are no cycles.
         vec![(first, after(DependencyKind::Ok, last)), (last, a_spec(1))],
         vec![(first, a_spec(1)), (last, unlike)],
         vec![(first, a_spec(1)), (first, a_spec(1))],
-        vec![(first, a_spec(1)), (last, JobSpec { uses: vec![J1], ..a_spec(1) })],
+        vec![
+            (first, a_spec(1)),
+            (last, JobSpec { inputs: JobInputs { uses: vec![J1], ..a_spec(1).inputs }, ..a_spec(1) }),
+        ],
     ];
     for jobs in &wrong {
         let (outcome, events) = apply(&mut state, &submit_graph(1, GRAPH, b"", jobs));
@@ -109,9 +115,20 @@ fn chunks_that_run_out_of_memory_are_retried_with_more() {
     let memory = worker.memory;
     let asked = memory / 3;
     apply(&mut state, &hello(1, &worker));
-    apply(&mut state, &submit(1, J1, &JobSpec { memory: asked, retries: 9, ..a_spec(4) }));
+    apply(
+        &mut state,
+        &submit(
+            1,
+            J1,
+            &JobSpec {
+                limits: ChunkLimits { memory: Some(asked), ..a_spec(4).limits },
+                retry: RetryPolicy { count: 9, ..a_spec(4).retry },
+                ..a_spec(4)
+            },
+        ),
+    );
     let oom = wire::result::ChunkResult { cause: wire::Cause::Oom, exit_code: None, signal: Some(9), ..a_result() };
-    let given = |state: &State| state.jobs[&J1].control.memory;
+    let given = |state: &State| state.jobs[&J1].control.memory.expect("the job has a limit");
     // The memory is doubled only once if several chunks fail on the same attempt.
     for chunk in 0..2 {
         apply(&mut state, &failed(W1, J1, 1, &[a_run(chunk, &[oom])]).frame());

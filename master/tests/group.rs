@@ -4,8 +4,9 @@ use crate::scenario::WALL;
 use crate::scenario::frames::*;
 use crate::scenario::group::{Group, SECONDS, job, master};
 use master::core::{Event, Recovered};
-use wire::job::JobSpec;
+use wire::job::{Invocation, JobSpec};
 use wire::limit::BLOCK_SIZE;
+use wire::query::{ListJobs, Question};
 use wire::{Duration, FixedPart, LoadBalancerHeartbeat, NodeId, Role};
 
 #[test]
@@ -64,7 +65,7 @@ fn a_follower_redirects_clients_to_the_leader() {
     let mut group = Group::new(3);
     group.run(SECONDS);
     let (leader, follower) = (group.leader(), group.follower());
-    for frame in [submit(1, J1, &a_spec(3)), query(1, wire::Subject::Jobs).frame(CLIENT, b""), watch(1, 0, None, 0)] {
+    for frame in [submit(1, J1, &a_spec(3)), ListJobs::default().frame(CLIENT, 1, 0), watch(1, 0, None, false)] {
         group.ask(follower, &frame);
         let key = wire::z85(&[leader as u8 + 1; 32]);
         assert_eq!(group.answers(), [(follower, format!("1: error not_leader #1: tcp://m{leader} {key}"))]);
@@ -78,7 +79,7 @@ fn a_replaced_leader_answers_no_queries() {
     let old = group.leader();
     group.cut.insert(old);
     // The others will elect a new leader within a second, and the old leader cannot detect this.
-    group.ask(old, &query(1, wire::Subject::Jobs).frame(CLIENT, b""));
+    group.ask(old, &ListJobs::default().frame(CLIENT, 1, 0));
     group.ask(old, &cancel(2, J1, 0, u32::MAX));
     group.run(Duration::from_millis(50));
     assert_eq!(group.answers(), [], "the old leader may be outdated");
@@ -104,8 +105,8 @@ fn a_replaced_leader_answers_no_watches_from_later_indexes() {
     group.cut.insert(old);
     // The watcher has already read a later index from the new leader.
     let ahead = group.core(old).state().index + 1;
-    group.ask(old, &watch(1, ahead, None, 0));
-    group.ask(old, &watch(2, ahead, None, wire::WATCH_FRESH));
+    group.ask(old, &watch(1, ahead, None, false));
+    group.ask(old, &watch(2, ahead, None, true));
     group.run(Duration::from_millis(50));
     assert_eq!(group.answers(), [], "the old leader may be outdated");
     group.run(SECONDS);
@@ -185,7 +186,10 @@ fn a_large_snapshot_arrives_although_parts_are_lost_or_damaged() {
         // Incompressible arguments.
         let noise = (0..15_000u64).flat_map(|part| content::hash_bytes(&(n << 32 | part).to_le_bytes()).0);
         let arguments = vec![b"true".to_vec(), noise.map(|byte| byte.max(1)).collect()];
-        group.ask(leader, &submit(n, job(n), &JobSpec { arguments, ..a_spec(1) }));
+        group.ask(
+            leader,
+            &submit(n, job(n), &JobSpec { command: Invocation { arguments, ..a_spec(1).command }, ..a_spec(1) }),
+        );
         group.run(Duration::from_millis(30));
     }
     let snapshot = group.members[leader].disk.snapshot.as_ref().expect("a snapshot");

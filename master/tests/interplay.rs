@@ -8,11 +8,11 @@ use master::core::entry::{EpochGrant, Expiry, founding_frame, from_account, tick
 use master::core::state::{AcceptedJob, RequestOutcome};
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use wire::job::{Dependency, JobSpec};
+use wire::change::JobStep;
+use wire::job::{Dependency, JobInputs, JobSpec, RetryPolicy, StartRules};
 use wire::result::{Bundle, ChunkResult};
 use wire::{
-    ACCESS_INVITE, ACCESS_JOIN, ACCESS_REMOVE, Cause, ChangeAccess, ChangeJob, ClientKey, DependencyKind, FixedPart,
-    Hash, JOB_HOLD, JOB_RELEASE, JobId, LedgerCommand, NodeId, Role, ShareJob, WallTime, hex,
+    Audience, Cause, ClientKey, DependencyKind, FixedPart, Hash, JobId, LedgerCommand, NodeId, Role, WallTime, hex,
 };
 
 use crate::apply::Replica;
@@ -44,8 +44,8 @@ impl Cluster {
         let genesis = Genesis::new(vec![(name("operator"), public("operator"))]);
         cluster.apply(founding_frame(&Genesis { cluster: cluster.replica.state.cluster(), ..genesis }));
         let invitation = ClientKey([2; 32]);
-        cluster.apply(change_access(ACCESS_INVITE, invitation));
-        cluster.apply(from_account(invitation, &change_access(ACCESS_JOIN, ANN)));
+        cluster.apply(invite(invitation, "ann", Role::Client));
+        cluster.apply(from_account(invitation, &join(ANN, NodeId([7; 16]))));
         let token = json!({"contract":"zgtoken","issuer":"operator","maximum_supply":"9.0000 ZIG"});
         cluster.does("operator", Kind::CreateToken, token);
         for (seller, node) in SELLERS {
@@ -135,12 +135,17 @@ impl Cluster {
         let has = |bit: u8| bits >> bit & 1 == 1;
         let dependency = Dependency { kind: [Ok, Any, Each, Fail][usize::from(bits >> 6)], job: self.pick(other) };
         JobSpec {
-            redundancy: if has(0) { 2 + u32::from(other % 2) } else { 0 },
-            is_held: !has(0),
-            max_fails: has(1).then_some(0),
-            retries: has(2).into(),
-            after: Vec::from_iter((has(3) || has(4) && has(5)).then_some(dependency)),
-            uses: Vec::from_iter((has(4) && has(5)).then_some(dependency.job)),
+            redundancy: Some(if has(0) { 2 + u32::from(other % 2) } else { 0 }),
+            start: StartRules {
+                is_held: !has(0),
+                after: Vec::from_iter((has(3) || has(4) && has(5)).then_some(dependency)),
+                ..a_spec(CHUNKS).start
+            },
+            retry: RetryPolicy { max_fails: has(1).then_some(0), count: has(2).into(), ..a_spec(CHUNKS).retry },
+            inputs: JobInputs {
+                uses: Vec::from_iter((has(4) && has(5)).then_some(dependency.job)),
+                ..a_spec(CHUNKS).inputs
+            },
             ..a_spec(CHUNKS)
         }
     }
@@ -164,16 +169,14 @@ impl Cluster {
                 let before = |bit: u8| WallTime(if second >> bit & 1 == 1 { u64::MAX } else { 0 });
                 Expiry { jobs_before: before(0), remains_before: before(1), files_before: before(2) }.frame()
             }
-            14 => {
-                ShareJob { job_uuid: job, is_shared: (second % 4 > 0).into(), ..ShareJob::DEFAULT }.frame(CLIENT, b"")
-            }
-            15 => change_job(job, if second % 2 == 0 { JOB_HOLD } else { JOB_RELEASE }),
+            14 => share_job(job, Audience::Everybody, second % 4 > 0),
+            15 => change_job(job, if second % 2 == 0 { JobStep::Hold } else { JobStep::Release }),
             16 | 17 => {
                 self.attach(job, 1 + usize::from(second % 3), 1 + u64::from(third % 40));
                 return;
             }
             18 => return self.tick(usize::from(second % 16), third),
-            _ => change_access(ACCESS_REMOVE, ClientKey::default()),
+            _ => remove_account("ann", None),
         };
         self.apply(request);
     }
@@ -189,22 +192,12 @@ fn a_uuid(choice: u8) -> JobId {
     }
 }
 
-fn change_access(change: u8, public_key: ClientKey) -> Vec<u8> {
-    let account = if change == ACCESS_JOIN { 0 } else { name("ann").0 };
-    ChangeAccess { change, public_key, account, seconds: 60, subject: NodeId([7; 16]), ..ChangeAccess::DEFAULT }
-        .frame(CLIENT, b"")
-}
-
-fn change_job(job_uuid: JobId, change: u8) -> Vec<u8> {
-    ChangeJob { job_uuid, change, ..ChangeJob::DEFAULT }.frame(CLIENT, b"")
-}
-
 fn redundant() -> JobSpec {
-    JobSpec { redundancy: 2, ..a_spec(CHUNKS) }
+    JobSpec { redundancy: Some(2), ..a_spec(CHUNKS) }
 }
 
 fn held() -> JobSpec {
-    JobSpec { is_held: true, ..a_spec(CHUNKS) }
+    JobSpec { start: StartRules { is_held: true, ..a_spec(CHUNKS).start }, ..a_spec(CHUNKS) }
 }
 
 #[test]
@@ -230,7 +223,7 @@ fn removing_an_account_cancels_its_job_with_copies() {
     let job = JobId([1; 16]);
     cluster.apply(from_account(ANN, &submit(1, job, &redundant())));
     assert!(cluster.copies(job).iter().any(|copy| *copy > job), "a copy is canceled after its job");
-    cluster.apply(change_access(ACCESS_REMOVE, ClientKey::default()));
+    cluster.apply(remove_account("ann", None));
     assert_eq!(cluster.job(job).counts().canceled, u64::from(CHUNKS));
 }
 
@@ -238,7 +231,14 @@ fn removing_an_account_cancels_its_job_with_copies() {
 fn a_job_whose_dependency_was_deleted_runs_under_an_agreement() {
     let mut cluster = Cluster::new();
     cluster.apply(submit(1, J1, &a_spec(CHUNKS)));
-    cluster.apply(submit(1, J2, &JobSpec { after: vec![Dependency { kind: DependencyKind::Ok, job: J1 }], ..held() }));
+    cluster.apply(submit(
+        1,
+        J2,
+        &JobSpec {
+            start: StartRules { after: vec![Dependency { kind: DependencyKind::Ok, job: J1 }], ..held().start },
+            ..held()
+        },
+    ));
     cluster.finishes(J1);
     cluster.apply(forget(1, J1));
     assert!(cluster.attach(J2, 3, 40));
@@ -251,7 +251,7 @@ fn a_copy_cannot_be_attached_to_an_agreement() {
     let mut cluster = Cluster::new();
     cluster.apply(submit(1, J1, &redundant()));
     let copy = cluster.copies(J1)[0];
-    cluster.apply(change_job(copy, JOB_HOLD));
+    cluster.apply(change_job(copy, JobStep::Hold));
     assert!(!cluster.attach(copy, 2, 40));
 }
 
@@ -280,7 +280,7 @@ fn a_graph_cannot_share_its_uuid_with_one_of_its_jobs() {
 #[test]
 fn a_job_may_end_while_chunks_are_decided_without_a_silent_worker() {
     let mut cluster = Cluster::new();
-    cluster.apply(submit(1, J1, &JobSpec { max_fails: Some(0), ..held() }));
+    cluster.apply(submit(1, J1, &JobSpec { retry: RetryPolicy { max_fails: Some(0), ..held().retry }, ..held() }));
     assert!(cluster.attach(J1, 3, 90));
     // Chunk 0 fails and chunk 2 finishes on the first two workers. The failure aborts the job.
     for (seller, _) in &SELLERS[..2] {

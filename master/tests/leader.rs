@@ -2,11 +2,11 @@
 
 use crate::scenario::frames::*;
 use crate::scenario::*;
-use master::core::entry::{CANCEL_RUNNING_MAX, stamped_cancel};
-use wire::job::{Input, JobSpec};
+use master::core::entry::CANCEL_RUNNING_MAX;
+use wire::job::{ChunkLimits, HostAccess, Input, JobInputs, JobSpec};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{Cause, ClientKey, Duration, FixedPart, Hash, Role, StatusState, WorkerStatus};
+use wire::{Cause, ClientKey, Duration, FileClass, FixedPart, Hash, Role, StatusState, WorkerStatus};
 
 const GRACE: Duration = Duration::from_secs(5);
 
@@ -38,7 +38,7 @@ fn a_submit_repeated_while_in_progress_is_answered_once() {
 #[test]
 fn the_error_for_an_invalid_job_contains_the_value() {
     let mut master = a_master().build();
-    let spec = JobSpec { stdout: b"/logs/%{NOPE}".to_vec(), ..a_spec(1) };
+    let spec = JobSpec { host: HostAccess { stdout: Some(b"/logs/%{NOPE}".to_vec()), ..a_spec(1).host }, ..a_spec(1) };
     let replies = master.receives(CLIENT_PEER, submit(1, J1, &spec));
     assert!(replies[0].starts_with("1: error invalid_request #1: ") && replies[0].contains("NOPE"), "{replies:?}");
     assert_eq!(replies.len(), 1);
@@ -49,7 +49,7 @@ fn the_error_for_a_missing_input_names_it() {
     let mut master = a_master().build();
     let file = a_file(b"corpus");
     let input = Input { hash: file.hash, file_length: 6, path: b"in/corpus".to_vec(), ..Input::default() };
-    let spec = |input: Input| JobSpec { inputs: vec![input], ..a_spec(1) };
+    let spec = |input: Input| JobSpec { inputs: JobInputs { files: vec![input], ..a_spec(1).inputs }, ..a_spec(1) };
     let unknown = format!("1: error file_unknown #1: input 'in/corpus': no file {} of 6 bytes is stored", file.file);
     assert_eq!(master.receives(CLIENT_PEER, submit_with(1, J1, &spec(input.clone()), &[file.file])), [unknown]);
 
@@ -64,13 +64,14 @@ fn the_error_for_a_missing_input_names_it() {
 #[test]
 fn a_job_that_no_worker_can_run_is_refused_once_there_are_workers() {
     let mut master = a_master().build();
-    let spec = |cpus: u32| JobSpec { cpus_milli: cpus * 1_000, ..a_spec(1) };
+    let spec =
+        |cpus: u32| JobSpec { limits: ChunkLimits { cpus_milli: cpus * 1_000, ..a_spec(1).limits }, ..a_spec(1) };
     assert_eq!(master.receives(CLIENT_PEER, submit(1, J1, &spec(64))), ["1: job_accepted #1 number 1"]);
 
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1)).registers(W2_PEER, &a_node(W2, Role::Worker, 1));
     let refused = master.receives(CLIENT_PEER, submit(2, J2, &spec(64)));
     assert_eq!(refused, ["1: error impossible #2: no worker has 64 cpus (largest: worker-11, 2)"]);
-    let large = JobSpec { memory: 5 << 30, ..a_spec(1) };
+    let large = JobSpec { limits: ChunkLimits { memory: Some(5 << 30), ..a_spec(1).limits }, ..a_spec(1) };
     let refused = master.receives(CLIENT_PEER, submit(3, J2, &large));
     assert_eq!(refused, ["1: error impossible #3: no worker has 5 GiB of memory (largest: worker-11, 4 GiB)"]);
     assert_eq!(master.receives(CLIENT_PEER, submit(4, J2, &spec(2))), ["1: job_accepted #4 number 2"]);
@@ -132,7 +133,7 @@ fn remains_are_deleted_first_when_storage_is_full() {
     for (number, job) in [(1, J1), (2, J2)] {
         master.receives(CLIENT_PEER, submit(number, job, &a_spec(1)));
         master.receives(CLIENT_PEER, cancel(number, job, 0, 1));
-        let file = StoredFile { class: 1, ..a_file(&job.0) };
+        let file = StoredFile { class: FileClass::Result, ..a_file(&job.0) };
         let bundle = Bundle { file: file.file, stdout_length: 1, ..Bundle::default() };
         let left = ChunkResult { cause: Cause::Canceled, bundle: Some(bundle), ..a_result() };
         let mut batch = failed(W1, job, 1, &[a_run(0, &[left])]).file(file).number(number);
@@ -146,16 +147,16 @@ fn remains_are_deleted_first_when_storage_is_full() {
             .map(|job| (!jobs[&job].remains.is_empty(), master.core.state().files.get(a_file(&job.0).file).is_some()))
     };
     let heartbeat = |is_full| WorkerStatus { boot: boot(1), is_full, ..WorkerStatus::DEFAULT }.frame(STORAGE, b"");
-    master.receives_frames(&[(W2_PEER, heartbeat(0))]);
+    master.receives_frames(&[(W2_PEER, heartbeat(false))]);
     master.wait(Duration::from_secs(1));
     assert_eq!(left(&master), [(true, true), (true, true)]);
-    master.receives_frames(&[(W2_PEER, heartbeat(1))]);
+    master.receives_frames(&[(W2_PEER, heartbeat(true))]);
     master.wait(Duration::from_secs(1));
     assert_eq!(left(&master), [(false, false), (true, true)], "the oldest first");
-    master.receives_frames(&[(W2_PEER, heartbeat(0))]);
+    master.receives_frames(&[(W2_PEER, heartbeat(false))]);
     master.wait(Duration::from_secs(60));
     assert_eq!(left(&master), [(false, false), (true, true)], "there is room again");
-    master.receives_frames(&[(W2_PEER, heartbeat(1))]);
+    master.receives_frames(&[(W2_PEER, heartbeat(true))]);
     master.wait(Duration::from_secs(1));
     assert_eq!(left(&master), [(false, false); 2]);
 }
@@ -273,14 +274,14 @@ fn a_cancel_is_logged_with_the_running_chunks() {
         master.receives(W1_PEER, heartbeat_running(W1, boot(1), &[an_item(J1, 2, 2, 1)], &[age]));
     }
     master.runs_all(&[(J1, 7, 1, W2), (J2, 0, 9, W1), (J1, 2, 2, W1), (J1, 3, 1, W2)]);
-    let forged = stamped_cancel(&cancel(3, J1, 0, 9), &[running(0, 9, 1, W2, 1)]);
+    let forged = cancel_running(0, 9, &[running(0, 9, 1, W2, 1)]);
     let refused = master.receives(CLIENT_PEER, forged);
     assert!(refused[0].starts_with("1: error"), "only a leader can add running chunks: {refused:?}");
 
     assert_eq!(master.receives(CLIENT_PEER, cancel(4, J1, 0, 6)), ["1: committed #4 changed 6"]);
     let canceled = |master: &Scenario, chunk| {
         let run = master.core.state().jobs[&J1].canceled.of(chunk)?;
-        Some((chunk, run.worker, run.started_at.0.saturating_sub(WALL)))
+        Some((chunk, run.worker, run.started_at.map_or(0, |at| at.0 - WALL)))
     };
     let answers: Vec<_> = (0..9).filter_map(|chunk| canceled(&master, chunk)).collect();
     assert_eq!(answers, [(2, W1, master.now.0 - 1_000_000), (3, W1, 0)]);

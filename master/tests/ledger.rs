@@ -1,18 +1,17 @@
 //! The ledger on the masters: blocks, commands and archived shards. Each command takes effect only once.
 
-use ledger::journal::{Record, Replay};
+use ledger::journal::{JournalRecord, Replay};
 use ledger::mailbox::Draft;
 use ledger::{Genesis, Kind, Ledger, Name};
 use master::core::Event;
 use master::core::entry::ArchivedShard;
 use master::core::state::{RequestOutcome, State};
 use serde_json::json;
+use wire::change::{JobStep, PinStep};
+use wire::job::{ChunkLimits, JobPayment, StartRules};
+use wire::query::{Question, ReadJournal, ViewLedger};
 use wire::record::{ChunkItem, NodeRecord};
-use wire::segment::CLASS_SEGMENT;
-use wire::{
-    ACCESS_INVITE, ACCESS_JOIN, ChangeAccess, ClientKey, Duration, FixedPart, LedgerCommand, PIN_DELETE, PeerId,
-    PinFile, Query, Role, Subject, hex, log,
-};
+use wire::{ClientKey, Duration, FileClass, FixedPart, LedgerCommand, PeerId, Role, hex, log};
 
 use crate::scenario::frames::*;
 use crate::scenario::group::{Group, SECONDS};
@@ -100,7 +99,7 @@ fn research() -> [(Kind, serde_json::Value); 4] {
 }
 
 fn question(path: &str) -> Vec<u8> {
-    query(7, Subject::Ledger).frame(CLIENT, path.as_bytes())
+    ViewLedger { path: path.into() }.frame(CLIENT, 7, 0)
 }
 
 fn money(master: &Scenario) -> i64 {
@@ -189,7 +188,7 @@ fn replaying_the_journal_restores_the_ledger() {
         master.wait(Duration::from_millis(700));
     }
     let (mut records, mut replay) = (&master.journal[..], Replay::default());
-    while let Some(record) = Record::decode(&mut records) {
+    while let Some(record) = JournalRecord::decode(&mut records) {
         replay.take(record).unwrap();
     }
     assert!(records.is_empty());
@@ -290,8 +289,20 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
     assert_eq!(total(&master), 151);
 
     for (spec, word) in [
-        (wire::job::JobSpec { researcher: name("nobody").0, ..paid(1, 1) }, "'nobody' has no protocol"),
-        (wire::job::JobSpec { payer: name("nobody").0, ..paid(1, 1) }, "'nobody' has no protocol"),
+        (
+            wire::job::JobSpec {
+                payment: Some(JobPayment { researcher: account("nobody"), protocol: None }),
+                ..paid(1, 1)
+            },
+            "'nobody' has no protocol",
+        ),
+        (
+            wire::job::JobSpec {
+                payment: Some(JobPayment { researcher: account("operator"), protocol: Some(account("nobody")) }),
+                ..paid(1, 1)
+            },
+            "'nobody' has no protocol",
+        ),
         (paid(1, 0), "--time-limit"),
     ] {
         let replies = master.receives(CLIENT_PEER, submit(8, J2, &spec));
@@ -315,7 +326,11 @@ fn work_is_counted_in_full_while_the_time_of_the_log_stands_still() {
 
 /// A job of the operator's research.
 fn paid(chunks: u32, time_limit_ms: u64) -> wire::job::JobSpec {
-    wire::job::JobSpec { researcher: name("operator").0, time_limit_ms, ..a_spec(chunks) }
+    wire::job::JobSpec {
+        payment: Some(JobPayment { researcher: account("operator"), protocol: None }),
+        limits: ChunkLimits { time_limit_ms: (time_limit_ms > 0).then_some(time_limit_ms), ..a_spec(chunks).limits },
+        ..a_spec(chunks)
+    }
 }
 
 /// The result of a chunk that was busy all the time.
@@ -332,7 +347,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
     does(&mut master, 6, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
     let running_max = |master: &Scenario, job| {
         let control = master.core.state().jobs[&job].dispatch_control();
-        if control.is_held { None } else { Some(control.running_max) }
+        if control.is_held { None } else { Some(control.running_max.unwrap_or(0)) }
     };
     // The worker and the dispatcher together earn one unit per microsecond, and the fund holds 50,000 units.
     master.receives(CLIENT_PEER, submit(7, J1, &paid(4, 10)));
@@ -340,7 +355,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
     assert_eq!((running_max(&master, J1), running_max(&master, J2)), (Some(0), Some(1)), "the first job has no limit");
     let index = master.core.state().index;
     master.receives(CLIENT_PEER, submit(9, J3, &paid(1, 10)));
-    let told = master.receives(PeerId(8), watch(1, index, None, 0));
+    let told = master.receives(PeerId(8), watch(1, index, None, false));
     assert!(told[0].contains("accepted 3; changed"), "load balancers must not start it: {told:?}");
     assert_eq!(running_max(&master, J3), None, "nothing is left for it");
     master.wait(Duration::from_secs(1));
@@ -372,11 +387,13 @@ fn a_job_that_may_run_keeps_its_share_of_the_fund() {
     let mut master = a_master_with_money();
     (2..).zip(research()).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
     let covered = |master: &Scenario| [J1, J2].map(|job| master.core.state().jobs[&job].covered_count());
-    master.receives(CLIENT_PEER, submit(7, J1, &wire::job::JobSpec { is_held: true, ..paid(4, 10) }));
+    master.receives(
+        CLIENT_PEER,
+        submit(7, J1, &wire::job::JobSpec { start: StartRules { is_held: true, ..paid(4, 10).start }, ..paid(4, 10) }),
+    );
     master.receives(CLIENT_PEER, submit(8, J2, &paid(8, 10)));
     assert_eq!(covered(&master), [0, 5], "a held job needs nothing");
-    let release = wire::ChangeJob { request: 9, job_uuid: J1, change: wire::JOB_RELEASE, ..wire::ChangeJob::DEFAULT };
-    master.receives(CLIENT_PEER, release.frame(CLIENT, b""));
+    master.receives(CLIENT_PEER, change_job(J1, JobStep::Release));
     assert_eq!(covered(&master), [0, 5], "chunks of J2 may already be running");
     master.receives(CLIENT_PEER, cancel(10, J2, 0, 6));
     assert_eq!(covered(&master), [3, 2]);
@@ -427,7 +444,7 @@ fn a_shard_with_too_many_rows_is_archived_permanently() {
     assert!(master.segments.is_empty(), "no second upload");
 
     let state = master.core.state();
-    assert_eq!(state.files.get(file.file).expect("the file exists").class, CLASS_SEGMENT);
+    assert_eq!(state.files.get(file.file).expect("the file exists").class, FileClass::Segment);
     let read = State::decode(&state.encode()).expect("a valid snapshot");
     read.check_invariants();
     assert!(read.encode() == state.encode(), "a snapshot contains the whole state");
@@ -438,12 +455,11 @@ fn a_shard_with_too_many_rows_is_archived_permanently() {
     assert!(matches!(applied.outcomes[..], [RequestOutcome::Refused(_)]) && applied.journal.is_empty());
     assert!(twice.ledger == state.ledger && twice.files == state.files);
 
-    let (file_uuid, flags) = (file.file, PIN_DELETE);
-    master.receives(CLIENT_PEER, PinFile { file_uuid, flags, ..PinFile::DEFAULT }.frame(CLIENT, b""));
+    master.receives(CLIENT_PEER, pin_file(file.file, PinStep::Delete));
     assert!(master.core.state().files.get(file.file).is_some(), "the file cannot be deleted");
 
     let (mut records, mut replay) = (&master.journal[..], Replay::default());
-    while let Some(record) = Record::decode(&mut records) {
+    while let Some(record) = JournalRecord::decode(&mut records) {
         replay.take(record).unwrap();
     }
     assert_eq!(replay.ledger.expect("the ledger exists").hash(), ledger_of(&master).hash());
@@ -453,22 +469,8 @@ fn a_shard_with_too_many_rows_is_archived_permanently() {
 fn an_offer_binds_the_sellers_own_worker() {
     let mut master = a_master_with_money();
     let (invitation, key) = (ClientKey([120; 32]), ClientKey([20; 32]));
-    let (account, role) = (name("bob").0, Role::Worker as u8);
-    let invite = ChangeAccess {
-        request: 1,
-        change: ACCESS_INVITE,
-        public_key: invitation,
-        account,
-        role,
-        uses: 1,
-        ..ChangeAccess::DEFAULT
-    };
-    assert_eq!(
-        master.receives(CLIENT_PEER, ChangeAccess { seconds: 60, ..invite }.frame(CLIENT, b"")),
-        ["1: committed #1 changed 1"]
-    );
-    let join = ChangeAccess { request: 1, change: ACCESS_JOIN, public_key: key, subject: W1, ..ChangeAccess::DEFAULT };
-    master.receives_from(invitation, join.frame(CLIENT, b""));
+    assert_eq!(master.receives(CLIENT_PEER, invite(invitation, "bob", Role::Worker)), ["1: committed #1 changed 1"]);
+    master.receives_from(invitation, join(key, W1));
     let frame = hello(1, &NodeRecord { public_key: key, ..a_node(W1, Role::Worker, 1) });
     master.step(Event::Received { from: W1_PEER, role: Some(Role::Worker), key, frame: &frame });
     master.tick();
@@ -490,21 +492,10 @@ fn the_journal_is_read_in_parts() {
     let mut master = a_master_with_money();
     master.wait(Duration::from_secs(5));
     let whole = master.journal.clone();
-    let mut read = |position: usize| {
-        let question = Query { after: position as u64, ..query(7, Subject::Journal) }.frame(CLIENT, b"");
-        let event = Event::Received {
-            from: CLIENT_PEER,
-            role: Some(Role::Client),
-            key: ClientKey::default(),
-            frame: &question,
-        };
-        let sent = [master.step(event), master.step(Event::Tick)].concat();
-        let wire::Message::Answer(answer, body) = wire::Message::decode(&sent[0].1).expect("valid") else { panic!() };
-        (answer.next as usize, wire::Reader::new(body).string().expect("bytes").to_vec())
-    };
-    assert_eq!(read(0), (whole.len(), whole.clone()));
-    assert_eq!(read(9), (whole.len(), whole[9..].to_vec()));
-    assert_eq!(read(whole.len()), (0, Vec::new()));
+    let mut read = |position: usize| master.asks(ReadJournal { position: position as u64 }).expect("a part").bytes;
+    assert_eq!(read(0), whole);
+    assert_eq!(read(9), whole[9..]);
+    assert_eq!(read(whole.len()), b"");
 }
 
 #[test]
@@ -657,7 +648,7 @@ fn a_master_with_a_reservation() -> (Scenario, String) {
 fn a_reserved_container_is_a_job_of_its_node_until_the_reservation_ends() {
     let (mut master, deletion) = a_master_with_a_reservation();
     let service = master.core.state().services().next().expect("it starts when all have signed");
-    assert_eq!((service.settings.port, service.settings.cpus_milli), (31_000, 2_000));
+    assert_eq!((service.settings.port, service.settings.limits.cpus_milli), (Some(31_000), 2_000));
     assert!(service.placement.as_ref().is_some_and(|placement| placement.nodes.iter().eq([&W1])));
     let job = service.job;
     let shown = |master: &Scenario| {

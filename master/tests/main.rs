@@ -14,6 +14,7 @@ mod membership;
 mod output;
 mod query;
 mod raft;
+mod records;
 mod remains;
 mod scenario;
 mod shell_master;

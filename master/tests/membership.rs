@@ -7,18 +7,21 @@ use crate::scenario::group::{Group, SECONDS, job, master};
 use master::core::state::Membership;
 use master::core::{Core, Event, Recovered};
 use proptest::prelude::*;
-use wire::{BootNonce, ChangeMaster, ClientKey, Duration, FixedPart, Writer};
+use wire::change::{MasterStep, NewMaster};
+use wire::{BootNonce, ChangeMaster, ClientKey, Duration, FixedPart, Record};
 
-const ADD: u8 = 1;
-const REMOVE: u8 = 3;
+fn change(request: u64, n: usize, step: MasterStep) -> Vec<u8> {
+    ChangeMaster { request, subject: master(n), ..ChangeMaster::DEFAULT }.frame(CLIENT, &step.to_record())
+}
 
-fn change(request: u64, n: usize, change: u8) -> Vec<u8> {
-    let mut body = Writer::new();
-    if change == ADD {
-        body.string(format!("m{n}").as_bytes()).string(b"").string(format!("tcp://m{n}:7002").as_bytes());
-    }
-    let subject = master(n);
-    ChangeMaster { request, subject, change, ..ChangeMaster::DEFAULT }.frame(CLIENT, &body.bytes)
+fn add_at(request: u64, n: usize, raft_endpoint: String) -> Vec<u8> {
+    let new =
+        NewMaster { public_key: ClientKey::default(), name: format!("m{n}"), endpoint: String::new(), raft_endpoint };
+    change(request, n, MasterStep::Add(new))
+}
+
+fn add(request: u64, n: usize) -> Vec<u8> {
+    add_at(request, n, format!("tcp://m{n}:7002"))
 }
 
 /// A group of `founders` masters, plus `waiting` masters that have not joined it yet.
@@ -54,11 +57,11 @@ fn a_new_master_catches_up_and_becomes_a_voter() {
     let mut group = a_group(3, 1);
     assert!(!group.core(3).follows(), "it has not joined yet");
     assert_eq!(asks(&mut group, &submit(1, J1, &a_spec(3))), "1: job_accepted #1 number 1");
-    assert_eq!(asks(&mut group, &change(2, 3, ADD)), "1: committed #2 changed 1");
+    assert_eq!(asks(&mut group, &add(2, 3)), "1: committed #2 changed 1");
     group.check_equal();
     assert_eq!(voters(&group, 3), [0, 1, 2, 3]);
     assert!(group.core(3).state().jobs.contains_key(&J1));
-    assert_eq!(asks(&mut group, &change(3, 3, ADD)), "1: committed #3 changed 0", "it is a member already");
+    assert_eq!(asks(&mut group, &add(3, 3)), "1: committed #3 changed 0", "it is a member already");
 
     // Three of four are a majority, so the new master is needed.
     let followers: Vec<usize> = (0..3).filter(|n| *n != group.leader()).collect();
@@ -74,7 +77,7 @@ fn a_new_master_catches_up_and_becomes_a_voter() {
 #[test]
 fn a_master_that_joined_restarts_from_its_own_disk() {
     let mut group = a_group(3, 1);
-    asks(&mut group, &change(1, 3, ADD));
+    asks(&mut group, &add(1, 3));
     group.crash(3);
     asks(&mut group, &submit(2, J1, &a_spec(1)));
     group.start(3);
@@ -88,7 +91,7 @@ fn a_single_master_can_be_extended_to_a_group() {
     let mut group = a_group(1, 2);
     asks(&mut group, &submit(1, J1, &a_spec(1)));
     for n in [1, 2] {
-        assert_eq!(asks(&mut group, &change(1, n, ADD)), "1: committed #1 changed 1");
+        assert_eq!(asks(&mut group, &add(1, n)), "1: committed #1 changed 1");
     }
     group.check_equal();
     assert_eq!(voters(&group, 2), [0, 1, 2]);
@@ -101,7 +104,7 @@ fn a_single_master_can_be_extended_to_a_group() {
 fn a_learner_does_not_count_before_it_has_caught_up() {
     let mut group = a_group(3, 1);
     group.cut.insert(3);
-    assert_eq!(asks(&mut group, &change(1, 3, ADD)), "1: committed #1 changed 1");
+    assert_eq!(asks(&mut group, &add(1, 3)), "1: committed #1 changed 1");
     let leader = group.leader();
     assert_eq!(group.core(leader).state().members[&master(3)], Membership::Learner);
     // Two of three voters are still a majority.
@@ -117,14 +120,14 @@ fn a_learner_does_not_count_before_it_has_caught_up() {
 fn a_removed_master_stops_and_cannot_be_added_again() {
     let mut group = a_group(3, 0);
     let gone = group.follower();
-    assert_eq!(asks(&mut group, &change(1, gone, REMOVE)), "1: committed #1 changed 1");
+    assert_eq!(asks(&mut group, &change(1, gone, MasterStep::Remove)), "1: committed #1 changed 1");
     assert!(halted(&group, gone).contains("removed from the group at entry"), "{}", halted(&group, gone));
     let leader = group.leader();
     assert_eq!(voters(&group, leader), (0..3).filter(|n| *n != gone).collect::<Vec<_>>());
     assert!(!group.core(leader).state().nodes.contains_key(&master(gone)), "it is not listed any more");
-    assert_eq!(asks(&mut group, &change(2, gone, REMOVE)), "1: committed #2 changed 0");
+    assert_eq!(asks(&mut group, &change(2, gone, MasterStep::Remove)), "1: committed #2 changed 0");
 
-    let refused = asks(&mut group, &change(3, gone, ADD));
+    let refused = asks(&mut group, &add(3, gone));
     assert!(refused.contains("was removed at entry") && refused.contains("cannot be added again"), "{refused}");
     // If the removed master restarts, it stops again.
     group.members[gone].halted = None;
@@ -139,7 +142,7 @@ fn a_master_removed_while_disconnected_stops_when_it_reconnects() {
     let mut group = a_group(3, 0);
     let gone = group.follower();
     group.cut.insert(gone);
-    assert_eq!(asks(&mut group, &change(1, gone, REMOVE)), "1: committed #1 changed 1");
+    assert_eq!(asks(&mut group, &change(1, gone, MasterStep::Remove)), "1: committed #1 changed 1");
     assert_eq!(asks(&mut group, &submit(2, J1, &a_spec(1))), "1: job_accepted #2 number 1");
     let term = group.core(group.leader()).term();
     group.cut.clear();
@@ -153,7 +156,7 @@ fn a_master_removed_while_disconnected_stops_when_it_reconnects() {
 fn a_removed_master_runs_until_its_removal_is_durable() {
     let mut group = a_group(2, 0);
     let (leader, gone) = (group.leader(), group.follower());
-    group.ask(leader, &change(1, gone, REMOVE));
+    group.ask(leader, &change(1, gone, MasterStep::Remove));
     group.run(Duration::from_millis(1));
     assert_eq!(group.answers(), [(leader, "1: committed #1 changed 1".into())]);
     assert_eq!(group.core(gone).state().members.len(), 1, "the removed master has applied its removal");
@@ -170,10 +173,10 @@ fn a_removed_master_runs_until_its_removal_is_durable() {
 fn a_leader_transfers_leadership_before_it_is_removed() {
     let mut group = a_group(3, 0);
     let old = group.leader();
-    let refused = asks(&mut group, &change(1, old, REMOVE));
+    let refused = asks(&mut group, &change(1, old, MasterStep::Remove));
     assert!(refused.contains("not_ready") && refused.contains("try again"), "{refused}");
     assert_ne!(group.leader(), old);
-    assert_eq!(asks(&mut group, &change(2, old, REMOVE)), "1: committed #2 changed 1");
+    assert_eq!(asks(&mut group, &change(2, old, MasterStep::Remove)), "1: committed #2 changed 1");
     assert!(halted(&group, old).contains("removed"), "{}", halted(&group, old));
     assert_eq!(asks(&mut group, &submit(3, J1, &a_spec(1))), "1: job_accepted #3 number 1");
 }
@@ -184,28 +187,26 @@ fn a_master_needed_for_the_majority_cannot_be_removed() {
     let followers: Vec<usize> = (0..3).filter(|n| *n != group.leader()).collect();
     group.crash(followers[0]);
     group.run(Duration::from_millis(700));
-    let refused = asks(&mut group, &change(1, followers[1], REMOVE));
+    let refused = asks(&mut group, &change(1, followers[1], MasterStep::Remove));
     assert!(refused.contains("only 1 of the 2 remaining masters"), "{refused}");
-    assert_eq!(asks(&mut group, &change(2, followers[0], REMOVE)), "1: committed #2 changed 1");
+    assert_eq!(asks(&mut group, &change(2, followers[0], MasterStep::Remove)), "1: committed #2 changed 1");
 
     let mut lone = a_group(1, 0);
-    let refused = asks(&mut lone, &change(1, 0, REMOVE));
+    let refused = asks(&mut lone, &change(1, 0, MasterStep::Remove));
     assert!(refused.contains("only master"), "{refused}");
 }
 
 #[test]
 fn invalid_changes_are_refused_with_the_reason() {
     let mut group = a_group(3, 0);
-    let refused = asks(&mut group, &change(1, 7, REMOVE));
+    let refused = asks(&mut group, &change(1, 7, MasterStep::Remove));
     assert!(refused.contains("is not a master of this group"), "{refused}");
-    let refused = asks(&mut group, &change(2, 1, 2));
+    let refused = asks(&mut group, &change(2, 1, MasterStep::Promote));
     assert!(refused.contains("not_allowed"), "{refused}");
-    let refused = asks(&mut group, &change(3, 1, 9));
-    assert!(refused.contains("change 9"), "{refused}");
-    let mut body = Writer::new();
-    body.string(b"m9").string(b"").string(b"10.0.0.9:7002");
-    let fixed = ChangeMaster { request: 4, subject: master(9), change: ADD, ..ChangeMaster::DEFAULT };
-    let refused = asks(&mut group, &fixed.frame(CLIENT, &body.bytes));
+    let unknown = ChangeMaster { request: 3, subject: master(1), ..ChangeMaster::DEFAULT }.frame(CLIENT, &[9 << 2, 1]);
+    let refused = asks(&mut group, &unknown);
+    assert!(refused.contains("does not know"), "{refused}");
+    let refused = asks(&mut group, &add_at(4, 9, "10.0.0.9:7002".into()));
     assert!(refused.contains("'10.0.0.9:7002'") && refused.contains("tcp://HOST:PORT"), "{refused}");
 }
 
@@ -219,24 +220,19 @@ fn masters_change_one_at_a_time() {
             from: crate::scenario::CLIENT_PEER,
             role: None,
             key: ClientKey::default(),
-            frame: &change(1, 3, ADD),
+            frame: &add(1, 3),
         },
     );
     group.step(
         leader,
-        Event::Received {
-            from: crate::scenario::W1_PEER,
-            role: None,
-            key: ClientKey::default(),
-            frame: &change(1, 4, ADD),
-        },
+        Event::Received { from: crate::scenario::W1_PEER, role: None, key: ClientKey::default(), frame: &add(1, 4) },
     );
     group.run(SECONDS);
     let answers: Vec<String> = group.answers().into_iter().map(|(_, answers)| answers).collect();
     assert_eq!(answers.len(), 2, "{answers:?}");
     assert!(answers.contains(&"1: committed #1 changed 1".into()), "{answers:?}");
     assert!(answers.iter().any(|answers| answers.contains("busy") && answers.contains("in progress")), "{answers:?}");
-    assert_eq!(asks(&mut group, &change(2, 4, ADD)), "1: committed #2 changed 1");
+    assert_eq!(asks(&mut group, &add(2, 4)), "1: committed #2 changed 1");
     assert_eq!(voters(&group, 4), [0, 1, 2, 3, 4]);
 }
 
@@ -395,10 +391,16 @@ fn run_steps(steps: &[Step]) {
             }
             Step::Start(_) => {}
             Step::Add(n) | Step::Remove(n) => {
-                let kind = if matches!(step, Step::Add(_)) { ADD } else { REMOVE };
                 requests += 1;
                 for leader in leaders(&group) {
-                    group.ask(leader, &change(requests, n, kind));
+                    group.ask(
+                        leader,
+                        &if matches!(step, Step::Add(_)) {
+                            add(requests, n)
+                        } else {
+                            change(requests, n, MasterStep::Remove)
+                        },
+                    );
                 }
             }
             Step::Submit => {

@@ -2,7 +2,7 @@
 
 use crate::scenario::frames::*;
 use crate::scenario::*;
-use wire::{Duration, FixedPart, JobId, OutputRead, PeerId, ReadOutput, Role};
+use wire::{Duration, FixedPart, JobId, OutputRead, PeerId, ReadOutput, RequeueChunk, Role};
 
 fn read(request: u64, job: JobId, chunk: u32, offset: u64) -> Vec<u8> {
     let (request, chunk, offset) = (request, chunk, offset);
@@ -42,12 +42,10 @@ fn reads_are_forwarded_to_the_worker_and_answers_to_the_client() {
 fn a_requeue_is_forwarded_only_for_the_attempt_that_it_names() {
     let mut master = a_busy_master();
     let requeue = |attempt| {
-        let (job_uuid, flags) = (J1, wire::READ_REQUEUE);
-        ReadOutput { request: 7, job_uuid, chunk: 1, attempt, stream: 1, flags, ..ReadOutput::DEFAULT }
-            .frame(CLIENT, b"")
+        RequeueChunk { request: 7, job_uuid: J1, chunk: 1, attempt, ..RequeueChunk::DEFAULT }.frame(CLIENT, b"")
     };
-    assert_eq!(master.receives(CLIENT_PEER, requeue(2)), ["1: output #7 attempt 0 ''"]);
-    assert_eq!(master.receives(CLIENT_PEER, requeue(1)), ["3: read #1 chunk 1 attempt 1 at 0"]);
+    assert_eq!(master.receives(CLIENT_PEER, requeue(2)), ["1: requeued #7 false"]);
+    assert_eq!(master.receives(CLIENT_PEER, requeue(1)), ["3: requeue #1 chunk 1 attempt 1"]);
 }
 
 #[test]

@@ -2,41 +2,26 @@
 
 use crate::scenario::frames::*;
 use crate::scenario::*;
-use wire::job::{Input, JobSpec};
-use wire::record::{
-    ChunkCounts, ChunkRecord, FileRecord, InputCounts, JobRecord, NodeInputs, NodeRecord, StatusRecord, StoredFile,
+use wire::job::{Input, JobInputs, JobSpec, RetryPolicy};
+use wire::query::{
+    FindJob, GetFile, GetJob, GetOwnAccount, GetStatus, ListChunks, ListFiles, ListInputCounts, ListJobInputs,
+    ListJobs, ListNodes, ListQuestion, ListRunning, Paging, Question, StoredInput,
 };
-use wire::{
-    Cause, ChunkState, DecodeError, Duration, ErrorCode, FixedPart, JobId, JobState, Message, NodeState, QUERY_ALL,
-    Query, Reader, Role, Subject,
-};
+use wire::record::{ChunkCounts, ChunkRecord, InputCounts, JobRecord, NodeInputs, StoredFile};
+use wire::{Cause, ChunkState, Duration, ErrorCode, JobId, JobState, NodeState, Role};
 
-/// Sends a query. Returns the records in the answer, and the key of the next page.
-fn ask<T>(
-    master: &mut Scenario,
-    query: Query,
-    text: &str,
-    decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
-) -> Result<(Vec<T>, u64), (ErrorCode, String)> {
-    let sent = master.receives_frames(&[(CLIENT_PEER, query.frame(CLIENT, text.as_bytes()))]);
-    assert_eq!(sent.len(), 1);
-    match Message::decode(&sent[0].1).unwrap() {
-        Message::Answer(fixed, body) => {
-            let mut from = Reader::new(body);
-            let records = (0..fixed.num_records).map(|_| decode(&mut from).unwrap()).collect();
-            assert!(from.is_empty() && fixed.request == query.request && fixed.subject == query.subject);
-            Ok((records, fixed.next))
-        }
-        Message::Error(fixed, detail) => {
-            let code = ErrorCode::from_number(fixed.code).unwrap();
-            Err((code, String::from_utf8(detail.to_vec()).unwrap()))
-        }
-        other => panic!("answered by {:?}", other.kind()),
-    }
+/// Returns the items of a page, and the key of the next one, or 0.
+fn ask<Q: ListQuestion>(master: &mut Scenario, question: Q) -> (Vec<Q::Item>, u64) {
+    let page = master.asks(question).expect("a page");
+    (page.items, page.next.unwrap_or(0))
+}
+
+fn chunks_of_j1(master: &mut Scenario) -> (Vec<ChunkRecord>, u64) {
+    ask(master, ListChunks { job: J1, page: Paging::default() })
 }
 
 fn job_by(master: &mut Scenario, text: &str) -> Result<JobRecord, (ErrorCode, String)> {
-    ask(master, query(1, Subject::Job), text, JobRecord::decode).map(|(mut records, _)| records.remove(0))
+    master.asks(FindJob { word: text.into(), is_for_change: false })
 }
 
 #[test]
@@ -49,8 +34,7 @@ fn a_job_is_selected_by_number_uuid_prefix_or_last() {
     for (text, number) in [("1", 1), ("2", 2), ("last", 2), (one, 1), ("11113", 2), ("11112222", 1), ("1111-3333", 2)] {
         assert_eq!(job_by(&mut master, text).map(|job| job.number), Ok(number), "{text}");
     }
-    let by_uuid = Query { uuid: one.parse::<JobId>().unwrap().0, ..query(1, Subject::Job) };
-    assert_eq!(ask(&mut master, by_uuid, "", JobRecord::decode).unwrap().0[0].number, 1);
+    assert_eq!(master.asks(GetJob { job: one.parse().unwrap() }).unwrap().number, 1);
     let too_long = format!("{one}0");
     for text in ["3", "abcdef", "111", "", "job one", "%", &too_long] {
         assert_eq!(job_by(&mut master, text), Err((ErrorCode::UnknownJob, format!("no job '{text}'"))));
@@ -69,16 +53,16 @@ fn running_chunks_are_counted() {
     let job = job_by(&mut master, "1").unwrap();
     let expected = ChunkCounts { waiting: 4, running: 4, finished: 2, ..ChunkCounts::default() };
     assert_eq!((job.counts, job.state, job.name.as_slice()), (expected, JobState::Running, &b"count"[..]));
-    assert_eq!((job.command.as_slice(), job.started_at.0, job.finished_at.0), (&b"true"[..], 5_000, 0));
-    let status = ask(&mut master, query(1, Subject::Status), "", StatusRecord::decode).unwrap().0.remove(0);
+    assert_eq!((job.command.as_slice(), job.started_at, job.finished_at), (&b"true"[..], time(5_000), None));
+    let status = master.asks(GetStatus).unwrap();
     assert_eq!((status.chunks_running, status.chunks_waiting, status.jobs_live), (4, 4, 1));
-    assert_eq!((status.leader, status.primary, status.epoch), (MASTER, BALANCER, 1));
+    assert_eq!((status.leader, status.primary, status.epoch), (MASTER, Some(BALANCER), 1));
 }
 
 #[test]
 fn input_statistics_come_from_the_last_heartbeat_or_result() {
     let mut master = a_master().build();
-    let inputs = |master: &mut Scenario| ask(master, query(1, Subject::Inputs), "", NodeInputs::decode).unwrap().0;
+    let inputs = |master: &mut Scenario| ask(master, ListInputCounts::default()).0;
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     assert_eq!(inputs(&mut master), []);
     for bytes_fetched in [7, 9] {
@@ -96,15 +80,21 @@ fn input_statistics_come_from_the_last_heartbeat_or_result() {
 fn chunk_records_contain_state_worker_and_result() {
     let mut master = a_master().build();
     let epoch = master.makes_primary(1);
-    master.receives(CLIENT_PEER, submit(1, J1, &JobSpec { crash_limit: 1, ..a_spec(6) }));
+    master.receives(
+        CLIENT_PEER,
+        submit(1, J1, &JobSpec { retry: RetryPolicy { crash_limit: 1, ..a_spec(6).retry }, ..a_spec(6) }),
+    );
     master.receives(W1_PEER, succeeded(W1, J1, &[a_run(0, &[a_result()])]).frame());
     master.receives(W1_PEER, failed(W1, J1, 1, &[a_run(1, &[exit(3)])]).number(2).frame());
     master.wait(Duration::from_secs(5));
     master.receives(BALANCER_PEER, lost(1, (boot(1), epoch), (W2, boot(1)), &[an_item(J1, 2, 1, 1)]));
     master.receives(CLIENT_PEER, cancel(2, J1, 3, 1));
     master.runs(J1, 4, 1, W2);
-    let (chunks, next) = ask(&mut master, query(1, Subject::Chunks), "last", ChunkRecord::decode).unwrap();
-    let answers: Vec<_> = chunks.iter().map(|c| (c.chunk, c.state, c.node, c.result.map(|r| r.cause))).collect();
+    let (chunks, next) = chunks_of_j1(&mut master);
+    let answers: Vec<_> = chunks
+        .iter()
+        .map(|c| (c.chunk, c.state, c.node.unwrap_or(wire::NodeId::NIL), c.result.map(|r| r.cause)))
+        .collect();
     let nobody = wire::NodeId::NIL;
     let expected = [
         (0, ChunkState::Finished, W1, Some(Cause::None)),
@@ -129,14 +119,24 @@ fn chunk_records_contain_start_and_cancel_times() {
     master.runs_all(&[(J1, 1, 1, W1), (J1, 2, 1, W2)]);
     let (started_at, nobody) = (WALL + master.now.0 - 300_000, wire::NodeId::NIL);
     let answers = |master: &mut Scenario| {
-        let (chunks, _) = ask(master, query(1, Subject::Chunks), "last", ChunkRecord::decode).unwrap();
+        let (chunks, _) = chunks_of_j1(master);
         assert!(chunks.iter().all(|chunk| chunk.attempt == 1 && chunk.result.is_none()));
-        chunks.iter().map(|c| (c.state, c.node, c.started_at.0, c.finished_at.0)).collect::<Vec<_>>()
+        chunks
+            .iter()
+            .map(|c| {
+                (
+                    c.state,
+                    c.node.unwrap_or(wire::NodeId::NIL),
+                    c.started_at.unwrap_or_default().0,
+                    c.finished_at.unwrap_or_default().0,
+                )
+            })
+            .collect::<Vec<_>>()
     };
     use ChunkState::{Canceled, Running, Waiting};
     let waiting = (Waiting, nobody, 0, 0);
     assert_eq!(answers(&mut master), [waiting, (Running, W1, started_at, 0), (Running, W2, 0, 0), waiting]);
-    assert_eq!(job_by(&mut master, "1").unwrap().started_at.0, started_at);
+    assert_eq!(job_by(&mut master, "1").unwrap().started_at, time(started_at));
     master.wait(Duration::from_millis(50));
     let canceled_at = WALL + master.now.0;
     master.receives(CLIENT_PEER, cancel(2, J1, 0, 3));
@@ -144,7 +144,7 @@ fn chunk_records_contain_start_and_cancel_times() {
     let expected =
         [(Canceled, nobody, 0, 0), (Canceled, W1, started_at, canceled_at), (Canceled, W2, 0, canceled_at), waiting];
     assert_eq!(answers(&mut master), expected);
-    assert_eq!(job_by(&mut master, "1").unwrap().started_at.0, started_at);
+    assert_eq!(job_by(&mut master, "1").unwrap().started_at, time(started_at));
 }
 
 #[test]
@@ -158,15 +158,12 @@ fn running_chunks_of_a_worker_are_listed() {
     let items = [an_item(J1, 1, 3, 1), an_item(J2, 4, 1, 1)];
     master.receives(W1_PEER, heartbeat_running(W1, boot(1), &items, &[Duration::from_millis(300); 4]));
     // The leader cannot list running chunks until the primary has sent its first report.
-    let early = Query { uuid: W1.0, ..query(1, Subject::Running) };
-    assert_eq!(ask(&mut master, early, "", |_| Ok(())).unwrap_err().0, ErrorCode::NotReady);
+    assert_eq!(master.asks(ListRunning { worker: W1, page: Paging::default() }).unwrap_err().0, ErrorCode::NotReady);
     master.receives(BALANCER_PEER, balancer_heartbeat(boot(1), epoch, &[]));
     let answers = |master: &mut Scenario, node: wire::NodeId| {
-        let on_node = Query { uuid: node.0, ..query(1, Subject::Running) };
-        let decode = |from: &mut Reader<'_>| Ok((*from.plain::<JobId>()?, ChunkRecord::decode(from)?));
-        let (chunks, _) = ask(master, on_node, "", decode).unwrap();
-        assert!(chunks.iter().all(|(_, chunk)| chunk.state == ChunkState::Running && chunk.node == W1));
-        chunks.iter().map(|(job, chunk)| (*job, chunk.chunk)).collect::<Vec<_>>()
+        let (chunks, _) = ask(master, ListRunning { worker: node, page: Paging::default() });
+        assert!(chunks.iter().all(|it| it.chunk.state == ChunkState::Running && it.chunk.node == Some(W1)));
+        chunks.iter().map(|it| (it.job, it.chunk.chunk)).collect::<Vec<_>>()
     };
     assert_eq!(answers(&mut master, W1), [(J2, 4), (J1, 3), (J1, 2), (J1, 1)]);
     assert_eq!(answers(&mut master, W2), []);
@@ -194,13 +191,11 @@ fn inputs_are_listed_after_the_job_has_ended() {
     };
     let inputs: Vec<Input> = files.iter().enumerate().map(input).collect();
     let ids: Vec<_> = files.iter().map(|file| file.file).collect();
-    let spec = JobSpec { inputs: inputs.clone(), ..a_spec(1) };
+    let spec = JobSpec { inputs: JobInputs { files: inputs.clone(), ..a_spec(1).inputs }, ..a_spec(1) };
     master.receives(CLIENT_PEER, submit_with(200, J1, &spec, &ids));
-    let expected: Vec<_> = ids.into_iter().zip(inputs).collect();
-    let answers = |master: &mut Scenario, after, limit| {
-        let page = Query { after, limit, ..query(1, Subject::JobInputs) };
-        ask(master, page, "last", |from| Ok((*from.plain()?, Input::decode(from)?))).unwrap()
-    };
+    let expected: Vec<_> = ids.into_iter().zip(inputs).map(|(file, input)| StoredInput { file, input }).collect();
+    let answers =
+        |master: &mut Scenario, after, limit| ask(master, ListJobInputs { job: J1, page: Paging::new(after, limit) });
     assert_eq!(answers(&mut master, 0, 50), (expected[..50].to_vec(), 50));
     assert_eq!(answers(&mut master, 50, 100), (expected[50..].to_vec(), 0));
     master.receives(CLIENT_PEER, cancel(201, J1, 0, 1));
@@ -222,19 +217,18 @@ fn long_lists_are_divided_into_pages() {
     }
     master.receives(CLIENT_PEER, cancel(9, JobId([2; 16]), 0, u32::MAX));
 
-    let jobs = |after, flags| Query { after, limit: 2, flags, ..query(1, Subject::Jobs) };
-    let mut numbers = |query| {
-        let (jobs, next) = ask(&mut master, query, "", JobRecord::decode).unwrap();
+    let jobs = |after, with_ended| ListJobs { with_ended, page: Paging::new(after, 2), ..ListJobs::default() };
+    let mut numbers = |query: ListJobs| {
+        let (jobs, next) = ask(&mut master, query);
         (jobs.iter().map(|job| job.number).collect::<Vec<_>>(), next)
     };
-    assert_eq!(numbers(jobs(0, 0)), (vec![1, 3], 3));
-    assert_eq!(numbers(jobs(3, 0)), (vec![4, 5], 0));
-    assert_eq!(numbers(jobs(0, QUERY_ALL)), (vec![1, 2], 2));
+    assert_eq!(numbers(jobs(0, false)), (vec![1, 3], 3));
+    assert_eq!(numbers(jobs(3, false)), (vec![4, 5], 0));
+    assert_eq!(numbers(jobs(0, true)), (vec![1, 2], 2));
 
     let (mut after, mut chunks) = (0, Vec::new());
     loop {
-        let query = Query { after, ..query(1, Subject::Chunks) };
-        let (page, next) = ask(&mut master, query, "1", ChunkRecord::decode).unwrap();
+        let (page, next) = ask(&mut master, ListChunks { job: JobId([1; 16]), page: Paging::new(after, 1_000) });
         assert!(page.len() <= 1_000);
         chunks.extend(page.iter().map(|chunk| chunk.chunk));
         if next == 0 {
@@ -244,11 +238,10 @@ fn long_lists_are_divided_into_pages() {
     }
     assert_eq!(chunks, (0..2_500).collect::<Vec<_>>());
 
-    let files = Query { limit: 3, ..query(1, Subject::Files) };
-    let (page, next) = ask(&mut master, files, "", FileRecord::decode).unwrap();
+    let files = |after| ListFiles { is_newest_first: false, page: Paging::new(after, 3) };
+    let (page, next) = ask(&mut master, files(0));
     assert_eq!((page.len(), next), (3, 3));
-    let rest = Query { after: next, ..files };
-    assert_eq!(ask(&mut master, rest, "", FileRecord::decode).unwrap().0.len(), 2);
+    assert_eq!(ask(&mut master, files(next)).0.len(), 2);
 }
 
 #[test]
@@ -256,11 +249,10 @@ fn a_file_is_found_by_its_uuid() {
     let mut master = a_master().build();
     let file = a_file(b"content");
     master.receives(CLIENT_PEER, record_file(1, &file));
-    let of = |id: wire::FileId| Query { uuid: id.0, ..query(1, Subject::File) };
-    let (records, _) = ask(&mut master, of(file.file), "", FileRecord::decode).unwrap();
-    assert_eq!((records[0].length, records[0].hash, records[0].copies), (7, file.hash, 1));
+    let record = master.asks(GetFile { file: file.file }).unwrap();
+    assert_eq!((record.length, record.hash, record.copies), (7, file.hash, 1));
     let unknown = wire::FileId([9; 16]);
-    let refused = ask(&mut master, of(unknown), "", FileRecord::decode).unwrap_err();
+    let refused = master.asks(GetFile { file: unknown }).unwrap_err();
     assert_eq!(refused, (ErrorCode::FileUnknown, format!("no file {unknown}")));
 }
 
@@ -270,7 +262,7 @@ fn nodes_without_heartbeats_are_lost() {
     master.makes_primary(1);
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     let nodes = |master: &mut Scenario| {
-        let (nodes, _) = ask(master, query(1, Subject::Nodes), "", NodeRecord::decode).unwrap();
+        let (nodes, _) = ask(master, ListNodes::default());
         nodes.iter().map(|n| (n.name.clone(), n.state, n.is_leader, n.is_primary)).collect::<Vec<_>>()
     };
     let w1 = |state| ("worker-11".to_owned(), state, false, false);
@@ -287,8 +279,23 @@ fn nodes_without_heartbeats_are_lost() {
 fn an_answer_is_at_least_as_new_as_the_requested_index() {
     let mut master = a_master().build();
     let index = master.core.state().index;
-    let from = |index: u64| Query { index, ..query(1, Subject::Status) };
-    assert!(ask(&mut master, from(index), "", StatusRecord::decode).is_ok());
-    let (code, _) = ask(&mut master, from(index + 1), "", StatusRecord::decode).unwrap_err();
-    assert_eq!(code, ErrorCode::NotReady);
+    assert_eq!(master.receives(CLIENT_PEER, GetOwnAccount.frame(CLIENT, 1, index)), ["1: answer #1"]);
+    assert!(master.receives(CLIENT_PEER, GetOwnAccount.frame(CLIENT, 1, index + 1))[0].contains("not_ready"));
+}
+
+#[test]
+fn a_name_selects_the_newest_job_and_a_change_refuses_an_ambiguous_one() {
+    let mut master = a_master().build();
+    for (number, name) in [(1, "idx"), (2, "idx"), (3, "1"), (4, "0303"), (5, "last")] {
+        let spec = JobSpec { name: name.into(), ..a_spec(1) };
+        master.receives(CLIENT_PEER, submit(number.into(), JobId([number; 16]), &spec));
+    }
+    for (word, number) in [("idx", 2), ("1", 1), ("name:1", 3), ("0303", 4), ("030303", 3), ("name:last", 5)] {
+        assert_eq!(job_by(&mut master, word).map(|job| job.number), Ok(number), "{word}");
+    }
+    let change = || FindJob { word: "idx".into(), is_for_change: true };
+    let (code, text) = master.asks(change()).unwrap_err();
+    assert!(code == ErrorCode::InvalidRequest && text.contains("1,2"), "{text}");
+    master.receives(CLIENT_PEER, cancel(9, J1, 0, 1));
+    assert_eq!(master.asks(change()).unwrap().number, 2);
 }

@@ -4,10 +4,10 @@
 use crate::scenario::frames::*;
 use master::core::entry::{ArchivedSegment, EpochGrant, Expiry};
 use master::core::state::{RequestOutcome, State};
-use wire::job::JobSpec;
+use wire::job::{JobSpec, RetryPolicy};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
-use wire::{Cause, ChunkRange, ChunkState, FixedPart, ForgetJob, NodeId, ShareJob, StatusState, WallTime, log};
+use wire::{Audience, Cause, ChunkRange, ChunkState, FixedPart, ForgetJob, NodeId, StatusState, WallTime, log};
 
 struct Log(State);
 
@@ -97,7 +97,7 @@ fn a_result_that_arrives_after_a_cancel_is_kept_as_remains() {
 
 #[test]
 fn a_retried_chunk_keeps_the_failed_attempt_as_remains() {
-    let mut log = Log::new(JobSpec { retries: 1, ..a_spec(1) });
+    let mut log = Log::new(JobSpec { retry: RetryPolicy { count: 1, ..a_spec(1).retry }, ..a_spec(1) });
     log.ends(W1, 1, Cause::Exit, b"first");
     log.ends(W2, 2, Cause::None, b"second");
     assert_eq!((log.state(), log.remains()), (Some(ChunkState::Finished), vec![(1, W1)]));
@@ -151,8 +151,8 @@ fn deleted_remains_are_no_longer_shared() {
     let mut log = Log::new(a_spec(1));
     log.cancel();
     log.ends(W1, 1, Cause::Canceled, b"a");
-    log.apply(ShareJob { job_uuid: J1, is_shared: 1, ..ShareJob::DEFAULT }.frame(CLIENT, b""));
-    let (file, stranger) = (a_file(b"a").file, 7);
+    log.apply(share_job(J1, Audience::Everybody, true));
+    let (file, stranger) = (a_file(b"a").file, account("ann"));
     assert!(log.0.may_read(file, stranger));
     let none = WallTime(0);
     log.apply(Expiry { jobs_before: none, remains_before: WallTime(1_000_000), files_before: none }.frame());
@@ -165,7 +165,7 @@ const SO_FAR: Cause = Cause::WorkerLost;
 
 #[test]
 fn a_later_save_replaces_an_earlier_one_and_frees_its_file() {
-    let mut log = Log::new(JobSpec { retries: 1, ..a_spec(2) });
+    let mut log = Log::new(JobSpec { retry: RetryPolicy { count: 1, ..a_spec(2).retry }, ..a_spec(2) });
     assert_eq!(log.writes(W1, 1, SO_FAR, b"a", 30), 1);
     assert_eq!(log.writes(W1, 1, SO_FAR, b"ab", 60), 1);
     assert_eq!((log.needed_by(b"a"), log.needed_by(b"ab")), (0, 1));
@@ -190,7 +190,7 @@ fn a_result_replaces_the_partial_output_of_its_run() {
 
 #[test]
 fn a_chunk_lost_with_its_worker_keeps_output_that_is_recovered_later() {
-    let mut log = Log::new(JobSpec { crash_limit: 1, ..a_spec(1) });
+    let mut log = Log::new(JobSpec { retry: RetryPolicy { crash_limit: 1, ..a_spec(1).retry }, ..a_spec(1) });
     log.apply(EpochGrant { load_balancer: BALANCER, boot: boot(1), epoch: 1 }.frame());
     log.apply(lost(1, (boot(1), 1), (W1, boot(1)), &[an_item(J1, 0, 1, 1)]));
     assert_eq!(log.state(), Some(ChunkState::Failed));

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use node::{Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use rustix::process::{Pid, Signal, kill_process};
+use wire::query::{ListJobs, Question};
 use wire::record::JobRecord;
-use wire::{BootNonce, FixedPart, JobId, Message, NodeId, PeerId, QUERY_ALL, Query, Reader, Role, Subject};
+use wire::{BootNonce, JobId, Message, NodeId, PeerId, Role};
 
 use crate::scenario::frames::*;
 
@@ -106,14 +107,12 @@ impl Running {
 
     /// All jobs of the master.
     fn jobs(&mut self) -> Vec<JobRecord> {
-        let all = Query { flags: QUERY_ALL, limit: 10_000, ..query(9, Subject::Jobs) };
-        self.send(all.frame(CLIENT, b""));
+        self.send(ListJobs { with_ended: true, ..ListJobs::default() }.frame(CLIENT, 9, 0));
         let frame = self.next();
-        let Ok(Message::Answer(fixed, body)) = Message::decode(&frame) else {
+        let Ok(Message::Answer(_, body)) = Message::decode(&frame) else {
             panic!("{}", crate::scenario::describe(PeerId(0), &frame))
         };
-        let mut from = Reader::new(body);
-        (0..fixed.num_records).map(|_| JobRecord::decode(&mut from).unwrap()).collect()
+        ListJobs::read_answer(body).unwrap().items
     }
 
     fn kill(mut self) {

@@ -12,10 +12,11 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use serde::Deserialize;
-use wire::record::NodeRecord;
+use wire::change::{AccessChange, MasterStep, NewMaster};
+use wire::query::{GetReceiptKey, ListNodes, Question};
 use wire::{
-    ACCESS_JOIN, BootNonce, ChangeAccess, ChangeMaster, ClientKey, Duration, ErrorCode, FixedPart, Instant,
-    MasterAddress, NodeId, PeerId, Query, Reader, Role, Subject, ToClient, Writer, bytes_text, parse_z85, z85,
+    BootNonce, ChangeAccess, ChangeMaster, ClientKey, Duration, ErrorCode, FixedPart, Instant, MasterAddress, NodeId,
+    PeerId, Record, Role, ToClient, bytes_text, parse_z85, z85,
 };
 
 use crate::certificate::Certificate;
@@ -39,8 +40,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const RESEND_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of ports to try, in steps of ten from the default port.
 const PORTS_TRIED: u16 = 50;
-/// `change_master.change`.
-const ADD: u8 = 1;
 
 /// A process cannot join.
 #[derive(Debug, thiserror::Error)]
@@ -137,10 +136,10 @@ impl Invitation {
         (invited.public, invited.secret) = (self.public, parse_z85(&self.secret));
         // Send under a throwaway uuid, so that the new node's uuid is only ever used with its own key.
         let sender = NodeId::random();
-        let subject = own.node().expect("the new certificate names a node");
-        let join = ChangeAccess { change: ACCESS_JOIN, public_key: own.public, subject, ..ChangeAccess::DEFAULT };
+        let node = own.node().expect("the new certificate names a node");
+        let join = AccessChange::Join { key: own.public, node }.to_record();
         let mut masters = Conversation::open(sender, invited, &self.masters)?;
-        masters.ask(|request| ChangeAccess { request, ..join }.frame(sender, b""))?;
+        masters.ask(|request| ChangeAccess { request, ..ChangeAccess::DEFAULT }.frame(sender, &join))?;
         Ok(())
     }
 }
@@ -187,9 +186,9 @@ pub fn settings(role: Role, invitation: Option<&Path>, dir: &Path) -> Result<Pat
     let node = own.node().expect("the new certificate names a node");
     let mut masters = Conversation::open(node, own.clone(), &invitation.masters)?;
     if matches!(role, Role::Master | Role::Storage) {
-        let key = masters.query(Subject::ReceiptKey)?;
+        let key = masters.query(&GetReceiptKey)?.key;
         let path = dir.join(RECEIPT_KEY);
-        replace_file(&path, format!("{}\n", wire::hex(&key)).as_bytes(), 0o600).map_err(failed(&path))?;
+        replace_file(&path, format!("{}\n", wire::hex(&key.0)).as_bytes(), 0o600).map_err(failed(&path))?;
     }
     let mut settings = own_settings(role, &own, &invitation.masters);
     if role == Role::Master {
@@ -342,23 +341,22 @@ impl Conversation {
         }
     }
 
-    /// Queries the leader, and returns the records in its answer.
-    fn query(&mut self, subject: Subject) -> Result<Vec<u8>, JoinError> {
-        let (node, subject) = (self.node, subject as u16);
-        let answer = self.ask(|request| Query { request, subject, ..Query::DEFAULT }.frame(node, b""))?;
+    /// Queries the leader.
+    fn query<Q: Question>(&mut self, question: &Q) -> Result<Q::Answer, JoinError> {
+        let node = self.node;
+        let answer = self.ask(|request| question.frame(node, request, 0))?;
         match ToClient::decode(&answer) {
-            Ok(ToClient::Answer(_, body)) => Ok(body.to_vec()),
+            Ok(ToClient::Answer(_, body)) => {
+                Q::read_answer(body).map_err(|error| JoinError::Refused(error.to_string()))
+            }
             Ok(_) | Err(_) => Err(JoinError::Refused("the answer to a query is malformed".into())),
         }
     }
 
     /// The other masters, with the addresses that a new master connects to.
     fn group(&mut self, own: NodeId) -> Result<Vec<MasterEntry>, JoinError> {
-        let nodes = self.query(Subject::Nodes)?;
-        let mut from = Reader::new(&nodes);
         let mut group = Vec::new();
-        while !from.is_empty() {
-            let record = NodeRecord::decode(&mut from).map_err(|error| JoinError::Refused(error.to_string()))?;
+        for record in self.query(&ListNodes::default())?.items {
             if record.role == Role::Master && record.node != own && !record.bulk_endpoint.is_empty() {
                 let (endpoint, key) = (record.bulk_endpoint, record.public_key);
                 group.push(MasterEntry { node: Some(record.node), endpoint, key });
@@ -370,12 +368,15 @@ impl Conversation {
     /// Adds this process to the group of masters as a learner. It gets a vote once it has caught up with the log.
     fn add_master(&mut self, own: &Certificate, settings: &ProcessSettings) -> Result<(), JoinError> {
         let node = self.node;
-        let change = ChangeMaster { subject: node, public_key: own.public, change: ADD, ..ChangeMaster::DEFAULT };
-        let mut body = Writer::new();
-        for text in [&settings.name, &settings.endpoint, &settings.raft_endpoint] {
-            body.string(text.as_bytes());
-        }
-        self.ask(|request| ChangeMaster { request, ..change }.frame(node, &body.bytes))?;
+        let step = MasterStep::Add(NewMaster {
+            public_key: own.public,
+            name: settings.name.clone(),
+            endpoint: settings.endpoint.clone(),
+            raft_endpoint: settings.raft_endpoint.clone(),
+        });
+        self.ask(|request| {
+            ChangeMaster { request, subject: node, ..ChangeMaster::DEFAULT }.frame(node, &step.to_record())
+        })?;
         Ok(())
     }
 }

@@ -8,13 +8,14 @@ mod watcher;
 
 use std::collections::BTreeMap;
 
+use wire::change::{NodeStep, PinStep};
 use wire::graph::GraphBody;
 use wire::job::Dependency;
-use wire::record::{JobRecord, StoredFile};
+use wire::query::{GetJob, Question};
+use wire::record::StoredFile;
 use wire::{
-    CancelJob, ChangeNode, DependencyKind, Duration, ErrorCode, FileId, FixedPart, ForgetJob, Instant, JobId,
-    MasterAddress, NodeId, PeerId, PinFile, Query, Reader, RecordFile, Subject, SubmitGraph, ToClient, WatchBatch,
-    Writer,
+    CancelJob, ChangeNode, DependencyKind, Duration, ErrorCode, FileClass, FileId, FixedPart, ForgetJob, Instant,
+    JobId, MasterAddress, NodeId, PeerId, PinFile, Record, RecordFile, SubmitGraph, ToClient, WatchBatch, Writer,
 };
 
 use crate::context::TurnContext;
@@ -215,7 +216,7 @@ impl Client {
         let (mut jobs, mut frames): (Vec<JobId>, Vec<Vec<u8>>) = (Vec::new(), Vec::new());
         for mut plan in plans {
             if let Some(previous) = jobs.last() {
-                plan.spec.after = vec![self.dependency(*previous, &plan, context)];
+                plan.spec.start.after = vec![self.dependency(*previous, &plan, context)];
             }
             let job = job_id(context);
             let frame = plan.frame(self.node, job, 0);
@@ -245,8 +246,7 @@ impl Client {
 
     fn query(&mut self, job: JobId, context: &mut TurnContext<'_>) {
         let request = self.next_request();
-        let fixed = Query { request, subject: Subject::Job as u16, uuid: job.0, ..Query::DEFAULT };
-        self.send_request(ClientRequest::Query { job }, fixed.frame(self.node, &[]), context);
+        self.send_request(ClientRequest::Query { job }, GetJob { job }.frame(self.node, request, 0), context);
     }
 
     /// Deletes the records of a job that has ended.
@@ -259,28 +259,31 @@ impl Client {
     /// Deletes a file that this client stored.
     fn remove(&mut self, file: FileId, context: &mut TurnContext<'_>) {
         self.files.retain(|known| known.file != file);
-        let (request, flags) = (self.next_request(), wire::PIN_DELETE);
-        let fixed = PinFile { request, file_uuid: file, flags, ..PinFile::DEFAULT };
-        self.send_request(ClientRequest::Remove { file }, fixed.frame(self.node, &[]), context);
+        let fixed = PinFile { request: self.next_request(), file_uuid: file, ..PinFile::DEFAULT };
+        self.send_request(
+            ClientRequest::Remove { file },
+            fixed.frame(self.node, &PinStep::Delete.to_record()),
+            context,
+        );
     }
 
     /// Drains or undrains a node. This replaces an earlier request for the same node.
     pub fn drain(&mut self, node: NodeId, is_drained: bool, context: &mut TurnContext<'_>) {
         self.open.retain(|_, pending| pending.request != ClientRequest::Drain { node });
-        let change = if is_drained { wire::NODE_DRAIN } else { wire::NODE_UNDRAIN };
-        let fixed = ChangeNode { request: self.next_request(), subject: node, change, ..ChangeNode::DEFAULT };
-        self.send_request(ClientRequest::Drain { node }, fixed.frame(self.node, &[]), context);
+        let step = if is_drained { NodeStep::Drain } else { NodeStep::Undrain };
+        let fixed = ChangeNode { request: self.next_request(), subject: node, ..ChangeNode::DEFAULT };
+        self.send_request(ClientRequest::Drain { node }, fixed.frame(self.node, &step.to_record()), context);
     }
 
     fn pin(&mut self, file: StoredFile, context: &mut TurnContext<'_>) {
-        let (request, seconds) = (self.next_request(), u32::MAX.into());
-        let fixed = PinFile { request, file_uuid: file.file, seconds, ..PinFile::DEFAULT };
-        self.send_request(ClientRequest::Pin { file }, fixed.frame(self.node, &[]), context);
+        let step = PinStep::Pin { seconds: u32::MAX.into(), name: None };
+        let fixed = PinFile { request: self.next_request(), file_uuid: file.file, ..PinFile::DEFAULT };
+        self.send_request(ClientRequest::Pin { file }, fixed.frame(self.node, &step.to_record()), context);
     }
 
     /// Starts to upload a file. Once it is stored, the masters are asked to record it.
     fn upload(&mut self, bytes: Vec<u8>, now: Instant) {
-        let upload = SimUpload::new(self.node, self.next_request(), 0, bytes, &self.storages, now);
+        let upload = SimUpload::new(self.node, self.next_request(), FileClass::Input, bytes, &self.storages, now);
         self.uploads.push(upload);
     }
 
@@ -416,7 +419,7 @@ impl Client {
         let ClientRequest::Query { job } = pending.request else {
             panic!("{:?} was answered with an answer", pending.request)
         };
-        let record = JobRecord::decode(&mut Reader::new(body)).expect("masters send valid records");
+        let record = GetJob::read_answer(body).expect("masters send valid records");
         let submitted = self.jobs.get_mut(&job).expect("it was submitted here");
         assert_eq!((record.job, record.counts.total()), (job, u64::from(submitted.plan.chunk_count)));
         let is_ended = record.state.is_terminal();
@@ -468,12 +471,12 @@ impl Client {
                     }
                     // Fewer workers are registered than the job's redundancy requires.
                     ClientRequest::Submit { job } if detail.contains("different owners") => {
-                        self.jobs.remove(job).is_some_and(|refused| refused.plan.spec.redundancy > 1)
+                        self.jobs.remove(job).is_some_and(|refused| refused.plan.spec.redundancy > Some(1))
                     }
                     // Its dependency was forgotten.
                     ClientRequest::Submit { job } if code == Some(ErrorCode::UnknownJob) => {
                         let refused = self.jobs.remove(job).expect("it was submitted here");
-                        !refused.plan.spec.after.is_empty()
+                        !refused.plan.spec.start.after.is_empty()
                     }
                     // The file is already deleted: by another client, or by this request if its first answer was lost.
                     ClientRequest::Remove { .. } => code == Some(ErrorCode::FileUnknown),
@@ -595,7 +598,7 @@ impl Client {
             _ => {
                 let mut plan = JobPlan::random(&self.files, context.random);
                 if plan.chunk_count < 31 && context.random.happens(COMPARED_PER_MILLE) {
-                    plan.spec.redundancy = context.random.between(2, 4) as u32;
+                    plan.spec.redundancy = Some(context.random.between(2, 4) as u32);
                 }
                 if workload.is_about_files && !self.files.is_empty() {
                     plan = JobPlan::new(2, Behaviour { output_per_mille: 500, ..Behaviour::default() });
@@ -605,7 +608,7 @@ impl Client {
                     && let Some(job) = recent_job(context.random)
                     && self.jobs[&job].accepted.is_some()
                 {
-                    plan.spec.after = vec![self.dependency(job, &plan, context)];
+                    plan.spec.start.after = vec![self.dependency(job, &plan, context)];
                 }
                 if context.random.happens(GRAPHS_PER_MILLE) {
                     let count = context.random.between(2, 5);

@@ -2,7 +2,7 @@
 
 use content::{FetchError, Put, PutAction, PutContent, hash_bytes};
 use wire::record::StoredFile;
-use wire::{Duration, FileId, Hash, Instant, NodeId, PeerId, ToClient};
+use wire::{Duration, FileClass, FileId, Hash, Instant, NodeId, PeerId, ToClient};
 
 use crate::network::{self, Host};
 
@@ -22,7 +22,7 @@ pub struct SimUpload {
 
 impl SimUpload {
     /// `class` is 0 for an input and 1 for a result. `number` must be unique for the sender.
-    pub fn new(sender: NodeId, number: u64, class: u16, bytes: Vec<u8>, nodes: &[Host], now: Instant) -> Self {
+    pub fn new(sender: NodeId, number: u64, class: FileClass, bytes: Vec<u8>, nodes: &[Host], now: Instant) -> Self {
         let content = PutContent {
             hash: hash_bytes(&bytes),
             length: bytes.len() as u64,
@@ -37,7 +37,7 @@ impl SimUpload {
 
     /// A copy from one storage node to another.
     pub fn copy(sender: NodeId, number: u64, bytes: Vec<u8>, to: Host, now: Instant) -> Self {
-        let mut upload = Self::new(sender, number, 0, bytes, &[to], now);
+        let mut upload = Self::new(sender, number, FileClass::Input, bytes, &[to], now);
         upload.content.is_copy = true;
         upload.put = Put::new(sender, number, upload.content);
         upload
@@ -81,7 +81,7 @@ impl SimUpload {
     pub fn stored(&self) -> Option<StoredFile> {
         let receipts = self.put.receipts()?.to_vec();
         let PutContent { hash, length, class, is_checked: _, is_copy: _ } = self.content;
-        Some(StoredFile { file: FileId::of(hash), hash, length, class: class as u8, receipts })
+        Some(StoredFile { file: FileId::of(hash), hash, length, class, receipts })
     }
 }
 

@@ -22,8 +22,9 @@ fn chunks_of_an_old_boot_are_reassigned_at_once() {
     cluster.until_started(job, 1, 2);
     assert!(cluster.world.now.since(since) < SECOND, "the load balancer waited for the grace period of an old boot");
     assert_eq!(cluster.history(job, 0), [(w1, 1), (w1, 2)]);
-    let flags = cluster.sent(LOAD_BALANCER, MASTER).into_iter().map(|lost: Lost| lost.flags);
-    assert_eq!(flags.collect::<Vec<_>>(), [wire::LOST_NEWER_BOOT]);
+    let flags =
+        cluster.sent(LOAD_BALANCER, MASTER).into_iter().map(|lost: Lost| (lost.has_newer_boot, lost.was_stopped));
+    assert_eq!(flags.collect::<Vec<_>>(), [(true, false)]);
     cluster.settle();
     assert_eq!(cluster.ended(job, 0), Some(ChunkState::Finished));
 }

@@ -41,7 +41,7 @@ fn a_new_primary_continues_to_count_attempts() {
     let mut cluster = Scenario::with_workers(1);
     let w1 = cluster.world.worker(1);
     let mut plan = JobPlan::new(1, Behaviour { fail_attempt_max: 9, ..Behaviour::lasting(SECOND) });
-    plan.spec.retries = 2;
+    plan.spec.retry.count = 2;
     let job = cluster.submit(plan);
     // The chunk fails while there is no load balancer, so only the log contains the number of the next attempt.
     cluster.run(SECOND / 2);

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use storage::{DiskOutput, Sealed};
 use wire::limit::COPIES_DEFAULT;
-use wire::record::{NodeRecord, Placement};
-use wire::{BootNonce, ClientKey, CopyFiles, Duration, FileId, FixedPart, NodeId, PeerId, Role, Writer};
+use wire::record::{NodeList, NodeRecord, Placement};
+use wire::{BootNonce, ClientKey, CopyFiles, Duration, FileId, FixedPart, NodeId, PeerId, Record, Role};
 
 use crate::scenario::*;
 
@@ -24,7 +24,7 @@ fn list_others(node: &mut Scenario, others: &[(u8, u64)]) -> Vec<String> {
 
 /// Delivers the master's list of storage nodes and the required number of copies.
 fn list_nodes(node: &mut Scenario, copies: u32, others: impl IntoIterator<Item = (u8, u64, Placement)>) -> Vec<String> {
-    let mut body = Writer::new();
+    let mut nodes = Vec::new();
     for (id, boot, placement) in others {
         let record = NodeRecord {
             boot: BootNonce(boot),
@@ -35,9 +35,9 @@ fn list_nodes(node: &mut Scenario, copies: u32, others: impl IntoIterator<Item =
             endpoint: format!("tcp://s{id}:1"),
             ..NodeRecord::new(NodeId([id; 16]), Role::Storage)
         };
-        record.encode(&mut body);
+        nodes.push(record);
     }
-    node.is_welcomed(copies, &body.bytes)
+    node.is_welcomed(copies, &NodeList { nodes }.to_record())
 }
 
 /// A storage node of this weight, in this failure domain.
@@ -77,7 +77,7 @@ fn a_copy_is_not_copied_again() {
     let mut node = with_others(&[(2, 1)]);
     let mut frame = commit(5, 7);
     let length = frame.len();
-    frame[length - 4] = wire::COMMIT_COPY as u8;
+    frame[length - 4] = true as u8;
     node.receives(C, &frame);
     assert_eq!(committed(&mut node, 1), ["to 1: done 5 request 2005 length 7"]);
 }

@@ -2,10 +2,10 @@
 
 use content::hash_bytes;
 use wire::limit::WHOLE_FILE_SIZE_MAX;
+use wire::query::FileVerdicts;
 use wire::record::AdmittedKey;
 use wire::{
-    Answer, ClientKey, Duration, FileId, FileRequest, FixedPart, HEARTBEAT_LEADER, HaveRequest, LeaderHeartbeat,
-    PutBegin, Role, Subject,
+    Answer, ClientKey, Duration, FileId, FileRequest, FixedPart, HaveRequest, LeaderHeartbeat, PutBegin, Record, Role,
 };
 
 use crate::scenario::*;
@@ -21,9 +21,9 @@ fn read() -> Vec<u8> {
 }
 
 /// Delivers the masters' answer to the query with this request number.
-fn answer(node: &mut Scenario, request: u64, bits: &[u8]) -> Vec<String> {
-    let fixed = Answer { request, subject: Subject::Readable as u16, num_records: 1, ..Answer::DEFAULT };
-    node.receives(M1, &fixed.frame(MASTER, bits))
+fn answer(node: &mut Scenario, request: u64, are_allowed: &[bool]) -> Vec<String> {
+    let fixed = Answer { request, ..Answer::DEFAULT };
+    node.receives(M1, &fixed.frame(MASTER, &FileVerdicts { are_allowed: are_allowed.into() }.to_record()))
 }
 
 fn a_node_that_knows_ann() -> Scenario {
@@ -40,15 +40,15 @@ fn a_file_is_read_after_the_masters_have_agreed() {
     for request in [read(), FileRequest { file_uuid: file(), ..FileRequest::DEFAULT }.seed_frame(CLIENT, &[])] {
         for _ in 0..3 {
             node.wait(Duration::from_secs(1));
-            let heartbeat = LeaderHeartbeat { flags: HEARTBEAT_LEADER, ..LeaderHeartbeat::DEFAULT };
+            let heartbeat = LeaderHeartbeat { is_leader: true, ..LeaderHeartbeat::DEFAULT };
             node.receives(M1, &heartbeat.frame(MASTER, b""));
         }
         let asked = node.receives_from(ANN, &request);
         assert!(asked.len() == 1 && asked[0].starts_with("to 101: "), "{asked:?}");
         let number = node.last_query.expect("it was asked");
-        let served = answer(&mut node, number, &[1]);
+        let served = answer(&mut node, number, &[true]);
         assert!(served.len() == 1 && served[0].contains(" read "), "{served:?}");
-        assert!(answer(&mut node, number, &[1]).is_empty(), "answered twice");
+        assert!(answer(&mut node, number, &[true]).is_empty(), "answered twice");
     }
     // Requests of operators and nodes need no query.
     assert!(node.receives(wire::PeerId(9), &read())[0].contains(" read "));
@@ -57,21 +57,24 @@ fn a_file_is_read_after_the_masters_have_agreed() {
 #[test]
 fn a_file_that_may_not_be_read_appears_unknown_and_must_be_uploaded_in_full() {
     let mut node = a_node_that_knows_ann();
-    let mut is_refused = |message: &[u8]| {
+    let mut is_refused = |message: &[u8], verdicts: &[bool]| {
         node.receives_from(ANN, message);
         let number = node.last_query.take().expect("it is asked each time");
-        answer(&mut node, number, &[0])
+        answer(&mut node, number, verdicts)
     };
-    assert!(is_refused(&read())[0].contains("file_unknown"));
+    assert!(is_refused(&read(), &[false])[0].contains("file_unknown"));
     let begin = PutBegin { upload: 1, file_length: 6, hash: hash_bytes(b"a file"), ..PutBegin::DEFAULT };
-    assert!(is_refused(&begin.frame(CLIENT, &[]))[0].contains("not_allowed"), "a token for reading stores nothing");
+    assert!(
+        is_refused(&begin.frame(CLIENT, &[]), &[false; 2])[0].contains("not_allowed"),
+        "a token for reading stores nothing"
+    );
     node.receives_from(ANN, &begin.frame(CLIENT, &[]));
     let number = node.last_query.take().expect("it is asked again");
-    answer(&mut node, number, &[0b01]);
+    answer(&mut node, number, &[true, false]);
     let mut is_refused = |message: &[u8]| {
         node.receives_from(ANN, message);
         let number = node.last_query.take().expect("it is asked each time");
-        answer(&mut node, number, &[0])
+        answer(&mut node, number, &[false])
     };
     is_refused(&HaveRequest { request: 1, num_files: 1, ..HaveRequest::DEFAULT }.frame(CLIENT, &file().0));
     assert_eq!(node.begun, Some(wire::Hash::NIL), "the disk does not look for a copy");
@@ -107,7 +110,7 @@ fn uploads_are_limited_by_account_and_a_tenth_stays_free_for_nodes() {
         upload += 1;
         let mut sent = node.receives_from(ClientKey([key; 32]), &begin(upload, 5));
         if let Some(number) = node.last_query.take() {
-            sent = answer(&mut node, number, &[0b11]);
+            sent = answer(&mut node, number, &[true, true]);
         }
         !sent[0].contains("busy")
     };
@@ -122,7 +125,7 @@ fn a_worker_reads_what_the_masters_allow_and_goes_on_while_none_leads() {
     for (bits, word) in [(0, "not_allowed"), (1, " read ")] {
         node.receives_from(worker, &read());
         let number = node.last_query.take().expect("it was asked");
-        assert!(answer(&mut node, number, &[bits])[0].contains(word));
+        assert!(answer(&mut node, number, &[bits == 1])[0].contains(word));
     }
     node.wait(Duration::from_secs(600));
     assert!(node.receives_from(worker, &read())[0].contains(" read "));

@@ -3,7 +3,7 @@
 use content::hash_bytes;
 use storage::{DiskError, DiskOutput};
 use wire::limit::WHOLE_FILE_SIZE_MAX;
-use wire::{ErrorCode, FileId, FileRequest, FixedPart, PeerId};
+use wire::{ErrorCode, FileId, FilePart, FileRequest, FixedPart, PeerId};
 
 use crate::scenario::*;
 
@@ -43,7 +43,7 @@ fn a_request_for_a_range_gets_the_range_and_the_request_number() {
 #[test]
 fn an_outline_can_be_requested_and_is_marked_in_the_response() {
     let mut node = a_storage_node(limits(), &[]);
-    let mut fixed = FileRequest { request: 77, part: wire::PART_OUTLINE, ..FileRequest::DEFAULT };
+    let mut fixed = FileRequest { request: 77, part: FilePart::Outline as u32, ..FileRequest::DEFAULT };
     fixed.length = 64;
     let ordered = node.receives(C, &fixed.frame(CLIENT, &[]));
     assert_eq!(ordered, ["#1 read Outline { offset: 0, length: 64 }"]);

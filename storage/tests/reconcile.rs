@@ -38,7 +38,7 @@ fn welcome(node: &mut Scenario) {
 fn run(node: &mut Scenario, duration: Duration) -> Vec<String> {
     let mut all = Vec::new();
     for _ in 0..duration.as_secs() {
-        let fixed = LeaderHeartbeat { flags: wire::HEARTBEAT_LEADER, ..LeaderHeartbeat::DEFAULT };
+        let fixed = LeaderHeartbeat { is_leader: true, ..LeaderHeartbeat::DEFAULT };
         node.receives(M1, &fixed.frame(MASTER, b""));
         for action in node.wait(Duration::from_secs(1)) {
             if let Some(output) = periodic_result(&action) {
@@ -72,14 +72,14 @@ fn page(node: &mut Scenario, files: &[(FileId, bool)], missing: &[FileId], unlis
 }
 
 fn page_from(node: &mut Scenario, from: PeerId, files: &[(FileId, bool)]) -> Vec<String> {
-    send_page(node, from, files, 0)
+    send_page(node, from, files, false)
 }
 
-fn send_page(node: &mut Scenario, from: PeerId, files: &[(FileId, bool)], flags: u32) -> Vec<String> {
+fn send_page(node: &mut Scenario, from: PeerId, files: &[(FileId, bool)], are_removed: bool) -> Vec<String> {
     let mut body: Vec<u8> = files.iter().flat_map(|(file, _)| file.0).collect();
     body.extend(wire::bits(files.iter().map(|(_, is_to_go)| *is_to_go)));
     let (last, num_files) = (FileId([0xFF; 16]), files.len() as u32);
-    let fixed = ReconcileFiles { last, num_files, flags, ..ReconcileFiles::DEFAULT };
+    let fixed = ReconcileFiles { last, num_files, are_removed, ..ReconcileFiles::DEFAULT };
     node.receives(from, &fixed.frame(MASTER, &body))
 }
 
@@ -173,8 +173,7 @@ fn missing_and_damaged_files_are_reported_at_once() {
     let reported = page(&mut node, &[(A, false), (B, true)], &[A, B], &[]);
     assert_eq!(reported, ["to 101: drop 1 request 1 lost"], "the other file is unreferenced");
     assert_eq!(committed(&mut node, 1), [""; 0], "nothing to delete");
-    let (num_files, flags) = (1, wire::HAVE_READ);
-    let check = HaveRequest { num_files, flags, ..HaveRequest::DEFAULT }.frame(CLIENT, &A.0);
+    let check = HaveRequest { num_files: 1, is_checked: true, ..HaveRequest::DEFAULT }.frame(CLIENT, &A.0);
     let read = node.receives(C, &check);
     assert!(read[0].ends_with("have 1 read"));
     let reported = node.performed(ticket(&read[0]), DiskOutput::Had { bits: vec![0], damaged: vec![A] });
@@ -198,7 +197,7 @@ fn files_are_scrubbed_one_at_a_time_at_a_limited_rate() {
     let mut node = a_new_node();
     let mut scrubs = Vec::new();
     for second in 0..100 {
-        let fixed = LeaderHeartbeat { flags: wire::HEARTBEAT_LEADER, ..LeaderHeartbeat::DEFAULT };
+        let fixed = LeaderHeartbeat { is_leader: true, ..LeaderHeartbeat::DEFAULT };
         node.receives(M1, &fixed.frame(MASTER, b""));
         for action in node.wait(Duration::from_secs(1)) {
             if action.ends_with("scrub") {
@@ -216,12 +215,12 @@ fn files_are_scrubbed_one_at_a_time_at_a_limited_rate() {
 #[test]
 fn a_file_that_a_user_deletes_has_a_short_lease() {
     let mut node = a_new_node();
-    let page = |node: &mut Scenario, flags| {
-        let compare = send_page(node, M1, &[(A, true)], flags);
+    let page = |node: &mut Scenario, are_removed| {
+        let compare = send_page(node, M1, &[(A, true)], are_removed);
         node.performed(ticket(&compare[0]), DiskOutput::Compared { missing: vec![], unlisted: vec![] })
     };
-    assert_eq!(page(&mut node, wire::RECONCILE_REMOVED), [""; 0], "a peer may be about to record it");
+    assert_eq!(page(&mut node, true), [""; 0], "a peer may be about to record it");
     run(&mut node, Duration::from_secs(21));
-    assert_eq!(page(&mut node, 0), [""; 0], "without the flag, the full lease applies");
-    assert_eq!(page(&mut node, wire::RECONCILE_REMOVED), ["to 101: drop 1 request 1"]);
+    assert_eq!(page(&mut node, false), [""; 0], "without the flag, the full lease applies");
+    assert_eq!(page(&mut node, true), ["to 101: drop 1 request 1"]);
 }

@@ -5,8 +5,8 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use content::Source;
-use wire::FileId;
 use wire::limit::MIB;
+use wire::{FileClass, FileId};
 
 use crate::process::{Running, Site, bytes};
 
@@ -49,7 +49,7 @@ fn a_client_of_the_original_protocol_can_fetch_files() {
     let mut holder = site.connect(&running);
     for length in [0, 5, 2 * MIB + 1] {
         let content = bytes(length);
-        let stored = holder.put(&mut Source::of_bytes(content.clone()), 0, TIMEOUT).expect("stored");
+        let stored = holder.put(&mut Source::of_bytes(content.clone()), FileClass::Input, TIMEOUT).expect("stored");
         for socket in ["dealer", "req"] {
             let (status, printed) = fetch(&site, &running, stored.file, &[socket]);
             assert_eq!(status, Some(0), "{printed}");

@@ -7,7 +7,10 @@ use content::{Download, FetchError, Holder, HolderAddress, PutError, Source, Sou
 use node::{Certificate, Endpoint, EndpointConfig, PeerClass};
 use wire::limit::MIB;
 use wire::record::StoredFile;
-use wire::{BootNonce, ErrorCode, FileAddress, FileId, FileRequest, FixedPart, Message, NodeId, PeerId, Role};
+use wire::{
+    BootNonce, ErrorCode, FileAddress, FileClass, FileId, FilePart, FileRequest, FixedPart, Message, NodeId, PeerId,
+    Role,
+};
 
 use crate::process::{Running, Site, bytes, fetch};
 use crate::slow_link;
@@ -26,7 +29,7 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
     for mut holder in [site.connect(&running), site.connect_bulk(&running)] {
         for length in [0, 1, MIB - 1, MIB, MIB + 1, 20 * MIB + 7] {
             let content = bytes(length);
-            let stored = holder.put(&mut Source::of_bytes(content.clone()), 0, TIMEOUT).expect("stored");
+            let stored = holder.put(&mut Source::of_bytes(content.clone()), FileClass::Input, TIMEOUT).expect("stored");
             let hash = hash_bytes(&content);
             assert_eq!((stored.file, stored.hash, stored.length), (FileId::of(hash), hash, length as u64));
             let [receipt] = stored.receipts[..] else { panic!("one receipt: {stored:?}") };
@@ -42,7 +45,13 @@ fn files_can_be_stored_and_fetched_over_both_sockets() {
         }
         let known = FileId::of(hash_bytes(&bytes(MIB)));
         assert_eq!(holder.have(&[known, FileId::NIL, known], TIMEOUT), Ok(vec![true, false, true]));
-        let of = |hash| StoredFile { file: FileId::of(hash), hash, length: MIB as u64, class: 0, receipts: Vec::new() };
+        let of = |hash| StoredFile {
+            file: FileId::of(hash),
+            hash,
+            length: MIB as u64,
+            class: FileClass::Input,
+            receipts: Vec::new(),
+        };
         let unknown = of(hash_bytes(b"never stored"));
         assert_eq!(fetch(&mut holder, &unknown, None), Err(FetchError::FileUnknown(whole(unknown.file))));
         let beyond = fetch(&mut holder, &of(hash_bytes(&bytes(MIB))), Some((MIB as u64 - 1, 2)));
@@ -57,13 +66,14 @@ fn a_block_that_takes_four_seconds_is_sent_only_once() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
     let (there, new) = (bytes(3 * MIB / 2), bytes(4 * MIB / 3));
-    let stored = site.connect(&running).put(&mut Source::of_bytes(there.clone()), 0, TIMEOUT).expect("stored");
+    let stored =
+        site.connect(&running).put(&mut Source::of_bytes(there.clone()), FileClass::Input, TIMEOUT).expect("stored");
     let link = slow_link::to(&running.control, MIB / 4);
     let through_link = || site.connect_to(&link.address);
     // The timeout is shorter than one block takes, so a partly sent block must count as progress.
     let timeout = Duration::from_secs(3);
     std::thread::scope(|scope| {
-        let upload = scope.spawn(|| through_link().put(&mut Source::of_bytes(new.clone()), 0, timeout));
+        let upload = scope.spawn(|| through_link().put(&mut Source::of_bytes(new.clone()), FileClass::Input, timeout));
         assert!(fetch(&mut through_link(), &stored, None).expect("fetched") == there);
         assert_eq!(upload.join().expect("no panic").expect("stored").length, new.len() as u64);
     });
@@ -88,7 +98,9 @@ fn an_unencrypted_socket_requires_a_token() {
     };
     let of = |node| content::bulk_address(&site.receipt_key, node, &running.bulk);
     let content = bytes(3 << 20);
-    let put = connect(known, of(known)).put(&mut Source::of_bytes(content.clone()), 0, TIMEOUT).expect("allowed");
+    let put = connect(known, of(known))
+        .put(&mut Source::of_bytes(content.clone()), FileClass::Input, TIMEOUT)
+        .expect("allowed");
     assert_eq!(fetch(&mut connect(known, of(known)), &put, None).expect("allowed"), content);
 
     let stranger = NodeId::random();
@@ -110,7 +122,7 @@ fn an_upload_continues_after_a_restart_of_the_storage_node() {
     std::fs::write(&path, &content).expect("written");
     let putting = std::thread::spawn(move || {
         let mut source = Source::of_file(&path).expect("exists");
-        holder.put_hashed(&mut source, hash, 0, Duration::from_secs(60))
+        holder.put_hashed(&mut source, hash, FileClass::Input, Duration::from_secs(60))
     });
     while site.staged() < 8 * MIB as u64 {
         assert!(!putting.is_finished(), "{:?}", putting.join());
@@ -139,10 +151,10 @@ fn a_second_attempt_resumes_the_upload_and_leaves_no_staged_data() {
         let late = SourcePart::File { path: path.clone(), offset: 0, length: 1 };
         Source::new(vec![SourcePart::Bytes(content[..content.len() - 1].to_vec()), late])
     };
-    let failed = holder.put_hashed(&mut parts(), hash, 0, TIMEOUT);
+    let failed = holder.put_hashed(&mut parts(), hash, FileClass::Input, TIMEOUT);
     assert!(matches!(failed, Err(PutError::Local { .. })), "{failed:?}");
     std::fs::write(&path, &content[content.len() - 1..]).expect("written");
-    let stored = holder.put_hashed(&mut parts(), hash, 0, TIMEOUT).expect("stored");
+    let stored = holder.put_hashed(&mut parts(), hash, FileClass::Input, TIMEOUT).expect("stored");
     assert_eq!(stored.hash, hash);
     assert_eq!(std::fs::read_dir(site.path("data/staging")).expect("exists").count(), 0);
 }
@@ -154,7 +166,7 @@ fn a_download_continues_after_a_restart_of_the_storage_node() {
     let address = running.control.clone();
     let content = bytes(64 * MIB);
     let mut holder = site.connect(&running);
-    let stored = holder.put(&mut Source::of_bytes(content.clone()), 0, TIMEOUT).expect("stored");
+    let stored = holder.put(&mut Source::of_bytes(content.clone()), FileClass::Input, TIMEOUT).expect("stored");
     let mut received = Vec::new();
     let mut restarted = None;
     let download = |node, request| Download::of_file(node, request, stored.hash, stored.length);
@@ -176,9 +188,10 @@ fn a_file_that_exceeds_the_disk_is_refused_before_the_first_byte() {
     let running = site.start(ANY_PORT);
     let mut holder = site.connect(&running);
     let endless = SourcePart::File { path: "/dev/zero".into(), offset: 0, length: 1 << 43 };
-    let refused = holder.put_hashed(&mut Source::new(vec![endless]), hash_bytes(b"whatever"), 0, TIMEOUT);
+    let refused =
+        holder.put_hashed(&mut Source::new(vec![endless]), hash_bytes(b"whatever"), FileClass::Input, TIMEOUT);
     assert!(matches!(refused, Err(PutError::Refused { code: ErrorCode::DiskFull, .. })), "{refused:?}");
-    let wrong = holder.put_hashed(&mut Source::of_bytes(bytes(9)), hash_bytes(b"whatever"), 0, TIMEOUT);
+    let wrong = holder.put_hashed(&mut Source::of_bytes(bytes(9)), hash_bytes(b"whatever"), FileClass::Input, TIMEOUT);
     assert!(matches!(wrong, Err(PutError::Refused { code: ErrorCode::HashMismatch, .. })), "{wrong:?}");
     assert_eq!(std::fs::read_dir(site.path("data/staging")).expect("exists").count(), 0);
 }
@@ -219,7 +232,7 @@ fn a_short_request_for_a_large_file_is_refused_with_advice() {
     let path = site.path("sparse");
     std::fs::File::create(&path).expect("created").set_len(65 * MIB as u64).expect("sized");
     let mut holder = site.connect_bulk(&running);
-    let stored = holder.put(&mut Source::of_file(&path).expect("exists"), 0, TIMEOUT).expect("stored");
+    let stored = holder.put(&mut Source::of_file(&path).expect("exists"), FileClass::Input, TIMEOUT).expect("stored");
     let mut client = RawClient::connect(&site, &running);
     let request = FileRequest { file_uuid: stored.file, ..FileRequest::DEFAULT }.seed_frame(client.node, &[]);
     let answer = client.request(request);
@@ -248,7 +261,7 @@ fn a_modified_file_is_checked_and_the_next_upload_replaces_a_damaged_one() {
     let running = site.start(ANY_PORT);
     let mut holder = site.connect(&running);
     let content = bytes(3 * MIB + 5);
-    let stored = holder.put(&mut Source::of_bytes(content.clone()), 0, TIMEOUT).expect("stored");
+    let stored = holder.put(&mut Source::of_bytes(content.clone()), FileClass::Input, TIMEOUT).expect("stored");
     flip(&site, stored.file, 7);
     flip(&site, stored.file, 7);
     assert_eq!(holder.have(&[stored.file], TIMEOUT), Ok(vec![false]), "it has to be checked first");
@@ -258,13 +271,13 @@ fn a_modified_file_is_checked_and_the_next_upload_replaces_a_damaged_one() {
 
     flip(&site, stored.file, 7);
     assert_eq!(fetch(&mut holder, &stored, None), Err(FetchError::FileUnknown(whole(stored.file))));
-    let again = holder.put(&mut Source::of_bytes(content.clone()), 0, TIMEOUT).expect("stored");
+    let again = holder.put(&mut Source::of_bytes(content.clone()), FileClass::Input, TIMEOUT).expect("stored");
     assert_eq!(again, stored);
     assert!(fetch(&mut holder, &stored, None).expect("fetched") == content);
 
     // The same without a read before the upload.
     flip(&site, stored.file, 2 * MIB as u64);
-    assert_eq!(holder.put(&mut Source::of_bytes(content.clone()), 0, TIMEOUT), Ok(again));
+    assert_eq!(holder.put(&mut Source::of_bytes(content.clone()), FileClass::Input, TIMEOUT), Ok(again));
     assert!(fetch(&mut holder, &stored, None).expect("fetched") == content);
 }
 
@@ -273,13 +286,13 @@ fn a_missing_outline_is_created_again_before_it_is_sent() {
     let site = Site::new();
     let running = site.start(ANY_PORT);
     let mut holder = site.connect(&running);
-    let stored = holder.put(&mut Source::of_bytes(bytes(3 * MIB)), 0, TIMEOUT).expect("stored");
+    let stored = holder.put(&mut Source::of_bytes(bytes(3 * MIB)), FileClass::Input, TIMEOUT).expect("stored");
     let name = stored.file.to_string();
     let outline = site.path("data/files").join(&name[0..2]).join(&name[2..4]).join(format!("{name}.out"));
     let kept = std::fs::read(&outline).expect("exists");
     std::fs::remove_file(&outline).expect("changed");
     let mut client = RawClient::connect(&site, &running);
-    let (file_uuid, part) = (stored.file, wire::PART_OUTLINE);
+    let (file_uuid, part) = (stored.file, FilePart::Outline as u32);
     let request = FileRequest { file_uuid, length: 96, request: 5, part, ..FileRequest::DEFAULT };
     let mut refusals = 0;
     let received = loop {

@@ -228,7 +228,7 @@ fn a_modified_copy_is_checked_before_an_upload_is_skipped() {
 #[test]
 fn a_client_can_request_a_check_of_the_stored_copy() {
     let mut node = a_storage_node(limits(), &[]);
-    let begin = begin_with_flags(5, 7, wire::PUT_CHECKED);
+    let begin = begin_with_flags(5, 7, true);
     assert_eq!(node.receives(C, &begin), ["#1 begin 1 length Some(7) checked"]);
     assert_eq!(node.finished(1, Err(DiskError::Unchecked(sealed(7).file))), ["#2 check"]);
     assert_eq!(node.performed(2, DiskOutput::Checked { is_right: true }), ["#3 begin 1 length Some(7)"]);

@@ -5,12 +5,16 @@ use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
 
-use crate::DecodeError;
+use crate::encoding::Encoding;
+use crate::tagged::field_as;
+use crate::{DecodeError, Reader, Writer};
 
 /// `count` chunks of one job, starting at index `first`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, bilrost::Message)]
 pub struct ChunkRange {
+    #[bilrost(1)]
     pub first: u32,
+    #[bilrost(2)]
     pub count: u32,
 }
 
@@ -52,8 +56,15 @@ impl ChunkRange {
 const LONG_RANGE: u32 = 1 << 24;
 
 /// A set of chunk indexes as a compressed bitmap: a million neighbouring chunks take a few bytes.
-#[derive(Clone, PartialEq, Default)]
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct ChunkSet(RoaringBitmap);
+
+field_as!(
+    ChunkSet, Vec<u8>, PlainBytes,
+    empty ChunkSet::new(),
+    to ChunkSet::to_bytes,
+    from |bytes| ChunkSet::from_bytes(&bytes).ok()
+);
 
 impl fmt::Debug for ChunkSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -185,8 +196,46 @@ impl FromIterator<ChunkRange> for ChunkSet {
 pub struct ArraySpec {
     /// `(first, last, step)` in the order given. No number is listed twice.
     pub parts: Vec<(u64, u64, u64)>,
-    /// Maximum number of chunks that run at once; 0 = no limit.
-    pub running_max: u32,
+    /// Maximum number of chunks that run at once; `None` = no limit.
+    pub running_max: Option<u32>,
+}
+
+field_as!(
+    ArraySpec, Vec<u8>, PlainBytes,
+    empty ArraySpec::default(),
+    to |array| {
+        let mut to = Writer::new();
+        array.put(&mut to);
+        to.bytes
+    },
+    from |bytes| ArraySpec::take(&mut Reader::new(&bytes)).ok()
+);
+
+impl Encoding<'_> for ArraySpec {
+    fn put(&self, to: &mut Writer) {
+        to.varint(self.parts.len() as u64);
+        for (first, last, step) in &self.parts {
+            to.varint(*first).varint(last - first).varint(*step);
+        }
+        to.varint(self.running_max.unwrap_or(0).into());
+    }
+
+    fn take(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let wrong = DecodeError::Body { what: "malformed array" };
+        let count = from.varint()?;
+        let mut parts = Vec::new();
+        let mut chunks = 0u128;
+        for _ in 0..count {
+            let (first, span, step) = (from.varint()?, from.varint()?, from.varint()?);
+            let last = first.checked_add(span).ok_or(wrong)?;
+            chunks += u128::from(span.checked_div(step).ok_or(wrong)?) + 1;
+            parts.push((first, last, step));
+        }
+        if chunks > u128::from(crate::limit::CHUNKS_MAX) {
+            return Err(wrong);
+        }
+        Ok(Self { parts, running_max: Some(from.varint32()?).filter(|max| *max != 0) })
+    }
 }
 
 /// An invalid value of `--array`.
@@ -253,11 +302,11 @@ impl ArraySpec {
             }
             text.parse().map_err(|_| syntax())
         };
-        let (list, cap) = match value.split_once('%') {
-            Some((list, cap)) => (list, number(cap)?),
-            None => (value, 0),
+        let (list, running_max) = match value.split_once('%') {
+            Some((list, max)) => (list, Some(u32::try_from(number(max)?).map_err(|_| syntax())?)),
+            None => (value, None),
         };
-        if value.contains('%') && cap == 0 {
+        if running_max == Some(0) {
             return Err(syntax());
         }
         let mut parts = Vec::new();
@@ -278,7 +327,7 @@ impl ArraySpec {
             }
             parts.push((first, last, step));
         }
-        let spec = Self { parts, running_max: u32::try_from(cap).map_err(|_| syntax())? };
+        let spec = Self { parts, running_max };
         let count: u128 = spec.parts.iter().map(|(first, last, step)| u128::from((last - first) / step) + 1).sum();
         if count > u128::from(crate::limit::CHUNKS_MAX) {
             return Err(ArraySpecError::TooMany { value: value.into(), count });
@@ -310,7 +359,7 @@ impl ArraySpec {
 
     /// An array of `count` chunks, numbered from 0.
     pub fn plain(count: u32) -> Self {
-        if count == 0 { Self::default() } else { Self { parts: vec![(0, u64::from(count) - 1, 1)], running_max: 0 } }
+        if count == 0 { Self::default() } else { Self { parts: vec![(0, u64::from(count) - 1, 1)], running_max: None } }
     }
 
     pub fn count(&self) -> u64 {
@@ -392,7 +441,7 @@ mod tests {
         assert_eq!(spec.count(), 4);
         assert_eq!((0..4).map(|i| spec.number(i)).collect::<Vec<_>>(), [5, 7, 9, 1]);
         assert_eq!((spec.index(9), spec.index(1), spec.index(6)), (Some(2), Some(3), None));
-        assert_eq!(spec.running_max, 3);
+        assert_eq!(spec.running_max, Some(3));
     }
 
     #[test]

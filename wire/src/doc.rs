@@ -42,6 +42,7 @@ pub fn markdown() -> String {
         writeln!(text, "| 0 | 1 | message_type |\n| 1 | 16 | node_uuid: the sender |\n| 17 | 8 | header_length |\n");
     kinds(&mut text);
     text.push_str(BODIES);
+    questions(&mut text);
     numbers(&mut text);
     text
 }
@@ -66,6 +67,9 @@ fn kinds(text: &mut String) {
             let type_name = match field.type_name {
                 "NodeId" | "JobId" | "FileId" | "[u8; 16]" => "uuid",
                 "BootNonce" => "u64",
+                "bool" => "u8, 1 = true",
+                "Bit16" => "u16, bit 0",
+                "Bit32" => "u32, bit 0",
                 "ClientKey" => "key",
                 "Hash" => "hash",
                 integer => integer,
@@ -94,6 +98,15 @@ fn default_text(source: &str) -> &str {
         "crate::limit::OUTPUT_READ_SIZE_MAX as u32" => "65536",
         "crate::limit::COPIES_DEFAULT" => "2",
         other => other,
+    }
+}
+
+fn questions(text: &mut String) {
+    let _ =
+        writeln!(text, "\n### Queries\n\n`wire/src/query.rs` defines them. Brackets stand for a page of such items.\n");
+    let _ = writeln!(text, "| number | query | answer |\n|---|---|---|");
+    for (number, name, answer) in crate::query::QUESTIONS {
+        let _ = writeln!(text, "| {number} | `{name}` | `{answer}` |");
     }
 }
 

@@ -1,10 +1,8 @@
-//! The encodings of values in message bodies. Records are declared as lists of their fields.
+//! The dense encodings of results, segments and other stored files: fields in a fixed order, without numbers.
+//!
+//! They never change. Everything else is a record (`tagged.rs`).
 
-use std::borrow::Cow;
-
-use crate::{
-    BootNonce, ChunkRange, ChunkSet, ClientKey, DecodeError, FileId, Hash, I32, JobId, NodeId, Reader, WallTime, Writer,
-};
+use crate::{ChunkRange, DecodeError, FileId, Hash, JobId, NodeId, Reader, WallTime, Writer};
 
 /// A type with one encoding in message bodies.
 pub(crate) trait Encoding<'a>: Sized {
@@ -40,28 +38,17 @@ macro_rules! encodings {
 }
 
 encodings! {
-    bool: |flag, to| to.raw(&[(*flag).into()]), |from| Ok(from.raw(1)?[0] != 0);
     u32: |number, to| to.varint((*number).into()), |from| from.varint32();
     u64: |number, to| to.varint(*number), |from| from.varint();
-    i32: |number, to| to.plain(&I32::new(*number)), |from| Ok(from.plain::<I32>()?.get());
     WallTime: |time, to| to.varint(time.0), |from| Ok(Self(from.varint()?));
-    BootNonce: |boot, to| to.varint(boot.0), |from| Ok(Self(from.varint()?));
     NodeId: |id, to| to.plain(id), |from| Ok(*from.plain()?);
     JobId: |id, to| to.plain(id), |from| Ok(*from.plain()?);
     FileId: |id, to| to.plain(id), |from| Ok(*from.plain()?);
     Hash: |hash, to| to.plain(hash), |from| Ok(*from.plain()?);
-    ClientKey: |key, to| to.plain(key), |from| Ok(*from.plain()?);
-    &'a [u8]: |bytes, to| to.string(bytes), |from| from.string();
-    Cow<'a, [u8]>: |bytes, to| to.string(bytes), |from| from.string().map(Cow::Borrowed);
-    String: |text, to| to.string(text.as_bytes()), |from| {
-        let text = str::from_utf8(from.string()?).map_err(|_| DecodeError::Body { what: "a name is not UTF-8" })?;
-        Ok(text.into())
-    };
     Option<u32>: |option, to| to.varint(option.map_or(0, |number| u64::from(number) + 1)), |from| {
         let number = from.varint()?.checked_sub(1).map(u32::try_from).transpose();
         number.map_err(|_| DecodeError::Body { what: "a number is larger than 32 bits" })
     };
-    ChunkSet: |set, to| to.string(&set.to_bytes()), |from| ChunkSet::from_bytes(from.string()?);
 }
 
 impl Encoding<'_> for u8 {
@@ -104,54 +91,22 @@ impl<'a, A: Encoding<'a>, B: Encoding<'a>> Encoding<'a> for (A, B) {
     }
 }
 
-/// Up to eight bits in one byte, lowest first.
-impl<const N: usize> Encoding<'_> for [bool; N] {
-    fn put(&self, to: &mut Writer) {
-        to.raw(&crate::bits(*self));
-    }
-
-    fn take(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let byte = from.raw(1)?;
-        Ok(std::array::from_fn(|at| crate::bit(byte, at)))
-    }
-}
-
-/// Implements `Encoding` for structs, given the fields of each struct in the order in which they are sent. Fields
-/// separated by `|` are bits of one byte. Fields that are not sent come from the struct after `..`.
+/// Implements `Encoding` for structs, given the fields of each struct in the order in which they are sent. Fields that
+/// are not sent come from the struct after `..`.
 macro_rules! encode_fields {
-    (@put $record:ident $to:ident $field:ident) => { $record.$field.put($to) };
-    (@put $record:ident $to:ident $($bit:ident)+) => { [$($record.$bit),+].put($to) };
-    (@take $from:ident $field:ident) => { let $field = Encoding::take($from)?; };
-    (@take $from:ident $($bit:ident)+) => { let [$($bit),+] = Encoding::take($from)?; };
-    ($($type:ident: $($($field:ident)|+),* $(, ..$rest:expr)?;)*) => { $(
+    ($($type:ident: $($field:ident),* $(, ..$rest:expr)?;)*) => { $(
         impl Encoding<'_> for $type {
             fn put(&self, to: &mut Writer) {
-                $($crate::encoding::encode_fields!(@put self to $($field)+);)*
+                $(self.$field.put(to);)*
             }
 
             fn take(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-                $($crate::encoding::encode_fields! { @take from $($field)+ })*
-                Ok(Self { $($($field),+),* $(, ..$rest)? })
+                Ok(Self { $($field: Encoding::take(from)?),* $(, ..$rest)? })
             }
         }
     )* };
 }
 
-/// Gives types the public methods `encode` and `decode`.
-macro_rules! export_encoding {
-    ($($type:ident)*) => { $(
-        impl $type {
-            pub fn encode(&self, to: &mut Writer) {
-                self.put(to);
-            }
-
-            pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-                Self::take(from)
-            }
-        }
-    )* };
-}
-
-pub(crate) use {encode_fields, export_encoding};
+pub(crate) use encode_fields;
 
 encode_fields! { ChunkRange: first, count; }

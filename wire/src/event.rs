@@ -2,129 +2,117 @@
 
 use std::borrow::Cow;
 
-use crate::encoding::{Encoding, encode_fields};
 use crate::job::JobControl;
 use crate::record::NodeRecord;
 use crate::{
-    BootNonce, ChunkRange, ChunkState, DecodeError, JobId, JobState, Message, NodeId, Reader, WallTime, Writer,
+    AccountId, BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, JobId, JobState, Message, NodeId, Reader,
+    Record, WallTime, Writer, choice_record,
 };
-
-encode_fields! {
-    JobOwner: account, user_id, user_name;
-}
 
 /// The first Unix user id that the cluster allocates to accounts; it belongs to the operators. Linux distributions
 /// assign the ids from here to 99,999 neither to users nor to containers.
 pub const USER_ID_FIRST: u32 = 70_000;
 
 /// The account and Unix user that a job runs as.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobOwner {
-    /// The account that submitted it; 0 = an operator.
-    pub account: u64,
-    /// Unix user id under which the job's programs run, on workers that run as root; 0 = the worker's own user.
-    pub user_id: u32,
-    /// Name of this Unix user. Empty = the cluster allocated the id to the account, and no such user has to exist on
+    #[bilrost(1)]
+    pub account: AccountId,
+    /// Unix user id under which the job's programs run, on workers that run as root; `None` = the worker's own user.
+    #[bilrost(2)]
+    pub user_id: Option<u32>,
+    /// Name of this Unix user. `None` = the cluster allocated the id to the account, and no such user has to exist on
     /// the machine.
-    pub user_name: String,
+    #[bilrost(3)]
+    pub user_name: Option<String>,
 }
 
 impl JobOwner {
     /// Adjusts the owner for one job: if an operator's job uses the machine's files, it runs as the worker's own user.
     pub fn of_job(self, uses_machine: bool) -> Self {
-        if self.account == 0 && uses_machine { Self { user_id: 0, ..self } } else { self }
+        if self.account.is_operators() && uses_machine { Self { user_id: None, ..self } } else { self }
     }
 }
 
 /// An effect of a log entry. In a snapshot: a part of the current state.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
 pub enum LogEvent<'a> {
     /// A job was accepted. `frame` is its `submit_job` as received.
-    JobAccepted { number: u64, submitted_at: WallTime, owner: JobOwner, frame: Cow<'a, [u8]> },
+    #[bilrost(tag(1), message)]
+    JobAccepted {
+        number: u64,
+        submitted_at: WallTime,
+        owner: JobOwner,
+        #[bilrost(encoding(plainbytes))]
+        frame: Cow<'a, [u8]>,
+    },
     /// A graph was accepted. `frame` is its `submit_graph` as received. Its jobs have the numbers after `number`.
-    GraphAccepted { number: u64, submitted_at: WallTime, owner: JobOwner, frame: &'a [u8] },
+    #[bilrost(tag(11), message)]
+    GraphAccepted {
+        number: u64,
+        submitted_at: WallTime,
+        owner: JobOwner,
+        #[bilrost(encoding(plainbytes))]
+        frame: Cow<'a, [u8]>,
+    },
     /// Chunks reached a terminal state, so no worker holds them any more.
+    #[bilrost(tag(2), message)]
     ChunksEnded { job: JobId, state: ChunkState, ranges: Vec<ChunkRange> },
     /// A worker reported a failure or was lost. This boot of the worker no longer holds any attempt of these chunks up
     /// to `attempt_max`.
+    #[bilrost(tag(3), message)]
     HolderFreed { job: JobId, worker: NodeId, boot: BootNonce, attempt_max: u32, ranges: Vec<ChunkRange> },
     /// These chunks are waiting again, for attempt `attempt`.
+    #[bilrost(tag(4), message)]
     ChunksWaiting { job: JobId, attempt: u32, wait_ms: u64, ranges: Vec<ChunkRange> },
     /// Every chunk of the job has ended.
+    #[bilrost(tag(5), message)]
     JobEnded { job: JobId, state: JobState, at: WallTime },
     /// This boot of a load balancer became the primary.
+    #[bilrost(tag(6), message)]
     EpochGranted { load_balancer: NodeId, boot: BootNonce, epoch: u64 },
     /// A new boot of a node was registered, or the record of the node changed.
+    #[bilrost(tag(7), message)]
     NodeRegistered { node: NodeRecord },
     /// These chunks no longer wait for other jobs. In a job with dependencies, no chunk starts before it is released by
     /// this event.
+    #[bilrost(tag(9), message)]
     ChunksReleased { job: JobId, ranges: Vec<ChunkRange> },
     /// The job's scheduling settings have changed.
+    #[bilrost(tag(10), message)]
     JobChanged { job: JobId, control: JobControl },
     /// The job runs only on these nodes. If `is_exclusive`, they start nothing else meanwhile.
+    #[bilrost(tag(12), message)]
     JobPlaced { job: JobId, nodes: Vec<NodeId>, is_exclusive: bool },
     /// Snapshots only: a job that has not ended. `ended` has a set of chunks for each terminal state, `attempts` the
     /// attempts other than 1, and `blocked` the set of chunks that wait for other jobs.
+    #[bilrost(tag(8), message)]
     JobSnapshot {
         number: u64,
         submitted_at: WallTime,
         owner: JobOwner,
-        frame: &'a [u8],
-        ended: Vec<(ChunkState, Vec<u8>)>,
+        #[bilrost(encoding(plainbytes))]
+        frame: Cow<'a, [u8]>,
+        ended: Vec<(ChunkState, ChunkSet)>,
         attempts: Vec<(ChunkRange, u32)>,
-        blocked: Vec<u8>,
+        blocked: ChunkSet,
         control: JobControl,
     },
 }
 
-/// Implements `encode` and `decode` from a list of the events, each with its number and its fields in order.
-macro_rules! encode_events {
-    ($($number:literal $event:ident { $($field:ident),* })*) => {
-        impl<'a> LogEvent<'a> {
-            /// Appends the event: its number, the length of its fields, the fields.
-            pub fn encode(&self, to: &mut Writer) {
-                let fields = &mut Writer::new();
-                let event_number = match self {
-                    $(LogEvent::$event { $($field),* } => {
-                        $($field.put(fields);)*
-                        $number
-                    })*
-                };
-                to.raw(&[event_number]).string(&fields.bytes);
-            }
-
-            /// Reads one event. `Ok(None)` = an event of a newer version, which was skipped.
-            pub fn decode(from: &mut Reader<'a>) -> Result<Option<Self>, DecodeError> {
-                let event_number = from.raw(1)?[0];
-                let fields = &mut Reader::new(from.string()?);
-                let event = match event_number {
-                    $($number => LogEvent::$event { $($field: Encoding::take(fields)?),* },)*
-                    _ => return Ok(None),
-                };
-                fields.end()?;
-                Ok(Some(event))
-            }
-        }
-    };
-}
-
-// Numbers are never reused.
-encode_events! {
-    1 JobAccepted { number, submitted_at, owner, frame }
-    2 ChunksEnded { job, state, ranges }
-    3 HolderFreed { job, worker, boot, attempt_max, ranges }
-    4 ChunksWaiting { job, attempt, wait_ms, ranges }
-    5 JobEnded { job, state, at }
-    6 EpochGranted { load_balancer, boot, epoch }
-    7 NodeRegistered { node }
-    8 JobSnapshot { number, submitted_at, owner, frame, ended, attempts, blocked, control }
-    9 ChunksReleased { job, ranges }
-    10 JobChanged { job, control }
-    11 GraphAccepted { number, submitted_at, owner, frame }
-    12 JobPlaced { job, nodes, is_exclusive }
-}
+choice_record!(LogEvent<'a>, 1 - 12);
 
 impl<'a> LogEvent<'a> {
+    /// Appends the event as a string.
+    pub fn encode(&self, to: &mut Writer) {
+        to.string(&self.to_record());
+    }
+
+    /// Reads one event. Fails if this version does not know the event or one of its fields.
+    pub fn decode(from: &mut Reader<'a>) -> Result<Self, DecodeError> {
+        Self::from_record(from.string()?)
+    }
+
     /// The job that the event belongs to, if any.
     pub fn job(&self) -> Option<JobId> {
         match self {
@@ -169,7 +157,7 @@ mod tests {
                 number: 2,
                 submitted_at: WallTime(5),
                 owner: JobOwner::default(),
-                frame: b"graph",
+                frame: b"graph".into(),
             },
             LogEvent::ChunksEnded { job, state: ChunkState::Finished, ranges: ranges.clone() },
             LogEvent::HolderFreed { job, worker: node, boot: BootNonce(7), attempt_max: 2, ranges: ranges.clone() },
@@ -181,11 +169,15 @@ mod tests {
             LogEvent::JobSnapshot {
                 number: 1,
                 submitted_at: WallTime(5),
-                owner: JobOwner { account: 3, user_id: 200_001, user_name: "ann".into() },
-                frame: b"frame",
-                ended: vec![(ChunkState::Failed, vec![1, 2])],
+                owner: JobOwner {
+                    account: "ann".parse().unwrap(),
+                    user_id: Some(200_001),
+                    user_name: Some("ann".into()),
+                },
+                frame: b"frame".into(),
+                ended: vec![(ChunkState::Failed, ChunkSet::full(2))],
                 attempts: vec![(ChunkRange::new(4, 2), 3)],
-                blocked: vec![3],
+                blocked: ChunkSet::full(3),
                 control: JobControl::default(),
             },
         ];
@@ -193,17 +185,16 @@ mod tests {
         events.iter().for_each(|event| event.encode(&mut to));
         let mut from = Reader::new(&to.bytes);
         for event in &events {
-            assert_eq!(LogEvent::decode(&mut from).unwrap().as_ref(), Some(event));
+            assert_eq!(LogEvent::decode(&mut from).as_ref(), Ok(event));
         }
         assert!(from.is_empty());
     }
 
     #[test]
-    fn an_event_of_a_newer_version_is_skipped() {
+    fn an_event_of_a_newer_version_is_an_error() {
         let mut to = Writer::new();
-        to.raw(&[200]).string(b"later").raw(&[]);
-        let mut from = Reader::new(&to.bytes);
-        assert_eq!(LogEvent::decode(&mut from), Ok(None));
-        assert!(from.is_empty());
+        // Field 30, with an empty value.
+        to.string(&[30 << 2 | 1, 0]);
+        assert_eq!(LogEvent::decode(&mut Reader::new(&to.bytes)), Err(DecodeError::UnknownField));
     }
 }

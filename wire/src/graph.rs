@@ -1,26 +1,24 @@
 //! Graphs: jobs that are submitted in one request, so that they can depend on each other.
 
 use crate::compress::{compress, decompress};
-use crate::encoding::{Encoding, encode_fields};
 use crate::limit::{GRAPH_JOBS_MAX, GRAPH_SIZE_MAX};
-use crate::{DecodeError, Reader, Writer};
-
-encode_fields! { GraphBody: name, jobs; }
+use crate::{DecodeError, Reader, Record, Writer};
 
 /// The body of a `submit_graph`. It is compressed, so an environment that all jobs share takes up space only once.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct GraphBody {
     /// Display name; may be empty.
+    #[bilrost(tag(1), encoding(plainbytes))]
     pub name: Vec<u8>,
     /// The `submit_job` messages. A job can depend only on earlier ones.
+    #[bilrost(tag(2), encoding(plainbytes))]
     pub jobs: Vec<Vec<u8>>,
 }
 
 impl GraphBody {
     pub fn encode(&self) -> Vec<u8> {
-        let (mut plain, mut to) = (Writer::new(), Writer::new());
-        self.put(&mut plain);
-        compress(&plain.bytes, &mut to);
+        let mut to = Writer::new();
+        compress(&self.to_record(), &mut to);
         to.bytes
     }
 
@@ -28,9 +26,7 @@ impl GraphBody {
         let from = &mut Reader::new(body);
         let plain = decompress(from, GRAPH_SIZE_MAX)?;
         from.end()?;
-        let from = &mut Reader::new(&plain);
-        let graph = Self::take(from)?;
-        from.end()?;
+        let graph = Self::from_record(&plain)?;
         match graph.jobs.len() {
             1..=GRAPH_JOBS_MAX => Ok(graph),
             0 => Err(DecodeError::Body { what: "a graph must have at least one job" }),

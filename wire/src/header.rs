@@ -3,7 +3,8 @@
 //! A frame consists of a fixed part and a body. The fixed part starts with `generic_message`, whose `header_length` is
 //! the length of the whole fixed part. New fields are only ever appended to it. A receiver accepts any length from the
 //! first size of the message upwards: missing or incomplete fields take their documented default, and unknown bytes are
-//! skipped. So peers of different versions understand each other.
+//! skipped. So peers of different versions understand each other. Only a request that would enter the masters' log is
+//! refused if it has unknown bytes.
 
 use std::fmt;
 
@@ -104,6 +105,8 @@ pub enum DecodeError {
     HeaderShort { kind: Kind, header_length: u64, min: usize },
     #[error("header_length {header_length} of {kind:?} exceeds the frame of {length} bytes")]
     HeaderBeyondFrame { kind: Kind, header_length: u64, length: usize },
+    #[error("it has a field that this version ({}) does not know: upgrade this program", env!("CARGO_PKG_VERSION"))]
+    UnknownField,
     #[error("malformed body: {what}")]
     Body { what: &'static str },
 }
@@ -186,25 +189,36 @@ fn build<T: FixedPart>(fixed: &T, length: usize, sender: NodeId, body: &[u8]) ->
 }
 
 /// A type that message fields can have, with its packed form.
-pub trait Field: Copy {
+pub trait Field {
+    /// The type in the plain struct.
+    type Value;
     type Packed;
-    const ZERO: Self;
-    fn pack(self) -> Self::Packed;
-    fn unpack(packed: Self::Packed) -> Self;
+    const ZERO: Self::Value;
+    fn pack(value: Self::Value) -> Self::Packed;
+    fn unpack(packed: Self::Packed) -> Self::Value;
 }
 
+/// A `bool` that is sent as the lowest bit of a u16.
+pub enum Bit16 {}
+/// A `bool` that is sent as the lowest bit of a u32.
+pub enum Bit32 {}
+
 macro_rules! fields {
-    ($($type:ty as $packed:ty, zero $zero:expr, $value:ident => $pack:expr, $from:ident => $unpack:expr;)*) => { $(
+    (@value $type:ty) => { $type };
+    (@value $type:ty, $plain:ty) => { $plain };
+    ($($type:ty $(= $plain:ty)? as $packed:ty, zero $zero:expr, $value:ident => $pack:expr, $from:ident => $unpack:expr;)*) => { $(
         impl Field for $type {
+            type Value = fields!(@value $type $(, $plain)?);
             type Packed = $packed;
-            const ZERO: Self = $zero;
+            const ZERO: Self::Value = $zero;
+
             #[inline(always)]
-            fn pack(self) -> $packed {
-                let $value = self;
+            fn pack($value: Self::Value) -> $packed {
                 $pack
             }
+
             #[inline(always)]
-            fn unpack($from: $packed) -> Self {
+            fn unpack($from: $packed) -> Self::Value {
                 $unpack
             }
         }
@@ -212,6 +226,9 @@ macro_rules! fields {
 }
 
 fields! {
+    bool as u8, zero false, value => value.into(), packed => packed != 0;
+    Bit16 = bool as U16, zero false, value => U16::new(value.into()), packed => packed.get() & 1 != 0;
+    Bit32 = bool as U32, zero false, value => U32::new(value.into()), packed => packed.get() & 1 != 0;
     u8 as u8, zero 0, value => value, packed => packed;
     u16 as U16, zero 0, value => U16::new(value), packed => packed.get();
     u32 as U32, zero 0, value => U32::new(value), packed => packed.get();

@@ -6,6 +6,9 @@ use std::str::FromStr;
 use uuid::Uuid;
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use crate::AccountId;
+use crate::tagged::field_as;
+
 /// A text that is not a valid id.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("'{value}' is not a {kind}: expected {expected}")]
@@ -42,6 +45,8 @@ macro_rules! uuid_id {
                 Uuid::from_bytes(self.0).as_u64_pair()
             }
         }
+
+        field_as!($name, [u8; 16], PlainBytes, empty $name::NIL, to |id| id.0, from |bytes| Some($name(bytes)));
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,11 +103,14 @@ impl JobId {
     }
 
     /// Derives an id from the hash of an idempotency key. Such an id can be guessed, so its last bytes identify
-    /// `account` (0 = the operators), and masters accept the id only from that account.
-    pub fn keyed(hash: Hash, account: u64) -> Self {
+    /// `account`, and masters accept the id only from that account.
+    pub fn keyed(hash: Hash, account: AccountId) -> Self {
         let mut end = Self::NIL;
         end.0[9..12].copy_from_slice(KEYED_MARK);
-        end.0[12..].copy_from_slice(&account.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[..4]);
+        // FNV-1a of the name.
+        let name = account.name().unwrap_or_default();
+        let mark = name.bytes().fold(0x811c_9dc5u32, |mark, byte| (mark ^ u32::from(byte)).wrapping_mul(0x0100_0193));
+        end.0[12..].copy_from_slice(&mark.to_be_bytes());
         end.part(hash)
     }
 
@@ -114,7 +122,7 @@ impl JobId {
     }
 
     /// True if `account` may use this id: it is not derived from another account's idempotency key.
-    pub fn is_free_for(self, account: u64) -> bool {
+    pub fn is_free_for(self, account: AccountId) -> bool {
         let is_keyed = self.0[6] >> 4 == 8 && self.0[9..12] == *KEYED_MARK;
         !is_keyed || self.0[9..] == Self::keyed(Hash::NIL, account).0[9..]
     }
@@ -156,6 +164,8 @@ impl Hash {
     }
 }
 
+field_as!(Hash, [u8; 32], PlainBytes, empty Hash::NIL, to |hash| hash.0, from |bytes| Some(Hash(bytes)));
+
 impl fmt::Display for Hash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&crate::hex(&self.0))
@@ -175,6 +185,8 @@ impl fmt::Debug for Hash {
 #[repr(C)]
 pub struct ClientKey(pub [u8; 32]);
 
+field_as!(ClientKey, [u8; 32], PlainBytes, empty ClientKey([0; 32]), to |key| key.0, from |bytes| Some(ClientKey(bytes)));
+
 impl fmt::Debug for ClientKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ClientKey({})", &crate::hex(&self.0)[..12])
@@ -185,6 +197,8 @@ impl fmt::Debug for ClientKey {
 /// greater.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct BootNonce(pub u64);
+
+field_as!(BootNonce, u64, Varint, empty BootNonce::NONE, to |boot| boot.0, from |number| Some(BootNonce(number)));
 
 impl BootNonce {
     /// No boot; less than every real one.

@@ -9,14 +9,15 @@
 
 #![forbid(unsafe_code)]
 
+mod account;
 pub mod array_results;
 mod bits;
+pub mod change;
 mod chunk;
 pub mod compress;
 pub mod doc;
 mod encoding;
 pub mod event;
-mod flag;
 pub mod graph;
 mod header;
 mod id;
@@ -26,6 +27,7 @@ pub mod log;
 mod master;
 mod master_link;
 mod message;
+pub mod query;
 pub mod range_map;
 pub mod record;
 mod refusal;
@@ -36,6 +38,7 @@ pub mod segment;
 mod session;
 mod status;
 mod table;
+mod tagged;
 mod text;
 mod time;
 mod timer;
@@ -43,21 +46,22 @@ pub mod tree;
 mod writer;
 mod z85;
 
+pub use account::{AccountId, Audience, UserName, UserNameError};
 pub use bits::{bit, bits};
 pub use chunk::{ArraySpec, ArraySpecError, ChunkRange, ChunkSet};
 pub use doc::{FieldRow, KindRow};
-pub use flag::*;
 pub use header::{DecodeError, FixedPart, GenericMessage, HEADER_SIZE, Header, UuidHalves};
 pub use id::{BootNonce, ClientKey, FileAddress, FileId, Hash, JobId, NodeId, ParseIdError, PeerId};
 pub use master::{Contacts, MasterAction, MasterAddress, Masters};
 pub use master_link::{MasterLink, NodeNames};
 pub use message::*;
 pub use refusal::{error_frame, refusal};
-pub use session::SessionCommand;
+pub use session::{SessionCommand, SessionStep, TerminalSize};
 pub use status::{
-    Cause, ChunkState, DependencyKind, EntryKind, ErrorCode, Executor, JobState, Keep, KeyKind, NodeState, Role,
-    SandboxLevel, Scope, StatusState,
+    Cause, ChunkState, DependencyKind, EntryKind, ErrorCode, Executor, FileClass, FilePart, JobState, Keep, KeyKind,
+    NodeState, OutputStream, Role, SandboxLevel, Scope, StatusState,
 };
+pub use tagged::Record;
 pub use text::{bytes_text, hex, parse_hex};
 pub use time::{Duration, Instant, WallTime};
 pub use timer::TimerTable;

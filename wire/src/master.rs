@@ -170,7 +170,7 @@ impl Masters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Reader, Writer};
+    use crate::NodeId;
 
     const LEADER: PeerId = PeerId(1);
 
@@ -179,10 +179,8 @@ mod tests {
     }
 
     fn record(address: &MasterAddress, role: Role) -> NodeRecord {
-        let mut to = Writer::new();
-        to.raw(&address.key.0[..16]).raw(&[role as u8, 0, 0, 0]).varint(1).plain(&address.key);
-        to.varint(1).varint(1_000).varint(1).string(b"m").string(address.endpoint.as_bytes()).string(b"").raw(&[0; 6]);
-        NodeRecord::decode(&mut Reader::new(&to.bytes)).expect("it is whole")
+        let node = NodeId([address.key.0[0]; 16]);
+        NodeRecord { public_key: address.key, endpoint: address.endpoint.clone(), ..NodeRecord::new(node, role) }
     }
 
     fn listed(masters: &[MasterAddress]) -> Vec<NodeRecord> {

@@ -7,11 +7,10 @@
 //! welcome.
 
 use crate::master::{Contacts, MasterAction, Masters};
-use crate::record::AdmittedKey;
-use crate::record::NodeRecord;
+use crate::record::{AdmittedKey, NodeRecord};
 use crate::{
-    Duration, ErrorCode, FixedPart, HEARTBEAT_LEADER, Hash, Instant, LeaderHeartbeat, MasterAddress, NodeHello,
-    NodeWelcome, PeerId, Writer,
+    Duration, ErrorCode, FixedPart, Hash, Instant, LeaderHeartbeat, MasterAddress, NodeHello, NodeWelcome, PeerId,
+    Record,
 };
 
 /// Initial time until an unanswered hello is repeated. It doubles each time, up to `HELLO_INTERVAL_MAX`.
@@ -21,14 +20,18 @@ const HELLO_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// answered at least every second.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// The strings in the body of a `node_hello`.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+/// The body of a `node_hello`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct NodeNames {
+    #[bilrost(1)]
     pub name: String,
     /// Control endpoint; empty = none.
+    #[bilrost(2)]
     pub endpoint: String,
     /// Endpoint for file transfers; empty = none.
+    #[bilrost(3)]
     pub bulk_endpoint: String,
+    #[bilrost(4)]
     pub failure_domain: String,
 }
 
@@ -61,17 +64,13 @@ impl MasterLink {
     /// Starts with the masters in the settings. `hello.subject` is this node.
     pub fn new(masters: &[(PeerId, MasterAddress)], hello: NodeHello, names: &NodeNames, now: Instant) -> Self {
         let masters = Masters::new(masters.iter().cloned());
-        let mut texts = Writer::new();
-        for text in [&names.name, &names.endpoint, &names.bulk_endpoint, &names.failure_domain] {
-            texts.string(text.as_bytes());
-        }
         // Start far from the request numbers of earlier boots, whose answers may still arrive.
         let request = hello.boot.0.rotate_left(32) + 1;
         Self {
             hello_at: masters.target().map(|_| now),
             masters,
             hello: NodeHello { request, ..hello },
-            names: texts.bytes,
+            names: names.to_record(),
             is_leading: false,
             term: 0,
             heartbeat_at: now,
@@ -187,7 +186,7 @@ impl MasterLink {
         if !self.contains(from) {
             return;
         }
-        if heartbeat.flags & HEARTBEAT_LEADER == 0 {
+        if !heartbeat.is_leader {
             if self.target() == Some(from) {
                 self.is_leading = false;
             }

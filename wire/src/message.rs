@@ -9,6 +9,7 @@
 //! is stored durably. A *tree* is a stored file that describes a directory; a *segment* is one that holds the records
 //! of ended chunks.
 
+use crate::header::{Bit16, Bit32};
 use crate::table::{inbound, messages};
 use crate::{BootNonce, ClientKey, FileId, Hash, JobId, NodeId};
 
@@ -33,8 +34,8 @@ messages! {
         worker_boot: BootNonce;
         /// Number of the job, as shown to users.
         job_number: u64;
-        /// Bit 0, `known`: the body is omitted because this boot of the worker already has it.
-        flags: u32;
+        /// The body is omitted because this boot of the worker already has it.
+        is_known: Bit32;
         /// Unix user id under which the job's programs run if the worker runs as root; 0 = the worker's own user.
         user_id: u32;
         /// Name of this Unix user, padded with zeros. Empty = the cluster allocated the id to the job's account, and no such user has to exist on the machine.
@@ -45,7 +46,7 @@ messages! {
         memory: u64;
         /// Time limit for each chunk of the job, including running ones, in milliseconds; 0 = as in the spec, 2^64 - 1 = none.
         time_limit_ms: u64;
-    } body "The job body (see below): program, input uuids, spec. Omitted if the flag `known` is set, or if `count` is 0."
+    } body "The job body (see below): program, input uuids, spec. Omitted if `is_known` is set, or if `count` is 0."
 
     /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. A batch in the state canceled or writing_back only records outputs, and does not change the state of any chunk; writing_back marks the output that a running program has written so far.
     2 WorkerStatus "worker_status" from [Worker LoadBalancer Storage] min 42 {
@@ -82,8 +83,8 @@ messages! {
         bytes_served: u64;
         /// Input bytes fetched from storage.
         bytes_fetched: u64;
-        /// 1 = the disk is almost full: a storage node takes no new input files, a worker starts no chunks.
-        is_full: u8;
+        /// The disk is almost full: a storage node takes no new input files, a worker starts no chunks.
+        is_full: bool;
         num_seals: u32;
     } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: `num_items` chunk items, then one varint for each chunk in these items: its run time so far, in us. The run times of the last chunks may be omitted."
 
@@ -108,8 +109,8 @@ messages! {
         request: u64;
         /// 0 = the range follows; otherwise an error code.
         status: u32;
-        /// Bit 0: the range is part of the outline.
-        flags: u32;
+        /// The range is part of the outline.
+        is_outline: Bit32;
     } body "None; content in further frames."
 
     /// Reports that a message was refused, and why.
@@ -141,9 +142,9 @@ messages! {
         weight: u32;
         /// Workers only: how programs are isolated from the machine: 0 none, 1 user (unprivileged user namespaces), 2 full (namespaces created by root).
         sandbox: u8;
-        /// Workers only: 1 = it cannot keep the programs of different accounts apart, so it serves only the account that invited it.
-        serves_one_account: u8;
-    } body "Four strings: name, control endpoint, bulk endpoint, failure domain. The last one may be omitted."
+        /// Workers only: it cannot keep the programs of different accounts apart, so it serves only the account that invited it.
+        serves_one_account: bool;
+    } body "The record `NodeNames`."
 
     /// Answers `node_hello` once the boot is in the log. A worker starts with `index` as its `confirmed_index`.
     7 NodeWelcome "node_welcome" from [Master] min 65 {
@@ -160,7 +161,7 @@ messages! {
         num_keys: u32;
         /// Load balancers only: the key with which they seal assignments.
         seal_key: Hash;
-    } body "Node records of all masters, load balancers and storage nodes, then the public keys that may connect. Each has: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
+    } body "A record with the `NodeRecord`s of all masters, load balancers and storage nodes, then the public keys that may connect. Each has: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
 
     /// Lists all chunks that a worker holds. The worker sends it to a load balancer when it connects, when it sees a newer epoch, and in answer to `inventory_request`.
     8 Inventory "inventory" from [Worker] min 77 {
@@ -173,8 +174,10 @@ messages! {
         /// Bytes.
         memory: u64;
         num_items: u32;
-        /// Bit 0: this worker cannot run jobs in container images. Bit 1: the worker has stopped; no programs are running, and the list is empty.
-        flags: u32;
+        /// This worker cannot run jobs in container images.
+        has_no_containers: bool;
+        /// The worker has stopped: no programs are running, and the list is empty.
+        has_stopped: bool;
     } body "`num_items` chunk items: chunks that are queued, running, or ended but not yet confirmed."
 
     /// Announces the epoch of a primary load balancer and requests the worker's `inventory`.
@@ -209,7 +212,7 @@ messages! {
     } body "Chunk items that the worker holds in the range, to the end of the body."
 
     /// Kills and discards all attempts of the chunks in a range. Repeated until answered.
-    12 Kill "kill" from [LoadBalancer] min 77 {
+    12 Kill "kill" from [LoadBalancer] min 73 {
         request: u64;
         job_uuid: JobId;
         first: u32;
@@ -217,7 +220,6 @@ messages! {
         epoch: u64;
         /// Log index at which these chunks ended; the worker raises its `confirmed_index` to it.
         index: u64;
-        flags: u32;
     } body "None."
 
     /// Answers `kill` once no chunk of the range is queued or running on the worker.
@@ -236,7 +238,7 @@ messages! {
     } body "None."
 
     /// Reports that a boot of a worker is lost, with the chunks that it held.
-    15 Lost "lost" from [LoadBalancer] min 85 {
+    15 Lost "lost" from [LoadBalancer] min 79 {
         request: u64;
         worker_uuid: NodeId;
         worker_boot: BootNonce;
@@ -244,9 +246,10 @@ messages! {
         /// Boot of the load balancer.
         boot: BootNonce;
         num_items: u32;
-        /// Bit 0: a newer boot of the worker has been seen, so the old one has certainly ended. Bit 1: the worker was stopped, so its chunks run again and no crash is counted.
-        flags: u32;
-        reserved: u32;
+        /// A newer boot of the worker has been seen, so the old one has certainly ended.
+        has_newer_boot: bool;
+        /// The worker was stopped, so its chunks run again and no crash is counted.
+        was_stopped: bool;
     } body "`num_items` chunk items."
 
     /// Heartbeat of a load balancer, with its view of the running chunks.
@@ -260,25 +263,24 @@ messages! {
     } body "`num_items` running items (see Chunk item and running item below)."
 
     /// Answers heartbeats.
-    17 LeaderHeartbeat "leader_heartbeat" from [Master] min 61 {
+    17 LeaderHeartbeat "leader_heartbeat" from [Master] min 58 {
         term: u64;
         /// The commit index.
         index: u64;
         /// The current epoch.
         epoch: u64;
         nodes_version: u64;
-        /// Bit 0: the sender is the leader.
-        flags: u32;
+        /// The sender is the leader.
+        is_leader: bool;
     } body "None."
 
     /// Submits a job. Its uuid makes retries safe: a repeated submit is the same job.
-    20 SubmitJob "submit_job" from [Client Gateway] min 73 {
+    20 SubmitJob "submit_job" from [Client Gateway] min 69 {
         job_uuid: JobId;
         program_length: u64;
         num_input_files: u64;
         request: u64;
         chunk_count: u32;
-        flags: u32;
     } body "The job body (see below): program, input uuids, spec."
 
     /// Answers `submit_job` once a majority of the masters has logged the job.
@@ -315,53 +317,40 @@ messages! {
         request: u64;
     } body "One stored file with receipts. If the file is a tree, the rest of the body holds the uuids of the files that the tree lists. These uuids may be spread over several messages."
 
-    /// Reads the masters' state. Subjects: 1 jobs, 2 job, 3 chunks, 4 files, 5 file, 6 nodes, 7 status, 8 inputs, 9 segments, 10 ledger, 11 states, 12 running, 13 job inputs, 14 remains, 15 file users, 16 accounts, 17 own account, 18 readable files, 19 events, 20 receipt key, 21 token owner, 22 definition, 23 the ledger's journal, 24 files that a job's trees may show.
-    25 Query "query" from [Master LoadBalancer Worker Storage Gateway Client] min 75 {
+    /// Reads the masters' state.
+    25 Query "query" from [Master LoadBalancer Worker Storage Gateway Client] min 41 {
         request: u64;
-        subject: u16;
-        /// Bit 0 (subject jobs): include jobs that have ended. Bit 1 (jobs and files): newest first. Bit 2 (segments): move the records of ended chunks to storage now. Bit 3 (jobs): include the jobs of other accounts.
-        flags: u32;
-        /// The job, file or node to read, if the request identifies it by uuid.
-        uuid: [u8; 16];
-        /// `next` of the previous answer, to continue there; 0 = from the start.
-        after: u64;
-        limit: u32 = 1000;
         /// Lowest log index that the answer must reflect.
         index: u64;
-    } body "For the subjects job, chunks and segments, if `uuid` is zero: the job as text (number, uuid, unique prefix, or `last`). For the subject ledger: a path such as `market/workers?idle=true`."
+    } body "A record with one of the queries (see below)."
 
     /// Answers `query`.
-    26 Answer "answer" from [Master] min 61 {
+    26 Answer "answer" from [Master] min 49 {
         request: u64;
         /// Log index that the answer reflects.
         index: u64;
-        /// Value for `after` in the next query; 0 = there are no more records.
-        next: u64;
-        subject: u16;
-        num_records: u32;
-        reserved: u16;
-        term: u32;
-    } body "`num_records` records of the subject. `chunks` omits chunks whose records are in a segment; `segments` lists the segments."
+        /// Term of the leader.
+        term: u64;
+    } body "The record that the query names as its answer."
 
     /// Requests the events of all log entries after `after`. The master answers as soon as there are events. If there are none for a while, it answers with an empty batch.
-    27 Watch "watch" from [LoadBalancer Gateway Client Worker] min 63 {
+    27 Watch "watch" from [LoadBalancer Gateway Client Worker] min 58 {
         request: u64;
         after: u64;
-        /// 0 = all events that a load balancer needs, 1 = events of one job.
-        subject: u16;
-        uuid: [u8; 16];
-        /// Bit 0: start with a snapshot, because the sender has no state yet.
-        flags: u32;
+        /// The job whose events are requested; zero = all events that a load balancer needs.
+        job_uuid: JobId;
+        /// Start with a snapshot, because the sender has no state yet.
+        is_fresh: bool;
     } body "None."
 
     /// Answers `watch` with the events of the log entries `(after, index]`, or with a snapshot as of `index`.
-    28 WatchBatch "watch_batch" from [Master] min 69 {
+    28 WatchBatch "watch_batch" from [Master] min 66 {
         request: u64;
         after: u64;
         index: u64;
         term: u64;
-        /// Bit 0: this is a snapshot, which replaces all earlier state.
-        flags: u32;
+        /// This is a snapshot, which replaces all earlier state.
+        is_snapshot: bool;
         num_events: u32;
         /// Position of this message in the answer. An answer larger than a frame is split into `parts` messages with the same `request`.
         part: u16;
@@ -378,8 +367,8 @@ messages! {
         /// Zero = not known yet.
         hash: Hash;
         class: u16;
-        /// Bit 0: if the file already exists, read and verify it again before relying on it.
-        flags: u16;
+        /// If the file already exists, read and verify it again before relying on it.
+        is_checked: Bit16;
         reserved: u32;
     } body "None."
 
@@ -391,8 +380,8 @@ messages! {
         contiguous: u64;
         /// Number of blocks that may be in flight.
         credit: u32;
-        /// Bit 0: the file already exists here; send `put_commit` at once.
-        flags: u32;
+        /// The file already exists here; send `put_commit` at once.
+        exists: Bit32;
     } body "None."
 
     /// Sends one block of an upload. If the block is refused, the `request` field of the `error` holds the upload number.
@@ -414,8 +403,8 @@ messages! {
         upload: u64;
         file_length: u64;
         hash: Hash;
-        /// Bit 0: the upload is a copy from another storage node, so the receiver makes no further copies.
-        flags: u32;
+        /// The upload is a copy from another storage node, so the receiver makes no further copies.
+        is_copy: Bit32;
     } body "None."
 
     /// Answers `put_commit` once the file is durable.
@@ -431,8 +420,8 @@ messages! {
     36 HaveRequest "have_request" from [Master Worker Storage Gateway Client] min 37 {
         request: u64;
         num_files: u32;
-        /// Bit 0: read and verify the files again before reporting them as stored.
-        flags: u32;
+        /// Read and verify the files again before reporting them as stored.
+        is_checked: Bit32;
     } body "`num_files` uuids of 16 bytes."
 
     /// Answers `have_request` with one bit per file, lowest bit first: 1 = stored.
@@ -485,16 +474,11 @@ messages! {
     } body "None."
 
     /// Adds, promotes or removes a master; only one change at a time. Answered with `committed`.
-    42 ChangeMaster "change_master" from [Master Gateway Client] min 86 {
+    42 ChangeMaster "change_master" from [Master Gateway Client] min 49 {
         request: u64;
         /// The master to add, promote or remove.
         subject: NodeId;
-        /// CURVE public key of a master to add.
-        public_key: ClientKey;
-        /// 1 = add it as a learner, which is promoted once it has caught up; 2 = promote it (used by leaders only); 3 = remove it.
-        change: u8;
-        reserved: u32;
-    } body "To add a master: its name, control endpoint (may be empty) and Raft endpoint, as strings."
+    } body "The record `MasterStep`."
 
     /// Lists files that have too few copies. The receiver sends copies to other storage nodes and registers them with `record_file`.
     43 CopyFiles "copy_files" from [Master] min 29 {
@@ -509,28 +493,24 @@ messages! {
         num_files: u32;
         /// Identifies the group of masters, derived from the uuids of its first members.
         group: u64;
-        /// Bit 0: users have deleted these files, so the receiver frees their space sooner than usual.
-        flags: u32;
+        /// Users have deleted these files, so the receiver frees their space sooner than usual.
+        are_removed: bool;
     } body "`num_files` uuids of 16 bytes, in order; then ceil(num_files / 8) bytes with one bit per file, lowest bit first: 1 = delete the file."
 
     /// Asks for permission to delete files from the sending storage node. Answered with `committed`. If any of the files is needed again, the answer is an error, and none of them may be deleted.
-    45 DropFiles "drop_files" from [Storage] min 49 {
+    45 DropFiles "drop_files" from [Storage] min 46 {
         request: u64;
         boot: BootNonce;
-        /// Bit 0: the files are already missing or damaged.
-        flags: u32;
+        /// The files are already missing or damaged.
+        are_lost: bool;
         num_files: u32;
     } body "`num_files` uuids of 16 bytes."
 
     /// Pins a file, so that it is kept even if unused, or unpins it. Answered with `committed`; `changed` is 0 if an unpinned file is still needed.
-    46 PinFile "pin_file" from [Client Gateway] min 61 {
+    46 PinFile "pin_file" from [Client Gateway] min 49 {
         request: u64;
         file_uuid: FileId;
-        /// How long the file stays pinned, in seconds from now; 0 = unpin it.
-        seconds: u64;
-        /// Bit 0: delete the file at once if it is unreferenced.
-        flags: u32;
-    } body "The name that `zg file ls` shows, at most 255 bytes. Empty = keep the current name."
+    } body "The record `PinStep`."
 
     /// Deletes the records of a job that has ended. Its output files are deleted unless something else needs them.
     47 ForgetJob "forget_job" from [Client Gateway] min 49 {
@@ -539,14 +519,10 @@ messages! {
     } body "None."
 
     /// Drains a node, ends its drain, or removes it. The node must not be a master. Answered with `committed`.
-    48 ChangeNode "change_node" from [Worker Client Gateway] min 54 {
+    48 ChangeNode "change_node" from [Worker Client Gateway] min 49 {
         request: u64;
         subject: NodeId;
-        /// 1 = drain: the node gets no new work or files; 2 = end the drain; 3 = remove the node for good, and revoke its key; 4 = the sender, a worker, is exiting and holds no chunks.
-        change: u8;
-        /// Bit 0: remove the node even if it holds the last copy of some files.
-        flags: u32;
-    } body "None."
+    } body "The record `NodeStep`."
 
     /// Executes a signed command in the ledger. A repeated command is answered again, but takes effect only once.
     49 LedgerCommand "ledger_command" from [Client Gateway Worker] min 33 {
@@ -561,29 +537,20 @@ messages! {
         index: u64;
     } body "The ledger's reply."
 
-    /// Reads the output that a running chunk has written so far, or runs a command in the chunk's sandbox. The leader forwards the request to the chunk's worker.
+    /// Reads the output that a running chunk has written so far. The leader forwards the request to the chunk's worker.
     51 ReadOutput "read_output" from [Master Gateway Client] min 70 {
         request: u64;
         job_uuid: JobId;
         /// Index of the chunk.
         chunk: u32;
-        /// Current attempt of the chunk; set by the leader. When a client requeues the chunk, it sets this field itself, so that a repeated request cannot stop the next attempt as well.
+        /// Current attempt of the chunk; set by the leader.
         attempt: u32;
         /// 1 = standard output, 2 = standard error.
         stream: u8;
         offset: u64;
         /// Number of bytes to return, at most 64 KiB.
         length: u32 = crate::limit::OUTPUT_READ_SIZE_MAX as u32;
-        /// Number of a session, chosen by the client; 0 = none. A *session* is a command that runs in the sandbox of the chunk's program. For a session, the answer carries the command's output, and the worker discards any output before `offset`.
-        session: u64;
-        /// Sessions only: offset in the command's input stream at which the input in the body starts.
-        input_offset: u64;
-        /// Sessions only: size of the client's terminal; 0 = the client has no terminal.
-        rows: u16;
-        columns: u16;
-        /// Bits 0 to 2 are for sessions. Bit 0: the input ends with this message. Bit 1: end the command. Bit 2: start the command, unless it has already started. Bit 3, used without a session: requeue the chunk; the worker stops the program and reports a failure with the cause `requeued`.
-        flags: u32;
-    } body "Sessions only: the terminal type as a string, the command as a list of strings, then the input. The first two are used only to start the command."
+    } body "None."
 
     /// Answers `read_output`.
     52 OutputRead "output_read" from [Master Worker] min 69 {
@@ -595,54 +562,24 @@ messages! {
         run: u64;
         /// Bytes that the chunk has written to the stream so far.
         length: u64;
-        /// Sessions only: number of input bytes that the worker has accepted.
-        taken: u64;
-        /// Sessions only: 0 while the command runs; its exit code + 1 once it has ended and all output is sent.
-        ended: u32;
     } body "The output from `offset` on; empty = there is no new output yet."
 
     /// Changes access to the cluster. Answered with `committed`.
-    53 ChangeAccess "change_access" from [Client Gateway] min 82 {
+    53 ChangeAccess "change_access" from [Client Gateway] min 33 {
         request: u64;
-        /// 1 = invite a person or nodes, and create the account if it is new; 2 = register the key of an invited person or node (the sender connects with the invitation's key); 3 = remove an account; 4 = revoke a key, with the tokens and invitations that it made; 5 = set the Unix user of an account; 6 = create an access token; 7 = as 4, and also the keys that joined through it, except those of masters.
-        change: u8;
-        /// Depending on `change`: the key of the invitation or token, the key to register, or the key to revoke.
-        public_key: ClientKey;
-        /// Name of the account, packed into a number; 0 = the operators.
-        account: u64;
-        /// Seconds until the invitation or token expires. For a token, 0 = it never expires.
-        seconds: u64;
-        /// Role of the invited process.
-        role: u8 = 6;
-        /// Number of keys that can be registered with the invitation.
-        uses: u32 = 1;
-        /// The node that the new key belongs to.
-        subject: NodeId;
-        /// Id of the Unix user; 0 = none: the cluster allocates an id to the account.
-        user_id: u32;
-        /// Scope of the token: 0 = read only, 1 = also change the account's own resources, 2 = all rights of the account.
-        scope: u8;
-    } body "Depending on `change`: the name of the Unix user, a note that describes the token, or the name of the account that inherits the removed account's files."
+    } body "The record `AccessChange`."
 
     /// Grants or revokes other accounts' read access to the command, logs and files of a job. Answered with `committed`.
-    54 ShareJob "share_job" from [Client Gateway] min 58 {
+    54 ShareJob "share_job" from [Client Gateway] min 49 {
         request: u64;
         job_uuid: JobId;
-        /// Name of the account, packed into a number; 0 = all accounts.
-        account: u64;
-        /// 1 = share the job; 0 = stop sharing it.
-        is_shared: u8;
-    } body "None."
+    } body "The record `Sharing`."
 
     /// Changes how the chunks of a job are started. Answered with `committed`.
-    55 ChangeJob "change_job" from [Client Gateway] min 58 {
+    55 ChangeJob "change_job" from [Client Gateway] min 49 {
         request: u64;
         job_uuid: JobId;
-        /// 1 = hold: start nothing more; 2 = release; 3 = set the priority; 4 = set how many chunks may run at the same time; 5 = set when the first chunk may start; 6 = set the time limit of chunks; 7 = set their memory.
-        change: u8;
-        /// The new value, depending on `change`. 3: the priority, as a signed number. 4: a number of chunks (0 = no limit). 5: a time in µs since 1970 (0 = now). 6: a time limit in ms (0 = none). 7: bytes of memory.
-        value: u64;
-    } body "None."
+    } body "The record `JobStep`."
 
     /// Submits a graph: jobs that depend on each other. They are accepted together or not at all, and answered with one `job_accepted`. The graph gets a job number itself, and its jobs get the numbers that follow. A repeated submit is the same graph.
     56 SubmitGraph "submit_graph" from [Client Gateway] min 49 {
@@ -650,6 +587,48 @@ messages! {
         /// Chosen by the client, like the uuid of a job.
         job_uuid: JobId;
     } body "The graph (see below)."
+
+    /// Stops the program of a running chunk, so that the chunk starts again. The leader forwards the request to the chunk's worker, which reports a failure with the cause `requeued`.
+    57 RequeueChunk "requeue_chunk" from [Master Gateway Client] min 57 {
+        request: u64;
+        job_uuid: JobId;
+        /// Index of the chunk.
+        chunk: u32;
+        /// The attempt to stop, so that a repeated request cannot stop the next one as well.
+        attempt: u32;
+    } body "None."
+
+    /// Answers `requeue_chunk`.
+    58 ChunkRequeued "chunk_requeued" from [Master Worker] min 34 {
+        request: u64;
+        /// The attempt was running, and is being stopped.
+        was_running: bool;
+    } body "None."
+
+    /// Exchanges data with a *session*: a command that runs in the sandbox of a chunk's program. The leader forwards the request to the chunk's worker.
+    59 SessionRequest "session_request" from [Master Gateway Client] min 65 {
+        request: u64;
+        job_uuid: JobId;
+        /// Index of the chunk.
+        chunk: u32;
+        /// Current attempt of the chunk; set by the leader.
+        attempt: u32;
+        /// Identifies the session; chosen by the client.
+        session: u64;
+    } body "The record `SessionStep`."
+
+    /// Answers `session_request`.
+    60 SessionReply "session_reply" from [Master Worker] min 44 {
+        request: u64;
+        /// The chunk is running, and its worker has this session or has tried to start it.
+        is_found: bool;
+        /// Number of input bytes that the worker has accepted.
+        taken: u64;
+        /// The command has ended, and all its output is sent.
+        has_ended: bool;
+        /// Valid if the command has ended.
+        exit_code: u8;
+    } body "The command's output from the requested offset on; empty = there is no new output yet."
 }
 
 inbound! {
@@ -657,7 +636,7 @@ inbound! {
     ToMaster Master {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
-        ChangeJob SubmitGraph
+        ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply
     }
 }
 
@@ -679,7 +658,7 @@ inbound! {
     /// The messages that a worker accepts.
     ToWorker Worker {
         WorkerRequest FileRequest Error NodeWelcome InventoryRequest Retract Kill ResultConfirmed LeaderHeartbeat
-        ReadOutput Answer
+        ReadOutput Answer RequeueChunk SessionRequest
     }
 }
 
@@ -695,6 +674,6 @@ inbound! {
     /// The messages that a client accepts. Any node that stores or fetches a file is a client of the storage node.
     ToClient Client {
         FileResponse Error JobAccepted Committed Answer WatchBatch PutGrant PutAck PutDone HaveResponse LedgerReply
-        OutputRead
+        OutputRead ChunkRequeued SessionReply
     }
 }

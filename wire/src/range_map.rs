@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use crate::ChunkRange;
 
 /// Values by chunk. Invariant: runs do not overlap.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct RangeMap<V> {
     /// Maps the first chunk of each run to the run's end (exclusive) and its value.
+    #[bilrost(1)]
     runs: BTreeMap<u32, (u64, V)>,
 }
 
@@ -24,6 +25,19 @@ fn between(first: u64, end: u64) -> ChunkRange {
 impl<V: Copy + PartialEq> RangeMap<V> {
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
+    }
+
+    /// True if the runs are not empty, do not overlap, and contain only valid chunks. A map that was read from a record
+    /// must be checked before it is used.
+    pub fn is_valid(&self) -> bool {
+        let mut end_before = 0;
+        for (first, (end, _)) in &self.runs {
+            if u64::from(*first) < end_before || *end <= u64::from(*first) || *end > u64::from(u32::MAX) {
+                return false;
+            }
+            end_before = *end;
+        }
+        true
     }
 
     /// Number of runs.

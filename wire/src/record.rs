@@ -5,22 +5,21 @@ mod answer;
 mod totals;
 
 pub use answer::{
-    AccountRecord, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord, NodeHealth, NodeRecord,
-    OPERATORS_ONLY, Placement, StateRecord, StatusRecord, serves,
+    AccountRecord, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord, NodeHealth, NodeList,
+    NodeRecord, Placement, StateRecord, StatusRecord,
 };
 pub use totals::{DURATION_BOUNDS_US, DurationCounts, Totals};
 
 use bytemuck::{Pod, Zeroable};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use crate::encoding::{Encoding, encode_fields, export_encoding};
-use crate::{ChunkRange, ClientKey, DecodeError, FileId, Hash, JobId, NodeId, Reader, U32, U64, WorkerStatus, Writer};
-
-export_encoding!(NodeInputs StoredFile);
+use crate::encoding::{Encoding, encode_fields};
+use crate::tagged::field_as;
+use crate::{
+    ChunkRange, ClientKey, DecodeError, FileClass, FileId, Hash, JobId, NodeId, Reader, U32, U64, WorkerStatus, Writer,
+};
 
 encode_fields! {
-    InputCounts: opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served, bytes_fetched;
-    NodeInputs: node, counts;
     StoredFile: file, hash, length, class, receipts;
 }
 
@@ -89,19 +88,25 @@ pub fn records_bytes<T: Pod>(records: &[T]) -> &[u8] {
 }
 
 /// Counters of how the programs on a worker read their inputs, since the worker started.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct InputCounts {
     /// Opens of files whose reads bypass the worker and go to its cache directly.
+    #[bilrost(1)]
     pub opens_passthrough: u64,
     /// Opens of files whose reads go through the worker.
+    #[bilrost(2)]
     pub opens_cached: u64,
     /// Opens that had to wait for the file. Each is also counted in one of the fields above.
+    #[bilrost(3)]
     pub opens_waited: u64,
     /// Opens and reads that failed.
+    #[bilrost(4)]
     pub reads_failed: u64,
     /// Bytes served by the worker. Reads that bypass it are not counted.
+    #[bilrost(5)]
     pub bytes_served: u64,
     /// Bytes fetched from storage.
+    #[bilrost(6)]
     pub bytes_fetched: u64,
 }
 
@@ -129,9 +134,11 @@ impl InputCounts {
 }
 
 /// The counters of one worker, in the answer to a query of `inputs`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct NodeInputs {
+    #[bilrost(1)]
     pub node: NodeId,
+    #[bilrost(2)]
     pub counts: InputCounts,
 }
 
@@ -171,6 +178,13 @@ impl Seal {
     }
 }
 
+field_as!(
+    Receipt, Vec<u8>, PlainBytes,
+    empty Receipt::default(),
+    to |receipt| receipt.as_bytes().to_vec(),
+    from |bytes| Receipt::read_from_bytes(&bytes).ok()
+);
+
 impl Encoding<'_> for Receipt {
     fn put(&self, to: &mut Writer) {
         to.plain(self);
@@ -182,13 +196,28 @@ impl Encoding<'_> for Receipt {
 }
 
 /// A durable file on storage, with the receipts that prove it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct StoredFile {
+    #[bilrost(1)]
     pub file: FileId,
+    #[bilrost(2)]
     pub hash: Hash,
     /// Bytes.
+    #[bilrost(3)]
     pub length: u64,
-    /// 0 input, 1 result, 2 temp, 3 tree, 4 segment.
-    pub class: u8,
+    #[bilrost(4)]
+    pub class: FileClass,
+    #[bilrost(5)]
     pub receipts: Vec<Receipt>,
+}
+
+impl StoredFile {
+    /// Appends the dense encoding, which results and `record_file` use.
+    pub fn encode(&self, to: &mut Writer) {
+        self.put(to);
+    }
+
+    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Self::take(from)
+    }
 }

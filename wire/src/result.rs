@@ -14,21 +14,29 @@ encode_fields! {
 
 /// The place of a chunk's outputs in a stored file. A bundle consists of its index, standard output, standard error and
 /// the contents of the outputs in the order of the index, without gaps.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Bundle {
     /// The stored file. In a batch of results it is sent as `file_index`; nil until it is looked up.
+    #[bilrost(1)]
     pub file: FileId,
     /// Position of the file in the list of files of the batch.
+    #[bilrost(2)]
     pub file_index: u32,
+    #[bilrost(3)]
     pub offset: u64,
     /// Length of the index in bytes; 0 = the chunk wrote only to standard error, or its output files were not kept.
+    #[bilrost(4)]
     pub index_length: u64,
+    #[bilrost(5)]
     pub stdout_length: u64,
+    #[bilrost(6)]
     pub stderr_length: u64,
     /// Length of all outputs in bytes.
+    #[bilrost(7)]
     pub outputs_length: u64,
     /// Hash by which copies of the chunk are compared; nil unless the job is a copy. It is sent after the results of a
     /// batch.
+    #[bilrost(8)]
     pub digest: Hash,
 }
 
@@ -182,43 +190,53 @@ const EXECUTOR_SHIFT: u8 = 6;
 const SANDBOX_SHIFT: u8 = 4;
 
 /// The result of a chunk, as measured by its worker.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ChunkResult {
-    /// Zero = the chunk never started.
-    pub started_at: WallTime,
+    /// `None` = the chunk never started.
+    #[bilrost(1)]
+    pub started_at: Option<WallTime>,
     /// Microseconds from start to end.
+    #[bilrost(2)]
     pub duration_us: u64,
     /// User and system time of all its processes, in microseconds.
+    #[bilrost(3)]
     pub cpu_us: u64,
+    #[bilrost(4)]
     pub max_rss_kib: u64,
+    #[bilrost(5)]
     pub executor: Executor,
+    #[bilrost(6)]
     pub sandbox: SandboxLevel,
     /// `None` if a signal ended the program.
+    #[bilrost(tag(7), encoding(varint))]
     pub exit_code: Option<u8>,
+    #[bilrost(tag(8), encoding(varint))]
     pub signal: Option<u8>,
+    #[bilrost(9)]
     pub cause: Cause,
     /// `None` = the chunk wrote nothing.
+    #[bilrost(10)]
     pub bundle: Option<Bundle>,
 }
 
 impl ChunkResult {
-    pub fn finished_at(&self) -> WallTime {
-        WallTime(self.started_at.0.saturating_add(self.duration_us))
+    pub fn finished_at(&self) -> Option<WallTime> {
+        self.started_at.map(|at| WallTime(at.0.saturating_add(self.duration_us)))
     }
 
     /// Appends the result once for `count` neighbouring chunks that all have it. The start is written relative to
     /// `base`, see `earliest_start`.
     pub fn encode_alike(&self, count: u32, base: WallTime, to: &mut Writer) {
         let plain_exit = self.exit_code == Some(0) && self.signal.is_none() && self.cause == Cause::None;
-        // A start of zero cannot be relative to a base, so it has a flag.
-        let never_started = self.started_at == WallTime(0) && base != WallTime(0);
+        // A missing start is written as zero. That cannot be relative to a base, so it has a flag.
+        let never_started = self.started_at.is_none() && base != WallTime(0);
         let flags = [!plain_exit, self.bundle.is_some(), never_started, count > 1];
         let flags: u8 = (0..).zip(flags).map(|(bit, is_set)| u8::from(is_set) << bit).sum();
         to.raw(&[flags | (self.sandbox as u8) << SANDBOX_SHIFT | (self.executor as u8) << EXECUTOR_SHIFT]);
         if count > 1 {
             to.varint(count.into());
         }
-        to.varint(self.started_at.0.saturating_sub(base.0))
+        to.varint(self.started_at.unwrap_or_default().0.saturating_sub(base.0))
             .varint(self.duration_us)
             .varint(self.cpu_us)
             .varint(self.max_rss_kib);
@@ -246,7 +264,7 @@ impl ChunkResult {
         }
         let base = if flags & 4 == 0 { base } else { WallTime(0) };
         let started_at =
-            WallTime(base.0.checked_add(from.varint()?).ok_or(DecodeError::Body { what: "a time is too large" })?);
+            known_time(base.0.checked_add(from.varint()?).ok_or(DecodeError::Body { what: "a time is too large" })?);
         let (duration_us, cpu_us, max_rss_kib) = (from.varint()?, from.varint()?, from.varint()?);
         let (mut exit_code, mut signal, mut cause) = (Some(0), None, Cause::None);
         if flags & 1 != 0 {
@@ -265,7 +283,12 @@ impl ChunkResult {
 
 /// The earliest start of the results: the base for a batch. `None` if no chunk started.
 pub fn earliest_start<'a>(results: impl IntoIterator<Item = &'a ChunkResult>) -> Option<WallTime> {
-    results.into_iter().map(|result| result.started_at).filter(|at| *at != WallTime(0)).min()
+    results.into_iter().filter_map(|result| result.started_at).min()
+}
+
+/// Reads a time of a dense encoding, in which zero stands for none.
+pub(crate) fn known_time(micros: u64) -> Option<WallTime> {
+    (micros != 0).then_some(WallTime(micros))
 }
 
 fn decode_bundle(files: &[FileId], from: &mut Reader<'_>) -> Result<Bundle, DecodeError> {

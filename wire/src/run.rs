@@ -150,11 +150,11 @@ mod tests {
     use super::*;
     use crate::record::Receipt;
     use crate::result::Bundle;
-    use crate::{Cause, Executor, Hash, SandboxLevel};
+    use crate::{Cause, Executor, FileClass, Hash, SandboxLevel};
 
     fn a_result(started_at: u64) -> ChunkResult {
         ChunkResult {
-            started_at: WallTime(started_at),
+            started_at: (started_at > 0).then_some(WallTime(started_at)),
             duration_us: 900,
             cpu_us: 700,
             max_rss_kib: 1500,
@@ -175,7 +175,7 @@ mod tests {
             file,
             hash: Hash([8; 32]),
             length: 10,
-            class: 1,
+            class: FileClass::Result,
             receipts: vec![Receipt { mac: [1; 32], ..Default::default() }],
         }];
         let killed = ChunkResult { exit_code: None, signal: Some(9), cause: Cause::Signal, ..a_result(2_000) };

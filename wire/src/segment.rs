@@ -6,15 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::encoding::{Encoding, encode_fields, export_encoding};
+use crate::encoding::{Encoding, encode_fields};
 use crate::limit::SEGMENT_CHUNKS_MAX;
 use crate::record::ChunkRecord;
-use crate::result::{Bundle, ChunkResult, earliest_start};
+use crate::result::{Bundle, ChunkResult, earliest_start, known_time};
 use crate::run::{Alike, decode_alike};
 use crate::{ChunkRange, ChunkState, DecodeError, FileId, Hash, JobId, NodeId, Reader, WallTime, Writer};
-
-/// Class of the stored files that are segments.
-pub const CLASS_SEGMENT: u8 = 4;
 
 /// The first bytes of every segment.
 const MAGIC: &[u8] = b"zgchunk1\n";
@@ -70,16 +67,19 @@ impl Segment {
     }
 }
 
-export_encoding!(SegmentRecord);
 encode_fields! { SegmentRecord: range, file, hash, length; }
 
 /// A segment in the answer to a query.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct SegmentRecord {
+    #[bilrost(1)]
     pub range: ChunkRange,
+    #[bilrost(2)]
     pub file: FileId,
+    #[bilrost(3)]
     pub hash: Hash,
     /// Bytes.
+    #[bilrost(4)]
     pub length: u64,
 }
 
@@ -114,9 +114,9 @@ fn encode_run(
 ) {
     let ChunkRecord { state, attempt, node, started_at, finished_at, ref result, .. } = run[0];
     to.varint(run.len() as u64).raw(&[state as u8 | u8::from(result.is_some()) << 7]).varint(attempt.into());
-    to.varint(if node.is_nil() { 0 } else { u64::from(nodes.number(node)) + 1 });
+    to.varint(node.map_or(0, |node| u64::from(nodes.number(node)) + 1));
     if result.is_none() {
-        to.varint(started_at.0).varint(finished_at.0);
+        to.varint(started_at.unwrap_or_default().0).varint(finished_at.unwrap_or_default().0);
         return;
     }
     // Each run has its own base time, which keeps the offsets small: a job may last for hours, but the chunks of one
@@ -148,23 +148,15 @@ fn decode_run(
     let state = ChunkState::from_number(kind & 0x7f).filter(|state| state.is_terminal());
     let state = state.ok_or(DecodeError::Body { what: "a chunk of a segment has not ended" })?;
     let node = match from.varint32()?.checked_sub(1) {
-        None => NodeId::NIL,
+        None => None,
         Some(number) => {
-            *nodes.get(number as usize).ok_or(DecodeError::Body { what: "a node of a segment is not listed" })?
+            Some(*nodes.get(number as usize).ok_or(DecodeError::Body { what: "a node of a segment is not listed" })?)
         }
     };
-    let nothing = ChunkRecord {
-        chunk: 0,
-        state,
-        attempt,
-        failures: 0,
-        node,
-        started_at: WallTime(0),
-        finished_at: WallTime(0),
-        result: None,
-    };
+    let nothing =
+        ChunkRecord { chunk: 0, state, attempt, failures: 0, node, started_at: None, finished_at: None, result: None };
     if kind & 0x80 == 0 {
-        let (started_at, finished_at) = (WallTime(from.varint()?), WallTime(from.varint()?));
+        let (started_at, finished_at) = (known_time(from.varint()?), known_time(from.varint()?));
         let record = |chunk| ChunkRecord { chunk, started_at, finished_at, ..nothing.clone() };
         records.extend(ChunkRange::new(first, count).chunks().map(record));
         return Ok(());
@@ -195,7 +187,7 @@ mod tests {
 
     fn finished(chunk: u32, started_at: u64) -> ChunkRecord {
         let result = ChunkResult {
-            started_at: WallTime(started_at),
+            started_at: (started_at > 0).then_some(WallTime(started_at)),
             duration_us: 900,
             cpu_us: 700,
             max_rss_kib: 1_500,
@@ -211,7 +203,16 @@ mod tests {
 
     fn of_result(chunk: u32, state: ChunkState, node: NodeId, result: ChunkResult) -> ChunkRecord {
         let (started_at, finished_at) = (result.started_at, result.finished_at());
-        ChunkRecord { chunk, state, attempt: 1, failures: 0, node, started_at, finished_at, result: Some(result) }
+        ChunkRecord {
+            chunk,
+            state,
+            attempt: 1,
+            failures: 0,
+            node: (!node.is_nil()).then_some(node),
+            started_at,
+            finished_at,
+            result: Some(result),
+        }
     }
 
     /// A segment with one chunk for each way of ending.
@@ -226,7 +227,7 @@ mod tests {
             exit_code: None,
             signal: Some(9),
             cause: Cause::Signal,
-            started_at: WallTime(START + 2),
+            started_at: Some(WallTime(START + 2)),
             ..plain
         };
         let lost = ChunkResult {
@@ -243,8 +244,8 @@ mod tests {
             attempt: 2,
             failures: 0,
             node,
-            started_at: WallTime(started_at),
-            finished_at: WallTime(finished_at),
+            started_at: (started_at > 0).then_some(WallTime(started_at)),
+            finished_at: (finished_at > 0).then_some(WallTime(finished_at)),
             result: None,
         };
         let records = vec![
@@ -252,9 +253,9 @@ mod tests {
             with_output(finished(8, START)),
             of_result(9, ChunkState::Failed, NodeId([0x12; 16]), killed),
             of_result(10, ChunkState::Failed, NodeId::NIL, lost),
-            canceled(11, W1, START + 1, START + 5),
-            canceled(12, NodeId::NIL, 0, 0),
-            canceled(13, NodeId::NIL, 0, 0),
+            canceled(11, Some(W1), START + 1, START + 5),
+            canceled(12, None, 0, 0),
+            canceled(13, None, 0, 0),
         ];
         Segment { job: JobId([1; 16]), records }
     }
@@ -296,12 +297,6 @@ mod tests {
         let segment = a_segment();
         assert_eq!(segment.range(), ChunkRange::new(7, 7));
         assert_eq!(Segment::decode(&segment.encode()), Ok(segment));
-        let record =
-            SegmentRecord { range: ChunkRange::new(7, 7), file: FileId([9; 16]), hash: Hash([8; 32]), length: 300 };
-        let mut to = Writer::new();
-        record.encode(&mut to);
-        assert_eq!(hex(&to.bytes), format!("0707{}{}ac02", "09".repeat(16), "08".repeat(32)));
-        assert_eq!(SegmentRecord::decode(&mut Reader::new(&to.bytes)), Ok(record));
     }
 
     #[test]
@@ -325,7 +320,7 @@ mod tests {
     fn a_short_chunk_takes_a_dozen_bytes() {
         // Two workers alternate every ten chunks.
         let records = (0..SEGMENT_CHUNKS_MAX).map(|chunk| ChunkRecord {
-            node: NodeId([(chunk / 10 % 2 + 1) as u8; 16]),
+            node: Some(NodeId([(chunk / 10 % 2 + 1) as u8; 16])),
             ..finished(chunk, START + u64::from(chunk) * 500)
         });
         let segment = Segment { job: JobId([1; 16]), records: records.collect() };

@@ -30,6 +30,13 @@ macro_rules! numbered {
             }
         }
 
+        $crate::tagged::field_as!(
+            $name, $number_type, Varint,
+            empty $name::ALL[0],
+            to |value| *value as $number_type,
+            from $name::from_number
+        );
+
         impl std::fmt::Display for $name {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str(self.word())
@@ -37,8 +44,6 @@ macro_rules! numbered {
         }
     };
 }
-
-pub(crate) use numbered;
 
 numbered!(
     /// Role of a node or client, as stated in its certificate.
@@ -108,6 +113,13 @@ numbered!(
     Keep: u8 { All = 0 "all", Streams = 1 "streams", None = 2 "none" }
 );
 
+#[expect(clippy::derivable_impls, reason = "`numbered!` defines the enum")]
+impl Default for Keep {
+    fn default() -> Self {
+        Self::All
+    }
+}
+
 numbered!(
     /// Why a chunk failed; `None` = it did not. `InputMissing` = an input could not be read, or may have been read
     /// wrongly, whatever the exit code of the program. `Canceled` = the program was killed because the chunk was
@@ -118,13 +130,6 @@ numbered!(
         WorkerLost = 5 "worker_lost", InputMissing = 6 "input_missing", Policy = 7 "policy",
         Canceled = 8 "canceled", Requeued = 9 "requeued", Interrupted = 10 "interrupted" }
 );
-
-impl Cause {
-    /// The bit of this cause in `retry_on`.
-    pub fn bit(self) -> u32 {
-        1 << (self as u8)
-    }
-}
 
 numbered!(
     /// The executor of a chunk: the worker itself, or a container runtime. It takes two bits in a result.
@@ -147,7 +152,29 @@ numbered!(
     EntryKind: u8 { File = 0 "file", Directory = 1 "directory", Symlink = 2 "symlink" }
 );
 
-/// The enumerations in message bodies take one byte.
+numbered!(
+    /// What a stored file was stored as. A tree describes a directory, and a segment holds records of the masters.
+    FileClass: u8 { Input = 0 "input", Result = 1 "result", Temp = 2 "temp", Tree = 3 "tree", Segment = 4 "segment" }
+);
+
+#[expect(clippy::derivable_impls, reason = "`numbered!` defines the enum")]
+impl Default for FileClass {
+    fn default() -> Self {
+        Self::Input
+    }
+}
+
+numbered!(
+    /// `file_request.part`. `Damaged` = the content, even from a copy that was found damaged.
+    FilePart: u32 { Content = 0 "content", Outline = 1 "outline", Damaged = 2 "damaged" }
+);
+
+numbered!(
+    /// `read_output.stream`.
+    OutputStream: u8 { Output = 1 "stdout", Error = 2 "stderr" }
+);
+
+/// The enumerations in dense encodings take one byte.
 macro_rules! one_byte {
     ($($name:ident)*) => { $(
         impl Encoding<'_> for $name {
@@ -163,7 +190,7 @@ macro_rules! one_byte {
     )* };
 }
 
-one_byte!(Role ChunkState JobState Cause NodeState SandboxLevel EntryKind Keep Scope KeyKind DependencyKind);
+one_byte!(Cause EntryKind FileClass);
 
 /// Declares the codes of the `error` message, each with its number, its word and its explanation.
 macro_rules! error_codes {
@@ -209,6 +236,7 @@ impl DecodeError {
     pub fn code(self) -> ErrorCode {
         match self {
             Self::UnknownType { .. } => ErrorCode::UnknownType,
+            Self::UnknownField => ErrorCode::Malformed,
             Self::NotTaken { .. } => ErrorCode::NotAllowed,
             Self::Short { .. } | Self::HeaderShort { .. } | Self::HeaderBeyondFrame { .. } | Self::Body { .. } => {
                 ErrorCode::Malformed

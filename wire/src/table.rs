@@ -9,7 +9,7 @@ macro_rules! messages {
     ($(
         $(#[doc = $doc:literal])*
         $number:literal $kind:ident $name:literal from [$($sender:ident)*] min $min:literal {
-            $($(#[doc = $fdoc:literal])* $field:ident: $type:ty $(= $default:expr)?;)*
+            $($(#[doc = $fdoc:literal])* $field:ident: $type:tt $(= $default:expr)?;)*
         } body $body:literal
     )*) => {
         /// The number of a message kind.
@@ -34,6 +34,11 @@ macro_rules! messages {
                 match self { $(Kind::$kind => &[$($crate::Role::$sender),*]),* }
             }
 
+            /// Size of the fixed part in this version, in bytes.
+            pub fn fixed_size(self) -> usize {
+                match self { $(Kind::$kind => size_of::<layout::$kind>()),* }
+            }
+
             /// True for the four messages of the seed. A peer whose certificate names no node may send only these.
             pub fn is_seed_level(self) -> bool {
                 (self as u8) <= 4
@@ -45,7 +50,7 @@ macro_rules! messages {
             #[derive(Clone, Copy, PartialEq, Eq, Debug)]
             pub struct $kind {
                 pub header: $crate::Header,
-                $($(#[doc = $fdoc])* pub $field: $type,)*
+                $($(#[doc = $fdoc])* pub $field: $crate::table::plain!($type),)*
             }
 
             impl $kind {
@@ -68,14 +73,14 @@ macro_rules! messages {
 
                 #[inline(always)]
                 fn pack(&self, header: $crate::GenericMessage) -> layout::$kind {
-                    layout::$kind { header, $($field: $crate::header::Field::pack(self.$field),)* }
+                    layout::$kind { header, $($field: <$type as $crate::header::Field>::pack(self.$field),)* }
                 }
 
                 #[inline(always)]
                 fn unpack(layout: &layout::$kind) -> Self {
                     Self {
                         header: $crate::Header::unpack(&layout.header),
-                        $($field: $crate::header::Field::unpack(layout.$field),)*
+                        $($field: <$type as $crate::header::Field>::unpack(layout.$field),)*
                     }
                 }
 
@@ -198,4 +203,19 @@ macro_rules! packed {
     };
 }
 
+/// The type of a field in the plain struct. `Field::Value` says the same, but rustc fails on closures that update a
+/// struct with such fields.
+macro_rules! plain {
+    (Bit16) => {
+        bool
+    };
+    (Bit32) => {
+        bool
+    };
+    ($type:ty) => {
+        $type
+    };
+}
+
+pub(crate) use plain;
 pub(crate) use {default_of, inbound, messages, packed};

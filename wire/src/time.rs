@@ -4,6 +4,8 @@ use std::ops::{Add, Sub};
 
 pub use std::time::Duration;
 
+use crate::tagged::field_as;
+
 /// A point in time of the monotonic clock, in microseconds. Unlike std's `Instant` it can be created by tests and the
 /// simulator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -33,6 +35,8 @@ impl Sub<Duration> for Instant {
 /// Microseconds since 1970 UTC, read from the machine's clock or from the leader's time stamp in a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct WallTime(pub u64);
+
+field_as!(WallTime, u64, Varint, empty WallTime(0), to |time| time.0, from |micros| Some(WallTime(micros)));
 
 impl WallTime {
     /// Formats the time as RFC 3339 in UTC with microseconds, as in all JSON output.

@@ -34,8 +34,6 @@ pub const PACK_SIZE_MAX: u64 = 8 * MIB as u64;
 pub const SIZE_MAX: u64 = 2 << 30;
 /// `Entry::file` of entries without bytes: directories, symlinks and empty files.
 pub const NO_FILE: u32 = u32::MAX;
-/// Class of the stored files that are trees.
-pub const CLASS_TREE: u8 = 3;
 
 /// A stored file that holds the content of one or more entries. 40 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, FromBytes, IntoBytes, KnownLayout, Immutable, Unaligned)]

@@ -1,9 +1,9 @@
 //! The exact bytes of the messages of the original protocol (the "seed"), and compatibility with older and newer peers.
 
-use wire::record::{InputCounts, NodeInputs};
+use wire::record::InputCounts;
 use wire::{
-    DecodeError, ErrorCode, FileRequest, FileResponse, FixedPart, JobId, Kind, Message, NodeId, Reader, WorkerRequest,
-    WorkerStatus, Writer, error_frame, hex, parse_hex,
+    DecodeError, ErrorCode, FilePart, FileRequest, FileResponse, FixedPart, JobId, Kind, Message, NodeId,
+    WorkerRequest, WorkerStatus, error_frame, hex, parse_hex,
 };
 
 fn node() -> NodeId {
@@ -41,11 +41,6 @@ fn a_worker_status_has_the_input_counters() {
     assert_eq!((hex(&frame[110..158]), frame.len()), (numbers, 163));
     let Ok(Message::WorkerStatus(status, _)) = Message::decode(&frame) else { panic!("not a worker_status") };
     assert_eq!(InputCounts::from_status(&status), counts);
-    let mut record = Writer::new();
-    NodeInputs { node: node(), counts }.encode(&mut record);
-    assert_eq!(hex(&record.bytes), format!("{}010203040506", hex(&node().0)));
-    let decoded = NodeInputs::decode(&mut Reader::new(&record.bytes));
-    assert_eq!(decoded, Ok(NodeInputs { node: node(), counts }));
 }
 
 #[test]
@@ -60,7 +55,7 @@ fn file_messages_have_a_short_and_a_long_form() {
     let file = wire::FileId(job().0);
     let request = FileRequest { file_uuid: file, ..FileRequest::DEFAULT };
     assert_eq!(hex(&request.seed_frame(node(), b"")), format!("03{NODE}2900000000000000{JOB}"));
-    let outline = FileRequest { offset: 32, length: 64, request: 7, part: wire::PART_OUTLINE, ..request };
+    let outline = FileRequest { offset: 32, length: 64, request: 7, part: FilePart::Outline as u32, ..request };
     let fields = "20000000000000004000000000000000070000000000000001000000";
     assert_eq!(hex(&outline.frame(node(), b"")), format!("03{NODE}4500000000000000{JOB}{fields}"));
     let response = FileResponse { file_uuid: file, file_length: 5, ..FileResponse::DEFAULT };

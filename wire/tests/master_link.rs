@@ -1,8 +1,9 @@
 //! How a node registers with the masters and follows their leader.
 
+use wire::record::{NodeList, NodeRecord};
 use wire::{
-    BootNonce, ClientKey, Duration, ErrorCode, HEARTBEAT_LEADER, Instant, LeaderHeartbeat, MasterAction, MasterAddress,
-    MasterLink, Message, NodeHello, NodeId, NodeNames, NodeWelcome, PeerId, Role, Writer,
+    BootNonce, ClientKey, Duration, ErrorCode, Instant, LeaderHeartbeat, MasterAction, MasterAddress, MasterLink,
+    Message, NodeHello, NodeId, NodeNames, NodeWelcome, PeerId, Record, Role,
 };
 
 const MS: Duration = Duration::from_millis(1);
@@ -61,27 +62,23 @@ impl Node {
 
     /// Master `from` answers the last hello with a welcome in `term` that lists these masters.
     fn is_welcomed(&mut self, from: u64, term: u64, nodes_version: u64, masters: &[u64]) -> Vec<String> {
-        let mut body = Writer::new();
+        let mut list = NodeList { nodes: Vec::new() };
         for master in masters {
             let MasterAddress { endpoint, key } = address(*master);
             // As `wire::record::NodeRecord` writes it.
-            body.raw(&key.0[..16])
-                .raw(&[Role::Master as u8, 0, 0, 0])
-                .varint(1)
-                .plain(&key)
-                .varint(1)
-                .varint(0)
-                .varint(0);
-            body.string(b"m").string(endpoint.as_bytes()).string(b"").raw(&[0; 6]);
+            let node = NodeId([key.0[0]; 16]);
+            list.nodes.push(NodeRecord { public_key: key, endpoint, ..NodeRecord::new(node, Role::Master) });
         }
         let welcome = NodeWelcome { request: self.request, term, nodes_version, ..NodeWelcome::DEFAULT };
         let mut actions = Vec::new();
-        self.link.on_welcome(PeerId(from), &welcome, &body.bytes, self.now, &mut actions).expect("a list of nodes");
+        self.link
+            .on_welcome(PeerId(from), &welcome, &list.to_record(), self.now, &mut actions)
+            .expect("a list of nodes");
         self.describe(actions)
     }
 
-    fn receives_heartbeat(&mut self, from: u64, term: u64, nodes_version: u64, flags: u32) {
-        let heartbeat = LeaderHeartbeat { term, nodes_version, flags, ..LeaderHeartbeat::DEFAULT };
+    fn receives_heartbeat(&mut self, from: u64, term: u64, nodes_version: u64, is_leader: bool) {
+        let heartbeat = LeaderHeartbeat { term, nodes_version, is_leader, ..LeaderHeartbeat::DEFAULT };
         self.link.on_leader_heartbeat(PeerId(from), &heartbeat, self.now);
     }
 
@@ -151,15 +148,15 @@ fn connections_follow_the_list_of_masters_but_configured_masters_stay() {
     assert_eq!(node.is_welcomed(1, 1, 1, &[1, 3]), ["connect tcp://m3:1"]);
     assert_eq!(node.connects(3, address(3)), [""; 0]);
     // The new master becomes the leader. The node sends a hello only once the leader's node list is newer.
-    node.receives_heartbeat(3, 2, 1, HEARTBEAT_LEADER);
+    node.receives_heartbeat(3, 2, 1, true);
     assert_eq!((node.leader(), node.waits(Duration::ZERO)), (Some(3), vec![]));
-    node.receives_heartbeat(3, 2, 2, HEARTBEAT_LEADER);
+    node.receives_heartbeat(3, 2, 2, true);
     assert_eq!(node.waits(Duration::ZERO), ["hello to 3"]);
     assert_eq!(node.is_welcomed(3, 2, 2, &[]), [""; 0], "the master that sent the list stays connected");
-    node.receives_heartbeat(1, 3, 3, HEARTBEAT_LEADER);
+    node.receives_heartbeat(1, 3, 3, true);
     node.waits(Duration::ZERO);
     assert_eq!(node.is_welcomed(1, 3, 3, &[1]), ["disconnect 3"]);
-    node.receives_heartbeat(3, 4, 4, HEARTBEAT_LEADER);
+    node.receives_heartbeat(3, 4, 4, true);
     assert_eq!(node.leader(), Some(1), "3 is not a master any more");
 }
 
@@ -186,16 +183,16 @@ fn a_leader_that_steps_down_or_falls_silent_is_forgotten() {
     node.is_welcomed(1, 1, 1, &[]);
     for _ in 0..3 {
         node.waits(2_999 * MS);
-        node.receives_heartbeat(1, 1, 1, HEARTBEAT_LEADER);
+        node.receives_heartbeat(1, 1, 1, true);
     }
     assert_eq!(node.leader(), Some(1));
     assert_eq!(node.waits(3_000 * MS), [""; 0], "no new hello: the registration is in the log");
     assert_eq!((node.leader(), node.link.recipients().len()), (None, 2));
-    node.receives_heartbeat(2, 2, 1, HEARTBEAT_LEADER);
+    node.receives_heartbeat(2, 2, 1, true);
     assert_eq!((node.leader(), node.link.recipients().len()), (Some(2), 1));
-    node.receives_heartbeat(1, 1, 1, HEARTBEAT_LEADER);
+    node.receives_heartbeat(1, 1, 1, true);
     assert_eq!(node.leader(), Some(2), "the heartbeat of master 1 is from an older term");
-    node.receives_heartbeat(2, 2, 1, 0);
+    node.receives_heartbeat(2, 2, 1, false);
     assert_eq!(node.leader(), None);
 }
 
@@ -205,7 +202,7 @@ fn two_connections_to_one_master_are_one_leader() {
     node.waits(Duration::ZERO);
     node.connects(4, MasterAddress { endpoint: "tcp://other-name:1".into(), ..address(1) });
     for from in [1, 4, 1] {
-        node.receives_heartbeat(from, 2, 0, HEARTBEAT_LEADER);
+        node.receives_heartbeat(from, 2, 0, true);
         assert_eq!(node.leader(), Some(1));
     }
 }

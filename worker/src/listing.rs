@@ -79,7 +79,7 @@ impl Listing {
             let Some(part) = range.within(segment.range) else { continue };
             let read = self.segment(position, from)?;
             for record in read.records.iter().filter(|record| part.contains(record.chunk)) {
-                let modified_ns = record.finished_at.0.saturating_mul(1_000);
+                let modified_ns = record.finished_at.map_or(0, |at| at.0.saturating_mul(1_000));
                 found.push((self.name(record.chunk).into_bytes(), directory(modified_ns), None));
                 let bundle = record.result.and_then(|result| result.bundle).filter(Bundle::has_outputs);
                 bundles.extend(bundle.map(|bundle| (record.chunk, bundle)));

@@ -15,12 +15,11 @@ use node::channel::{self, Inbox};
 use node::metrics::{About, Exporter};
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
 use wire::record::InputCounts;
-use wire::{Duration, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel};
+use wire::{Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel, SessionReply};
 
 use crate::config::Config;
 use crate::core::{
-    Action, CoreConfig, Disturbance, Event, JobDetails, MasterAnswer, Parcel, RunEnd, ServerAddress, SlotIndex, Usage,
-    Worker,
+    Action, CoreConfig, Disturbance, Event, JobDetails, Parcel, RunEnd, ServerAddress, SlotIndex, Usage, Worker,
 };
 use crate::mount::Mount;
 use crate::slot::Groups;
@@ -501,14 +500,14 @@ impl Shell {
 
     /// Passes queries from helper threads to the core.
     fn take_questions(&mut self) -> Result<(), ShellError> {
-        while let Ok(MasterQuestion { query, body, answer }) = self.questions.try_recv() {
-            self.open_questions.insert(query.request, answer);
-            self.step(Event::Ask { query, body })?;
+        while let Ok(MasterQuestion { request, question, answer }) = self.questions.try_recv() {
+            self.open_questions.insert(request, answer);
+            self.step(Event::Ask { request, question })?;
         }
         Ok(())
     }
 
-    fn on_answered(&mut self, request: u64, answer: Result<MasterAnswer, String>) {
+    fn on_answered(&mut self, request: u64, answer: Result<Vec<u8>, String>) {
         if let Some(asker) = self.open_questions.remove(&request) {
             // An error means that the thread has ended.
             let _ = asker.send(answer);
@@ -696,8 +695,9 @@ impl Shell {
                     self.discard(file);
                 }
             }
-            Action::Converse { to, slot, run, request, command, input, answer } => {
-                let frame = self.converse((slot, run), &request, &command, &input, answer);
+            Action::Converse { to, slot, run, request, session, step } => {
+                let (reply, output) = self.converse(slot, run, session, &step);
+                let frame = SessionReply { request, ..reply }.frame(self.core.node(), &output);
                 return self.perform(Action::Send { to, frame });
             }
             Action::SendOutput { to, slot, run, stream, offset, length, answer } => {

@@ -75,7 +75,7 @@ fn a_command_after_a_gap_is_ignored() {
 #[test]
 fn a_request_without_the_body_of_an_unknown_job_is_refused() {
     let mut worker = a_worker().build();
-    let known = WorkerRequest { sequence: 1, flags: wire::REQUEST_KNOWN, ..worker.request(job(J1), 0, 1) };
+    let known = WorkerRequest { sequence: 1, is_known: true, ..worker.request(job(J1), 0, 1) };
     let answer = worker.receives(LB1, known.frame(NodeId([1; 16]), &[]));
     assert_eq!(answer, [format!("lb1: error unknown_job about 1: job {} is unknown to this worker", job(J1))]);
     // The refused request did not consume its sequence number.
@@ -128,10 +128,10 @@ fn malformed_messages_are_refused() {
 fn a_job_with_a_path_outside_its_directory_is_refused_and_later_commands_are_executed() {
     let mut worker = a_worker().build();
     let input = |path: &[u8]| wire::job::Input { file_length: 1, path: path.to_vec(), ..Default::default() };
-    worker.spec.inputs = vec![input(b"../../../etc/passwd")];
+    worker.spec.inputs.files = vec![input(b"../../../etc/passwd")];
     let sent = worker.assign(1, job(J1), 0, 1);
     assert!(sent.len() == 1 && sent[0].contains("error malformed about 1"), "{sent:?}");
-    worker.spec.inputs = vec![input(b"in/it")];
+    worker.spec.inputs.files = vec![input(b"in/it")];
     let done = worker.assign(2, job(J1), 0, 1);
     assert_eq!(done[..3], ["add j1", "stage j1", "lb1: accepted 0+1 epoch 1 seen 2 credit 5"]);
 }

@@ -2,8 +2,8 @@
 //! peers that implement only the original protocol (the "seed").
 
 use crate::scenario::{self, LB1, MASTER, Scenario, a_worker, job};
-use wire::job::{Input, JobBody, JobSpec, Service};
-use wire::{Duration, FileId, FixedPart, NodeId, PeerId, ReadOutput, WallTime, WorkerRequest};
+use wire::job::{ChunkLimits, Input, JobBody, JobInputs, JobSpec, Service};
+use wire::{Duration, FileId, FixedPart, NodeId, PeerId, ReadOutput, RequeueChunk, WallTime, WorkerRequest};
 use worker::core::{Disturbance, Event, RunEnd};
 
 const J1: u8 = 1;
@@ -17,11 +17,11 @@ fn an_input(name: &str) -> Input {
 #[test]
 fn inputs_are_staged_once_and_other_jobs_do_not_wait_for_them() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.inputs = vec![an_input("a")];
+    worker.spec.inputs.files = vec![an_input("a")];
     let done = worker.assign(1, job(J1), 0, 1);
     assert_eq!(done, ["add j1", "stage j1", "lb1: accepted 0+1 epoch 1 seen 1 credit 5"]);
     assert_eq!(worker.assign(2, job(J1), 1, 1), ["lb1: accepted 1+1 epoch 1 seen 2 credit 4"]);
-    worker.spec.inputs.clear();
+    worker.spec.inputs.files.clear();
     let passes = ["add j2", "lb1: accepted 0+1 epoch 1 seen 3 credit 3", "start j2.0 attempt 1 in 0"];
     assert_eq!(worker.assign(3, job(J2), 0, 1), passes);
     assert_eq!(worker.step(Event::Staged { job: job(J1) }), ["start j1.0 attempt 1 in 1"]);
@@ -30,7 +30,7 @@ fn inputs_are_staged_once_and_other_jobs_do_not_wait_for_them() {
 #[test]
 fn missing_inputs_fail_the_queued_chunks_and_are_fetched_again_for_the_next() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.inputs = vec![an_input("a")];
+    worker.spec.inputs.files = vec![an_input("a")];
     worker.assign(1, job(J1), 0, 2);
     assert_eq!(worker.step(Event::StageFailed { job: job(J1), is_temporary: false }).len(), 2);
     // The shell starts no program for them, and writes the reason to their standard error.
@@ -43,7 +43,7 @@ fn missing_inputs_fail_the_queued_chunks_and_are_fetched_again_for_the_next() {
 #[test]
 fn chunks_whose_inputs_do_not_fit_on_the_disk_wait_for_free_space() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.inputs = vec![an_input("a")];
+    worker.spec.inputs.files = vec![an_input("a")];
     worker.assign(1, job(J1), 0, 2);
     worker.step(Event::DiskLow { is_low: true });
     assert_eq!(worker.step(Event::StageFailed { job: job(J1), is_temporary: true }), [""; 0]);
@@ -56,7 +56,7 @@ fn chunks_whose_inputs_do_not_fit_on_the_disk_wait_for_free_space() {
 fn chunks_without_a_program_end_at_the_next_tick_and_take_no_slot() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J2), 0, 6);
-    worker.spec.is_noop = true;
+    worker.spec.command.is_noop = true;
     let queued = ["add j1", "lb1: accepted 10+1500 epoch 1 seen 2 credit 0"];
     assert_eq!(worker.assign(2, job(J1), 10, 1500), queued);
     assert_eq!((worker.worker.running_count(), worker.worker.next_deadline()), (2, Some(worker.now)));
@@ -78,8 +78,8 @@ fn chunks_without_a_program_end_at_the_next_tick_and_take_no_slot() {
 #[test]
 fn chunks_without_a_program_wait_for_their_inputs_and_can_be_retracted() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.is_noop = true;
-    worker.spec.inputs = vec![an_input("a")];
+    worker.spec.command.is_noop = true;
+    worker.spec.inputs.files = vec![an_input("a")];
     worker.assign(1, job(J1), 0, 6);
     assert_eq!(worker.tick(), [""; 0]);
     worker.retract(2, job(J1), 4, 2);
@@ -91,7 +91,7 @@ fn chunks_without_a_program_wait_for_their_inputs_and_can_be_retracted() {
 fn chunks_without_a_program_wait_while_too_many_results_are_unconfirmed() {
     const RESULTS_MAX: u32 = 65_536;
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.is_noop = true;
+    worker.spec.command.is_noop = true;
     worker.assign(1, job(J1), 0, RESULTS_MAX + 100);
     worker.tick();
     assert_eq!((worker.worker.queued_count(), worker.worker.unconfirmed_count()), (100, RESULTS_MAX as usize));
@@ -105,7 +105,7 @@ fn chunks_without_a_program_wait_while_too_many_results_are_unconfirmed() {
 fn a_chunk_of_two_cpus_is_not_overtaken_by_smaller_ones() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 1);
-    worker.spec.cpus_milli = 2000;
+    worker.spec.limits.cpus_milli = 2000;
     assert_eq!(worker.assign(2, job(J2), 0, 1).len(), 2, "one cpu is taken");
     assert_eq!(worker.assign(3, job(J1), 1, 1).len(), 1, "it waits behind the large one");
     assert_eq!(worker.ends(job(J1), 0, RunEnd::Code(0)), ["collect 0 Everything", "start j2.0 attempt 1 in 0"]);
@@ -115,7 +115,7 @@ fn a_chunk_of_two_cpus_is_not_overtaken_by_smaller_ones() {
 #[test]
 fn chunks_of_half_a_cpu_share_one() {
     let mut worker = a_worker().slots(1).with_one_load_balancer().build();
-    worker.spec.cpus_milli = 500;
+    worker.spec.limits.cpus_milli = 500;
     let done = worker.assign(1, job(J1), 0, 3);
     assert_eq!(done[2..], ["start j1.0 attempt 1 in 0", "start j1.1 attempt 1 in 1"]);
 }
@@ -123,7 +123,7 @@ fn chunks_of_half_a_cpu_share_one() {
 #[test]
 fn running_chunks_do_not_exceed_the_memory() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.memory = 3 << 30;
+    worker.spec.limits.memory = Some(3 << 30);
     assert_eq!(worker.assign(1, job(J1), 0, 2)[2..], ["start j1.0 attempt 1 in 0"]);
     assert_eq!(worker.ends(job(J1), 0, RunEnd::Code(0))[1..], ["start j1.1 attempt 1 in 0"]);
 }
@@ -131,7 +131,7 @@ fn running_chunks_do_not_exceed_the_memory() {
 #[test]
 fn a_program_is_terminated_at_its_time_limit_and_killed_after_the_grace_period() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    (worker.spec.time_limit_ms, worker.spec.grace_ms) = (500, 2_000);
+    (worker.spec.limits.time_limit_ms, worker.spec.limits.grace_ms) = (Some(500), 2_000);
     worker.assign(1, job(J1), 0, 1);
     assert_eq!(worker.wait_quietly(499 * MS), [""; 0]);
     assert_eq!(worker.wait_quietly(MS), ["terminate 0"]);
@@ -146,8 +146,8 @@ fn a_program_is_terminated_at_its_time_limit_and_killed_after_the_grace_period()
 #[test]
 fn a_program_gets_its_signal_before_the_time_limit_but_not_at_its_start() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 200, is_for_children: false });
-    worker.spec.time_limit_ms = 500;
+    worker.spec.limits.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 200, is_for_children: false });
+    worker.spec.limits.time_limit_ms = Some(500);
     worker.assign(1, job(J1), 0, 2);
     worker.exits(job(J1), 1, RunEnd::Code(0));
     assert_eq!(worker.wait_quietly(199 * MS), [""; 0]);
@@ -158,8 +158,8 @@ fn a_program_gets_its_signal_before_the_time_limit_but_not_at_its_start() {
     assert_eq!(worker.wait_quietly(100 * MS), ["terminate 0"], "and no second signal");
 
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 500, is_for_children: false });
-    worker.spec.time_limit_ms = 500;
+    worker.spec.limits.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 500, is_for_children: false });
+    worker.spec.limits.time_limit_ms = Some(500);
     worker.assign(1, job(J1), 0, 1);
     assert_eq!(worker.wait_quietly(500 * MS), ["terminate 0"]);
 }
@@ -167,7 +167,7 @@ fn a_program_gets_its_signal_before_the_time_limit_but_not_at_its_start() {
 #[test]
 fn a_program_that_ends_in_the_grace_period_counts_as_timed_out() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.time_limit_ms = 500;
+    worker.spec.limits.time_limit_ms = Some(500);
     worker.assign(1, job(J1), 0, 2);
     worker.exits(job(J1), 1, RunEnd::Code(0));
     worker.wait(500 * MS);
@@ -183,7 +183,7 @@ fn a_program_that_ends_in_the_grace_period_counts_as_timed_out() {
 #[test]
 fn a_new_time_limit_also_holds_for_running_chunks() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.time_limit_ms = 500;
+    worker.spec.limits.time_limit_ms = Some(500);
     worker.assign(1, job(J1), 0, 1);
     let limit = |worker: &mut Scenario, sequence, time_limit_ms| {
         let fixed = WorkerRequest { sequence, time_limit_ms, ..worker.request(job(J1), 0, 0) };
@@ -245,7 +245,7 @@ fn an_idle_job_is_removed() {
     worker.tick();
     worker.confirm(1, 9);
     assert_eq!(worker.wait_quietly(120_000 * MS), ["remove j1"]);
-    let known = WorkerRequest { sequence: 2, flags: wire::REQUEST_KNOWN, ..worker.request(job(J1), 1, 1) };
+    let known = WorkerRequest { sequence: 2, is_known: true, ..worker.request(job(J1), 1, 1) };
     assert!(worker.receives(LB1, known.frame(NodeId([1; 16]), &[]))[0].contains("error unknown_job"));
 }
 
@@ -419,13 +419,12 @@ fn a_requeued_program_is_terminated_once_and_reported_as_requeued_unless_it_is_c
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 2);
     let requeue = |chunk, attempt| {
-        let (request, job_uuid, flags) = (7, job(J1), wire::READ_REQUEUE);
-        ReadOutput { request, job_uuid, chunk, attempt, stream: 1, flags, ..ReadOutput::DEFAULT }
+        RequeueChunk { request: 7, job_uuid: job(J1), chunk, attempt, ..RequeueChunk::DEFAULT }
             .frame(NodeId([9; 16]), b"")
     };
-    assert_eq!(worker.receives(MASTER, requeue(0, 2)), ["master: output 7 of attempt 0"], "another attempt");
-    assert_eq!(worker.receives(MASTER, requeue(0, 1)), ["master: output 7 of attempt 1", "terminate 0"]);
-    assert_eq!(worker.receives(MASTER, requeue(0, 1)), ["master: output 7 of attempt 1"]);
+    assert_eq!(worker.receives(MASTER, requeue(0, 2)), ["master: requeued 7: false"], "another attempt");
+    assert_eq!(worker.receives(MASTER, requeue(0, 1)), ["master: requeued 7: true", "terminate 0"]);
+    assert_eq!(worker.receives(MASTER, requeue(0, 1)), ["master: requeued 7: true"]);
     assert_eq!(worker.ends(job(J1), 0, RunEnd::Code(0)), ["collect 0 Remains"]);
     let sent = worker.tick();
     assert!(sent.contains(&"master: batch 1 j1 attempt 1: 0+1 requeued with 0 files".to_owned()), "{sent:?}");
@@ -440,9 +439,11 @@ fn a_requeued_program_is_terminated_once_and_reported_as_requeued_unless_it_is_c
 fn the_resources_of_a_reserved_container_stay_free_until_it_is_canceled() {
     let mut worker = a_worker().with_one_load_balancer().build();
     let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(9), volumes: Vec::new() };
-    worker.spec = JobSpec { service: Some(service), cpus_milli: 2_000, ..worker.spec.clone() };
+    worker.additions.service = Some(service);
+    worker.spec = JobSpec { limits: ChunkLimits { cpus_milli: 2_000, ..worker.spec.limits }, ..worker.spec.clone() };
     assert!(worker.assign(1, job(J1), 0, 1).contains(&"start j1.0 attempt 1 in 0".to_owned()));
-    worker.spec = JobSpec { service: None, cpus_milli: 1_000, ..worker.spec.clone() };
+    worker.additions.service = None;
+    worker.spec = JobSpec { limits: ChunkLimits { cpus_milli: 1_000, ..worker.spec.limits }, ..worker.spec.clone() };
     worker.assign(2, job(J2), 0, 1);
     let after = worker.ends(job(J1), 0, RunEnd::Code(1));
     assert!(!after.iter().any(|word| word.starts_with("start")), "{after:?}");
@@ -458,8 +459,14 @@ fn nothing_takes_the_resources_of_a_reserved_container_while_its_files_are_fetch
     let mut worker = a_worker().with_one_load_balancer().build();
     let plain = worker.spec.clone();
     let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(9), volumes: Vec::new() };
-    worker.spec = JobSpec { service: Some(service), cpus_milli: 2_000, inputs: vec![an_input("a")], ..plain.clone() };
+    worker.additions.service = Some(service);
+    worker.spec = JobSpec {
+        limits: ChunkLimits { cpus_milli: 2_000, ..plain.limits },
+        inputs: JobInputs { files: vec![an_input("a")], ..plain.inputs.clone() },
+        ..plain.clone()
+    };
     worker.assign(1, job(J1), 0, 1);
+    worker.additions.service = None;
     worker.spec = plain;
     let passed = worker.assign(2, job(J2), 0, 2);
     assert!(!passed.iter().any(|word| word.starts_with("start")), "{passed:?}");

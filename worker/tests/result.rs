@@ -177,7 +177,7 @@ fn results_of_a_job_unknown_to_the_masters_are_dropped() {
 #[test]
 fn a_busy_leader_gets_one_batch_at_a_time() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.cpus_milli = 64_000;
+    worker.spec.limits.cpus_milli = 64_000;
     let batch = |n: u32| format!("master: batch {n} j1 attempt 1: {}+1024 policy with 0 files", (n - 1) * 1024);
     worker.assign(1, job(J1), 0, 5 * 1024);
     assert_eq!(worker.tick(), [1, 2, 3, 4, 5].map(batch));
@@ -218,7 +218,7 @@ fn only_a_master_confirms() {
 #[test]
 fn a_batch_has_at_most_1024_chunks() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.cpus_milli = 64_000;
+    worker.spec.limits.cpus_milli = 64_000;
     // The chunks need more CPUs than the worker has, so all of them fail.
     worker.assign(1, job(J1), 0, 3_000);
     assert_eq!(
@@ -234,7 +234,7 @@ fn a_batch_has_at_most_1024_chunks() {
 #[test]
 fn unconfirmed_results_reduce_the_credit() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.cpus_milli = 64_000;
+    worker.spec.limits.cpus_milli = 64_000;
     worker.assign(1, job(J1), 0, 65_530);
     assert_eq!(worker.worker.credit(), 6);
     worker.assign(2, job(J1), 65_530, 4);

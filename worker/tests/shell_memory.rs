@@ -6,7 +6,7 @@ use std::process::{Command, ExitStatus};
 
 use crate::site::{Running, Site, children, groups_of, is_alive, words};
 use wire::Cause;
-use wire::job::JobSpec;
+use wire::job::{ChunkLimits, JobSpec};
 
 const MIB: u64 = 1 << 20;
 /// `tail` keeps all 200 MB in memory, because its input contains no newline.
@@ -18,7 +18,7 @@ fn may_make_groups() -> bool {
 }
 
 fn with_memory(memory: u64) -> JobSpec {
-    JobSpec { memory, ..JobSpec::default() }
+    JobSpec { limits: ChunkLimits { memory: Some(memory), ..ChunkLimits::default() }, ..JobSpec::default() }
 }
 
 fn kill(pids: &str) {
@@ -52,7 +52,7 @@ fn a_chunk_beyond_its_memory_limit_fails_and_reports_its_usage() {
 
     let (result, streams) = site.shell(TAKE_200_MB, with_memory(512 * MIB));
     assert_eq!((result.cause, streams.stdout()), (Cause::None, "200000000\n"));
-    let (result, _) = site.shell(TAKE_200_MB, with_memory(0));
+    let (result, _) = site.shell(TAKE_200_MB, JobSpec::default());
     assert_eq!(result.cause, Cause::None);
     assert!(!groups_of(site.node()).is_empty());
     assert_eq!(running.terminate(), Some(0));
@@ -112,7 +112,7 @@ fn start_a_daemon(site: &mut Site) -> Vec<String> {
         "echo $$ >{0}.1; setsid sh -c 'echo $$ >{0}.2; mv {0}.1 {0}; cat {0}.2 >>{0}; exec sleep 1000' & sleep 1000",
         path.display()
     );
-    let spec = JobSpec { arguments: words(&["sh", "-c", &script]), ..JobSpec::default() };
+    let spec = JobSpec::of_command(words(&["sh", "-c", &script]));
     site.assign(wire::JobId::now(), 0, 1, b"", &[], &spec);
     let mut pids = Vec::new();
     site.until("both run", |_| {
@@ -147,7 +147,7 @@ fn a_worker_whose_slot_processes_cannot_start_exits_without_failing_a_chunk() {
     kill(&children(running.child.id()));
     site.until("the slot processes are gone", |_| children(running.child.id()).is_empty());
     let job = wire::JobId::now();
-    site.assign(job, 0, 1, b"", &[], &JobSpec { arguments: vec![b"true".to_vec()], ..JobSpec::default() });
+    site.assign(job, 0, 1, b"", &[], &JobSpec::of_command(["true"]));
     assert_eq!(ended(&mut site, &mut running).code(), Some(1));
     assert!(!site.results.contains_key(&(job, 0)), "it has not started");
     assert!(groups_of(site.node()).is_empty());

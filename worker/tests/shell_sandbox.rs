@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::site::slot_dir::{EXECUTABLE, SlotDir, end, failure, run, started, string};
 use crate::site::{Site, children, words};
-use wire::job::{Input, JobSpec};
+use wire::job::{Input, Invocation, JobInputs, JobOutputs, JobSpec};
 use wire::{ArraySpec, Cause, SandboxLevel};
 use worker::core::RunEnd;
 use worker::slot::{SlotLink, SlotSettings, StartProgram};
@@ -194,11 +194,10 @@ fn identical_chunks_produce_identical_output_in_every_slot() {
     let input = Input { hash, file_length: text.len() as u64, path: b"main.c".to_vec(), ..Input::default() };
     let script = "pwd; env | grep /; realpath main.c; ls; echo 1 >>main.c; cat main.c; echo >/dev/shm/x; ls -l /proc/self/cwd | tail -c 9";
     let spec = JobSpec {
-        arguments: words(&["sh", "-c", script]),
         array: ArraySpec::parse("1-8").expect("an array"),
-        inputs: vec![input],
-        outputs: words(&["*.c"]),
-        ..JobSpec::default()
+        inputs: JobInputs { files: vec![input], ..JobInputs::default() },
+        outputs: JobOutputs { patterns: words(&["*.c"]), ..JobOutputs::default() },
+        ..JobSpec::of_command(words(&["sh", "-c", script]))
     };
     let job = site.run(b"", &[file], &spec);
     let streams: Vec<_> = (0..8).map(|chunk| site.streams(site.results[&(job, chunk)].bundle)).collect();
@@ -208,7 +207,11 @@ fn identical_chunks_produce_identical_output_in_every_slot() {
     assert_eq!(site.results[&(job, 0)].sandbox, site.results[&(job, 7)].sandbox);
 
     // An unchanged input does not count as an output, and a program sent with the job has the same path in every slot.
-    let declared = JobSpec { arguments: words(&["./tool"]), array: ArraySpec::plain(1), ..spec };
+    let declared = JobSpec {
+        array: ArraySpec::plain(1),
+        command: Invocation { arguments: words(&["./tool"]), ..spec.command },
+        ..spec
+    };
     let job = site.run(b"#!/bin/sh\necho $0\n", &[file], &declared);
     let result = site.results[&(job, 0)];
     assert_eq!((result.cause, site.streams(result.bundle).stdout()), (Cause::Policy, "/zg/bin/tool\n"));

@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::site::{Site, TIMEOUT, children, is_alive, wait_until, words};
 use rustix::process::{Pid, Resource, Rlimit, Signal, WaitOptions, kill_process, prlimit, waitpid};
-use wire::job::JobSpec;
+use wire::job::{ChunkLimits, JobSpec};
 use wire::{Cause, JobId};
 
 /// Runs the script once in each slot, then twice a program that writes output.
@@ -54,7 +54,7 @@ fn a_slot_that_cannot_be_cleaned_is_not_used() {
     let mut site = Site::new();
     let mut running = site.start_in_cluster();
     let script = "cd /; slots=${ZG_OUTPUT_DIR%/*/zg/out}; rm -rf \"$slots\"; touch \"$slots\"";
-    let spec = JobSpec { arguments: words(&["sh", "-c", script]), ..JobSpec::default() };
+    let spec = JobSpec::of_command(words(&["sh", "-c", script]));
     let job = JobId::now();
     site.assign(job, 0, 1, b"", &[], &spec);
     let slots = site.path("data/slot");
@@ -93,16 +93,18 @@ fn the_death_of_slot_processes_does_not_stop_the_worker() {
     let script = "[ $ZG_CHUNK = 0 ] || exec true; kill -9 $PPID; sleep 100";
     for _ in 0..10 {
         let spec = JobSpec {
-            arguments: words(&["sh", "-c", script]),
             array: wire::ArraySpec::parse("0-7").expect("an array"),
-            ..JobSpec::default()
+            ..JobSpec::of_command(words(&["sh", "-c", script]))
         };
         let job = site.run(b"", &[], &spec);
         assert_eq!(site.results[&(job, 0)].cause, Cause::Signal);
         assert_eq!(site.results[&(job, 7)].cause, Cause::None);
     }
     // Times out if the worker has stopped.
-    let (result, _) = site.shell("true", JobSpec { time_limit_ms: 10_000, ..JobSpec::default() });
+    let (result, _) = site.shell(
+        "true",
+        JobSpec { limits: ChunkLimits { time_limit_ms: Some(10_000), ..ChunkLimits::default() }, ..JobSpec::default() },
+    );
     assert_eq!(result.cause, Cause::None);
     assert_eq!(running.terminate(), Some(0));
 }
@@ -131,7 +133,7 @@ fn other_slots_work_while_the_processes_of_a_dead_slot_are_ending() {
     let mut site = Site::new();
     let mut running = site.start_in_cluster_with("sandbox = true");
     let (worker, job) = (running.child.id(), JobId::now());
-    site.assign(job, 0, 1, b"", &[], &JobSpec { arguments: words(&["sleep", "100"]), ..JobSpec::default() });
+    site.assign(job, 0, 1, b"", &[], &JobSpec::of_command(words(&["sleep", "100"])));
     site.until("the program runs", |_| !descendants(worker, 3).is_empty());
     let traced = kill_slowly(descendants(worker, 2)[0], descendants(worker, 3)[0]);
 
@@ -161,11 +163,7 @@ fn a_chunk_waits_until_its_dead_slot_is_replaced() {
         2,
         b"",
         &[],
-        &JobSpec {
-            arguments: words(&["true"]),
-            array: wire::ArraySpec::parse("0-1").expect("an array"),
-            ..JobSpec::default()
-        },
+        &JobSpec { array: wire::ArraySpec::parse("0-1").expect("an array"), ..JobSpec::of_command(words(&["true"])) },
     );
     site.until("the result from the other slot", |site| site.results.contains_key(&(job, 1)));
     waitpid(Some(traced), WaitOptions::empty()).expect("this thread traces it");

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use crate::site::{Site, TIMEOUT, is_alive, wait_until, words};
-use wire::job::{Input, JobSpec};
+use wire::job::{ChunkLimits, HostAccess, Input, Invocation, JobInputs, JobOutputs, JobSpec};
 use wire::result::ChunkResult;
 use wire::{ArraySpec, Cause, FixedPart, JobId, PeerId, WorkerRequest};
 
@@ -94,7 +94,7 @@ fn a_killed_worker_leaves_no_orphan() {
         "echo $$ >>'{0}'; setsid sh -c 'echo $$ >>\"{0}\"; trap \"\" TERM; while :; do sleep 100; done' & wait",
         pids.display()
     );
-    let spec = JobSpec { arguments: words(&["sh", "-c", &script]), ..JobSpec::default() };
+    let spec = JobSpec::of_command(words(&["sh", "-c", &script]));
     site.assign(JobId::now(), 0, 1, b"", &[], &spec);
     let lines = || fs::read_to_string(&pids).unwrap_or_default();
     wait_until("both processes run", TIMEOUT, || lines().lines().count() == 2);
@@ -108,7 +108,7 @@ fn sigterm_stops_programs_and_the_worker() {
     let mut running = site.start_in_cluster();
     let pid = site.path("pid");
     let script = format!("echo $$ >'{}'; exec sleep 1000", pid.display());
-    let spec = JobSpec { arguments: words(&["sh", "-c", &script]), ..JobSpec::default() };
+    let spec = JobSpec::of_command(words(&["sh", "-c", &script]));
     site.assign(JobId::now(), 0, 1, b"", &[], &spec);
     let line = || fs::read_to_string(&pid).unwrap_or_default();
     wait_until("the program runs", TIMEOUT, || line().ends_with('\n'));
@@ -120,20 +120,20 @@ fn sigterm_stops_programs_and_the_worker() {
 fn outputs_are_stored_before_their_chunks_are_reported() {
     let mut site = Site::new();
     let _running = site.start_in_cluster();
-    let quiet = JobSpec { arguments: words(&["true"]), array: array("0-199"), ..JobSpec::default() };
+    let quiet = JobSpec { array: array("0-199"), ..JobSpec::of_command(words(&["true"])) };
     let job = site.run(b"", &[], &quiet);
     assert!(site.results.values().all(|result| result.bundle.is_none() && result.cause == Cause::None));
     assert_eq!(site.results.range((job, 0)..).count(), 200);
 
     let script = "echo chunk $ZG_CHUNK; echo oops >&2; [ $ZG_CHUNK != 3 ]";
-    let loud = JobSpec { arguments: words(&["sh", "-c", script]), array: array("1-40"), ..JobSpec::default() };
+    let loud = JobSpec { array: array("1-40"), ..JobSpec::of_command(words(&["sh", "-c", script])) };
     let job = site.run(b"", &[], &loud);
     for chunk in 0..40 {
         let result = site.results[&(job, chunk)];
         let streams = site.streams(result.bundle);
         assert_eq!((streams.stdout(), streams.stderr()), (&*format!("chunk {}\n", chunk + 1), "oops\n"));
         assert_eq!(result.cause, if chunk == 2 { Cause::Exit } else { Cause::None });
-        assert!(result.started_at.0 > 0 && result.max_rss_kib > 0);
+        assert!(result.started_at.is_some() && result.max_rss_kib > 0);
     }
     assert_eq!(site.repeated, 0);
 }
@@ -158,7 +158,7 @@ fn an_output_that_keeps_changing_does_not_affect_others() {
         });
         let link =
             format!("[ $ZG_CHUNK != 2 ] || ln {} $ZG_OUTPUT_DIR/live; echo x > $ZG_OUTPUT_DIR/own", live.display());
-        let spec = JobSpec { arguments: words(&["sh", "-c", &link]), array: array("1-6"), ..JobSpec::default() };
+        let spec = JobSpec { array: array("1-6"), ..JobSpec::of_command(words(&["sh", "-c", &link])) };
         let job = site.run(b"", &[], &spec);
         stop.store(true, std::sync::atomic::Ordering::Relaxed);
         let still: Vec<u32> = (0..6).filter(|chunk| site.results[&(job, *chunk)].cause == Cause::None).collect();
@@ -178,16 +178,22 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         Input { hash, file_length, path, ..Input::default() }
     };
     let spec = JobSpec {
-        arguments: words(&["./my prog", "{}|%{ATTEMPT}|ä\n"]),
         array: array("7-9:2"),
         entries: words(&["line one", "line two"]),
-        environment: vec![(b"MINE".to_vec(), b"a b=c".to_vec())],
-        inputs: vec![
-            input(first_hash, 10, "in put/whole"),
-            Input { piece: Some((3, 4)), ..input(first_hash, 10, "piece") },
-            Input { executable: true, ..input(second_hash, 24, "tool") },
-        ],
-        stdin_input: Some(0),
+        command: Invocation {
+            arguments: words(&["./my prog", "{}|%{ATTEMPT}|ä\n"]),
+            environment: [(b"MINE".to_vec(), b"a b=c".to_vec())].into(),
+            ..Invocation::default()
+        },
+        inputs: JobInputs {
+            files: vec![
+                input(first_hash, 10, "in put/whole"),
+                Input { piece: Some((3, 4)), ..input(first_hash, 10, "piece") },
+                Input { executable: true, ..input(second_hash, 24, "tool") },
+            ],
+            stdin: Some(0),
+            ..JobInputs::default()
+        },
         ..JobSpec::default()
     };
     let program = b"#!/bin/sh\nprintf '%s' \"$0|$1\" >&2
@@ -207,7 +213,15 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
     }
     let script = "stat -c %a \"$ZG_INPUT_DIR/piece\"";
     let arguments = words(&["sh", "-c", script]);
-    let job = site.run(b"", &[first], &JobSpec { arguments, inputs: vec![spec.inputs[1].clone()], ..spec });
+    let job = site.run(
+        b"",
+        &[first],
+        &JobSpec {
+            command: Invocation { arguments, ..spec.command },
+            inputs: JobInputs { files: vec![spec.inputs.files[1].clone()], ..spec.inputs },
+            ..spec
+        },
+    );
     assert_eq!(site.streams(site.results[&(job, 0)].bundle).stdout(), "644\n");
 }
 
@@ -220,7 +234,10 @@ fn an_input_changed_by_a_program_is_restored_for_the_next_job() {
     let input = Input { hash, file_length: 8, path: b"f".to_vec(), ..Input::default() };
     let run = |site: &mut Site, script: &str| {
         let arguments = words(&["sh", "-c", script]);
-        let spec = JobSpec { arguments, inputs: vec![input.clone()], ..JobSpec::default() };
+        let spec = JobSpec {
+            inputs: JobInputs { files: vec![input.clone()], ..JobInputs::default() },
+            ..JobSpec::of_command(arguments)
+        };
         let job = site.run(b"", &[file], &spec);
         site.streams(site.results[&(job, 0)].bundle)
     };
@@ -250,21 +267,23 @@ fn each_failure_has_a_cause_and_a_message() {
     let (result, _) = site.shell("kill -11 $$", JobSpec::default());
     assert_eq!(ended(&result), (None, Some(11), Cause::Signal));
 
-    let unknown = JobSpec { arguments: words(&["no-such-program"]), ..JobSpec::default() };
+    let unknown = JobSpec::of_command(words(&["no-such-program"]));
     let job = site.run(b"", &[], &unknown);
     let result = site.results[&(job, 0)];
     assert_eq!(ended(&result), (Some(127), None, Cause::Exit));
     let output = site.streams(result.bundle);
     assert!(output.stderr().starts_with("zg: ") && output.stderr().contains("no-such-program"), "{output:?}");
-    let directory = JobSpec { arguments: words(&["/tmp"]), ..JobSpec::default() };
+    let directory = JobSpec::of_command(words(&["/tmp"]));
     let job = site.run(b"", &[], &directory);
     assert_eq!(site.results[&(job, 0)].exit_code, Some(126));
 
-    let limited = JobSpec { time_limit_ms: 200, ..JobSpec::default() };
+    let limited =
+        JobSpec { limits: ChunkLimits { time_limit_ms: Some(200), ..ChunkLimits::default() }, ..JobSpec::default() };
     let (result, streams) = site.shell("trap '' TERM; echo begun; sleep 100; sleep 100", limited);
     assert_eq!((result.cause, streams.stdout()), (Cause::Timeout, "begun\n"));
 
-    let declared = JobSpec { outputs: words(&["*.txt"]), ..JobSpec::default() };
+    let declared =
+        JobSpec { outputs: JobOutputs { patterns: words(&["*.txt"]), ..JobOutputs::default() }, ..JobSpec::default() };
     let (result, streams) = site.shell("echo text >a.txt; echo other >b.log", declared.clone());
     let names: Vec<&str> = streams.outputs.keys().map(String::as_str).collect();
     assert_eq!((result.cause, names), (Cause::None, vec!["a.txt"]));
@@ -273,7 +292,10 @@ fn each_failure_has_a_cause_and_a_message() {
     assert_eq!((streams.stdout(), streams.stderr()), ("done\n", "zg: no output matches '*.txt'\n"));
 
     let missing = Input { file_length: 1, path: b"x".to_vec(), ..Input::default() };
-    let spec = JobSpec { arguments: words(&["true"]), inputs: vec![missing], ..JobSpec::default() };
+    let spec = JobSpec {
+        inputs: JobInputs { files: vec![missing], ..JobInputs::default() },
+        ..JobSpec::of_command(words(&["true"]))
+    };
     let job = site.run(b"", &[wire::FileId([1; 16])], &spec);
     assert_eq!(site.results[&(job, 0)].cause, Cause::InputMissing);
 }
@@ -336,13 +358,11 @@ fn a_stored_program_runs_in_any_directory() {
     let elsewhere = site.path("elsewhere");
     fs::create_dir(&elsewhere).expect("created");
     let spec = JobSpec {
-        arguments: words(&["tool", "_"]),
-        replace: b"_".to_vec(),
         array: array("3"),
-        inputs: vec![tool],
-        program_input: Some(0),
-        cwd: elsewhere.as_os_str().as_encoded_bytes().to_vec(),
-        outputs: words(&["kept-3.*"]),
+        command: Invocation { arguments: words(&["tool", "_"]), replace: Some(b"_".to_vec()), ..Invocation::default() },
+        inputs: JobInputs { files: vec![tool], program: Some(0), ..JobInputs::default() },
+        host: HostAccess { cwd: Some(elsewhere.as_os_str().as_encoded_bytes().to_vec()), ..HostAccess::default() },
+        outputs: JobOutputs { patterns: words(&["kept-3.*"]), ..JobOutputs::default() },
         ..JobSpec::default()
     };
     let job = site.run(b"", &[file], &spec);

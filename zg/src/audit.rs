@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use ledger::action::text::hex;
-use ledger::journal::{JournalError, LedgerInput, Record, Replay};
+use ledger::journal::{JournalError, JournalRecord, LedgerInput, Replay};
 use serde_json::json;
 
 use super::context::{CommandResult, Context};
@@ -170,7 +170,7 @@ fn replay_file(replay: &mut Replay, path: &Path, last: u64) -> Result<u64, Failu
 fn take_records(replay: &mut Replay, from: &mut &[u8], last: u64) -> Result<u64, JournalError> {
     let mut commands = 0;
     while replay.number() < last
-        && let Some(record) = Record::decode(from)
+        && let Some(record) = JournalRecord::decode(from)
     {
         if record.number > replay.number() {
             commands += u64::from(matches!(record.input, LedgerInput::Command(_)));

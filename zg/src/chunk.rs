@@ -7,7 +7,7 @@ use client::quantity::size_text;
 use client::{ChunkSelector, Connection, array_text, shape};
 use serde_json::Value;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
-use wire::{Executor, NodeId, WallTime};
+use wire::{Executor, NodeId};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -117,8 +117,7 @@ fn text(output: &Output, job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeR
         };
         let seconds = |micros: u64| format!("{:.3}", micros as f64 / 1e6);
         // A canceled chunk has no result, but may have run.
-        let has_run = chunk.started_at != WallTime(0) && chunk.finished_at != WallTime(0);
-        let run_time = has_run.then(|| chunk.finished_at.0.saturating_sub(chunk.started_at.0));
+        let run_time = chunk.started_at.zip(chunk.finished_at).map(|(start, end)| end.0.saturating_sub(start.0));
         vec![
             format!("{}.{}", job.number, job.array.number(chunk.chunk)),
             chunk.state.word().to_owned(),
@@ -129,8 +128,10 @@ fn text(output: &Output, job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeR
             result.map_or_else(none, |result| seconds(result.cpu_us)),
             result.map_or_else(none, |result| size_text(result.max_rss_kib.saturating_mul(1024))),
             match result.map(|result| result.executor) {
-                Some(executor @ (Executor::Crun | Executor::Docker)) => format!("{} ({executor})", name(chunk.node)),
-                Some(Executor::Process) | None => name(chunk.node),
+                Some(executor @ (Executor::Crun | Executor::Docker)) => {
+                    format!("{} ({executor})", chunk.node.map_or_else(none, &name))
+                }
+                Some(Executor::Process) | None => chunk.node.map_or_else(none, &name),
             },
         ]
     };

@@ -148,20 +148,21 @@ pub fn replacement(spec: &JobSpec, chunk: u32) -> Vec<u8> {
 /// Returns a note if arguments name local files that are not sent, with the `--input` options to add.
 pub fn unsent_files(spec: &JobSpec) -> Option<String> {
     // With a shared working directory, the workers may have files of the same names.
-    if !spec.cwd.is_empty() {
+    if spec.host.cwd.is_some() {
         return None;
     }
-    let sent: BTreeSet<&Path> = spec.inputs.iter().map(|input| Path::new(OsStr::from_bytes(&input.path))).collect();
+    let sent: BTreeSet<&Path> =
+        spec.inputs.files.iter().map(|input| Path::new(OsStr::from_bytes(&input.path))).collect();
     let first = replacement(spec, 0);
     let mut flags: BTreeSet<String> = BTreeSet::new();
     let mut names: Vec<PathBuf> = Vec::new();
     let mut renamed = String::new();
-    for argument in spec.arguments.iter().skip(1) {
-        let name = replace(argument, &spec.replace, &first);
+    for argument in spec.command.arguments.iter().skip(1) {
+        let name = replace(argument, spec.command.replace.as_deref().unwrap_or_default(), &first);
         let path = Path::new(OsStr::from_bytes(&name));
         let inner = inner_path(path);
         let is_sent = inner.iter().flat_map(|path| path.ancestors()).any(|path| sent.contains(path));
-        if is_sent || !is_local_file(path, spec.image_input.is_some()) {
+        if is_sent || !is_local_file(path, spec.inputs.image.is_some()) {
             continue;
         }
         let typed = OsStr::from_bytes(argument);
@@ -210,9 +211,9 @@ fn is_local_file(path: &Path, has_image: bool) -> bool {
 /// text also says how to send it.
 pub fn not_found_reason(draft: &JobDraft) -> String {
     let spec = &draft.spec;
-    let word = OsStr::from_bytes(spec.arguments.first().map_or(b"", Vec::as_slice));
-    let place = if spec.image_input.is_some() { "in the image" } else { "on the worker" };
-    if !draft.program.is_empty() || spec.program_input.is_some() {
+    let word = OsStr::from_bytes(spec.command.arguments.first().map_or(b"", Vec::as_slice));
+    let place = if spec.inputs.image.is_some() { "in the image" } else { "on the worker" };
+    if !draft.program.is_empty() || spec.inputs.program.is_some() {
         // The file itself was sent, so its interpreter is missing.
         let first_line = draft.program.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let interpreter = first_line.strip_prefix(b"#!").unwrap_or(b"its dynamic loader").trim_ascii();
@@ -236,9 +237,9 @@ pub fn not_found_reason(draft: &JobDraft) -> String {
 mod tests {
     use super::*;
     use std::fs::{self, Permissions};
+    use wire::job::{HostAccess, Input, Invocation, JobInputs};
 
     use wire::ArraySpec;
-    use wire::job::Input;
 
     /// A directory with a script, an executable file and two tables.
     fn a_directory() -> tempfile::TempDir {
@@ -329,9 +330,11 @@ mod tests {
 
     fn a_spec(arguments: &[&str], inputs: &[&str]) -> JobSpec {
         JobSpec {
-            arguments: arguments.iter().map(|word| word.as_bytes().to_vec()).collect(),
-            inputs: inputs.iter().map(|path| Input { path: path.as_bytes().to_vec(), ..Input::default() }).collect(),
-            ..JobSpec::default()
+            inputs: JobInputs {
+                files: inputs.iter().map(|path| Input { path: path.as_bytes().to_vec(), ..Input::default() }).collect(),
+                ..JobInputs::default()
+            },
+            ..JobSpec::of_command(arguments.iter().copied())
         }
     }
 
@@ -343,25 +346,31 @@ mod tests {
             note(&["wc", "-l", "./Cargo.toml"], &[]),
             "zg: ./Cargo.toml may be missing on the workers; to send it, add --input ./Cargo.toml"
         );
-        assert!(note(&["wc", "src/lib.rs"], &["lib.rs"]).ends_with("add --input src/lib.rs:src/lib.rs"));
-        assert!(note(&["wc", "src/lib.rs", "Cargo.toml"], &[]).contains("src/lib.rs and another file may"));
+        assert!(note(&["wc", "src/main.rs"], &["main.rs"]).ends_with("add --input src/main.rs:src/main.rs"));
+        assert!(note(&["wc", "src/main.rs", "Cargo.toml"], &[]).contains("src/main.rs and another file may"));
         let outside = note(&["wc", "../Cargo.toml"], &["Cargo.toml"]);
         assert!(
             outside.ends_with("add --input ../Cargo.toml, and write Cargo.toml instead of ../Cargo.toml"),
             "{outside}"
         );
-        assert_eq!(note(&["wc", "src/lib.rs", "./Cargo.toml"], &["src", "Cargo.toml"]), "", "they are sent");
+        assert_eq!(note(&["wc", "src/main.rs", "./Cargo.toml"], &["src", "Cargo.toml"]), "", "they are sent");
         let others = ["Cargo.toml", "src", "none", "", ".", "./", "..", "/", "/etc/passwd", "/dev/null"];
         assert_eq!(note(&others, &[]), "", "a program, common words, and files of every system");
-        let shared = JobSpec { cwd: b"/home/me".to_vec(), ..a_spec(&["wc", "Cargo.toml"], &[]) };
+        let shared = JobSpec {
+            host: HostAccess { cwd: Some(b"/home/me".to_vec()), ..a_spec(&["wc", "Cargo.toml"], &[]).host },
+            ..a_spec(&["wc", "Cargo.toml"], &[])
+        };
         assert_eq!(unsent_files(&shared), None);
     }
 
     #[test]
     fn the_lines_of_a_job_may_name_local_files_too() {
-        let mut spec = JobSpec { replace: b"{}".to_vec(), ..a_spec(&["wc", "{}"], &[]) };
+        let mut spec = JobSpec {
+            command: Invocation { replace: Some(b"{}".to_vec()), ..a_spec(&["wc", "{}"], &[]).command },
+            ..a_spec(&["wc", "{}"], &[])
+        };
         assert_eq!(unsent_files(&spec), None, "there is no file 0");
-        (spec.entries, spec.array) = (vec![b"src/lib.rs".to_vec()], ArraySpec::plain(1));
+        (spec.entries, spec.array) = (vec![b"src/main.rs".to_vec()], ArraySpec::plain(1));
         assert!(unsent_files(&spec).is_some_and(|note| note.ends_with("add --input '{}'")));
         spec.inputs = a_spec(&[], &["src"]).inputs;
         assert_eq!(unsent_files(&spec), None);

@@ -15,7 +15,7 @@ use client::{
     shape, stage_reader,
 };
 use content::Source;
-use wire::job::{Dependency, Input, replace};
+use wire::job::{Dependency, Input, JobPayment, replace};
 use wire::{ArraySpec, FileAddress, FileId, JobId, WallTime, bytes_text, limit};
 
 use super::command::{self, Program};
@@ -23,7 +23,7 @@ use super::failure::Failure;
 use super::flag_value::{absolute_pattern, environment, inner_path, inputs, is_stdin, lines, output_glob, source};
 use super::flags::{AfterJob, JobFlags};
 use super::output::Output;
-use super::{ledger, results, script};
+use super::{results, script};
 
 /// Reserved input names for the program, standard input and the container image.
 const PROGRAM_PATH: &[u8] = b".zg/program";
@@ -183,44 +183,49 @@ impl<'a> DraftBuilder<'a> {
         self.draft.job = job_id(self.connection, flags.idempotency_key.as_deref())?;
         let spec = &mut self.draft.spec;
         spec.name = flags.name.clone().unwrap_or_default().into_vec();
-        spec.environment = flags.env.iter().map(|pair| environment(pair)).collect::<Result<_, _>>()?;
-        spec.chunk_environment = flags.chunk_env.iter().map(|pair| environment(pair)).collect::<Result<_, _>>()?;
-        let path = |path: &Option<PathBuf>| path.as_ref().map_or(Vec::new(), |path| absolute_pattern(&here, path));
-        (spec.cwd, spec.stdout, spec.stderr) = (path(&flags.cwd), path(&flags.stdout), path(&flags.stderr));
-        spec.submit_dir = here.into_os_string().into_vec();
-        spec.outputs = flags.output.iter().map(|glob| output_glob(glob)).collect::<Result<_, _>>()?;
-        spec.cpus_milli = flags.cpus.unwrap_or(spec.cpus_milli);
-        spec.memory = flags.mem.unwrap_or(0);
-        spec.priority = flags.priority.unwrap_or(0);
-        spec.time_limit_ms = flags.time_limit.unwrap_or(0);
-        spec.signal = flags.signal;
-        spec.retries = flags.retries.unwrap_or(0);
-        spec.retry_wait_ms = flags.retry_wait.unwrap_or(RETRY_WAIT_MS);
+        spec.command.environment = flags.env.iter().map(|pair| environment(pair)).collect::<Result<_, _>>()?;
+        spec.command.chunk_environment =
+            flags.chunk_env.iter().map(|pair| environment(pair)).collect::<Result<_, _>>()?;
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|path| absolute_pattern(&here, path));
+        (spec.host.cwd, spec.host.stdout, spec.host.stderr) =
+            (path(&flags.cwd), path(&flags.stdout), path(&flags.stderr));
+        spec.command.submit_dir = Some(here.into_os_string().into_vec());
+        spec.outputs.patterns = flags.output.iter().map(|glob| output_glob(glob)).collect::<Result<_, _>>()?;
+        spec.limits.cpus_milli = flags.cpus.unwrap_or(spec.limits.cpus_milli);
+        spec.limits.memory = flags.mem;
+        spec.start.priority = flags.priority.unwrap_or(0);
+        spec.limits.time_limit_ms = flags.time_limit;
+        spec.limits.signal = flags.signal;
+        spec.retry.count = flags.retries.unwrap_or(0);
+        spec.retry.wait_ms = flags.retry_wait.unwrap_or(RETRY_WAIT_MS);
         if let Some(retry_on) = &flags.retry_on {
-            spec.retry_on = retry_on.causes;
-            spec.retry_exit_codes = retry_on.exit_codes.clone();
+            spec.retry.on = retry_on.clone();
         }
-        spec.crash_limit = flags.crash_limit.unwrap_or(spec.crash_limit);
-        spec.max_fails = flags.max_fails;
-        spec.redundancy = flags.redundancy.unwrap_or(0);
-        let own = || ledger::own_account(self.connection.cluster());
-        let researcher = flags.researcher.or_else(|| flags.protocol.map(|protocol| own().unwrap_or(protocol)));
-        (spec.researcher, spec.payer) = (researcher.map_or(0, |name| name.0), flags.protocol.map_or(0, |name| name.0));
-        spec.prefetch = flags.prefetch;
-        spec.no_sandbox = flags.no_sandbox;
-        spec.host_tmp = flags.host_tmp;
-        spec.is_noop = flags.noop;
-        spec.save_every_ms = flags.save_every.unwrap_or(0);
-        spec.grace_ms = flags.grace.unwrap_or(spec.grace_ms);
-        spec.keep = flags.keep.unwrap_or(spec.keep);
-        spec.is_held = flags.hold;
+        spec.retry.crash_limit = flags.crash_limit.unwrap_or(spec.retry.crash_limit);
+        spec.retry.max_fails = flags.max_fails;
+        spec.redundancy = flags.redundancy;
+        let researcher = match (flags.researcher, flags.protocol) {
+            (None, Some(protocol)) => {
+                Some(self.connection.own_account()?).filter(|own| !own.is_operators()).or(Some(protocol))
+            }
+            (researcher, _) => researcher,
+        };
+        spec.payment = researcher.map(|researcher| JobPayment { researcher, protocol: flags.protocol });
+        spec.inputs.prefetch = flags.prefetch;
+        spec.host.no_sandbox = flags.no_sandbox;
+        spec.host.host_tmp = flags.host_tmp;
+        spec.command.is_noop = flags.noop;
+        spec.outputs.save_every_ms = flags.save_every;
+        spec.limits.grace_ms = flags.grace.unwrap_or(spec.limits.grace_ms);
+        spec.outputs.keep = flags.keep.unwrap_or(spec.outputs.keep);
+        spec.start.is_held = flags.hold;
         if let Some(wait_ms) = flags.begin {
-            spec.begin_at = WallTime(self.connection.clock().wall().0 + wait_ms * 1_000);
+            spec.start.begin_at = Some(WallTime(self.connection.clock().wall().0 + wait_ms * 1_000));
         }
         for AfterJob { kind, job } in &flags.after {
             if job == client::SINGLETON {
                 let same = self.connection.after_namesakes(&self.draft.spec.name)?;
-                self.draft.spec.after.extend(same);
+                self.draft.spec.start.after.extend(same);
                 continue;
             }
             let job = match self.earlier(job) {
@@ -228,8 +233,8 @@ impl<'a> DraftBuilder<'a> {
                 None => self.connection.job(job)?.job,
             };
             let dependency = Dependency { kind: *kind, job };
-            if !self.draft.spec.after.contains(&dependency) {
-                self.draft.spec.after.push(dependency);
+            if !self.draft.spec.start.after.contains(&dependency) {
+                self.draft.spec.start.after.push(dependency);
             }
         }
         Ok(())
@@ -259,8 +264,8 @@ impl<'a> DraftBuilder<'a> {
     fn set_replaced(&mut self, flags: &JobFlags) -> Result<(), Failure> {
         let Some(text) = &flags.replace else { return Ok(()) };
         let spec = &mut self.draft.spec;
-        if spec.arguments.iter().any(|argument| contains(argument, text)) {
-            spec.replace = text.clone().into_bytes();
+        if spec.command.arguments.iter().any(|argument| contains(argument, text)) {
+            spec.command.replace = Some(text.clone().into_bytes());
         } else if !flags.input.iter().any(|word| contains(word.as_bytes(), text)) {
             let message = format!("-I '{text}': no argument and no --input contains this text");
             return Err(Failure::usage(message).hint(format!("Example: -I {text} --input {text} -- wc -l {text}")));
@@ -282,8 +287,8 @@ impl<'a> DraftBuilder<'a> {
     /// Adds the program as an input, because it is too large for the request or is already stored.
     fn add_program(&mut self, source: InputSource) -> Result<(), Failure> {
         let position = self.add_input(source, PROGRAM_PATH.to_vec())?;
-        self.draft.spec.inputs[position as usize].executable = true;
-        self.draft.spec.program_input = Some(position);
+        self.draft.spec.inputs.files[position as usize].executable = true;
+        self.draft.spec.inputs.program = Some(position);
         Ok(())
     }
 
@@ -293,12 +298,12 @@ impl<'a> DraftBuilder<'a> {
         self.check_count(flags.input.len() + further, "Put them into one directory: --input DIR")?;
         if let Some(word) = &flags.image {
             let position = self.add_input(source(word)?, IMAGE_PATH.to_vec())?;
-            let input = &self.draft.spec.inputs[position as usize];
+            let input = &self.draft.spec.inputs.files[position as usize];
             if input.is_tree || input.piece.is_some() {
                 let message = format!("--image {} is not an image archive", Path::new(word).display());
                 return Err(Failure::usage(message).hint("Create one: docker save IMAGE -o FILE.tar"));
             }
-            self.draft.spec.image_input = Some(position);
+            self.draft.spec.inputs.image = Some(position);
         }
         let mut selected = PathSet::default();
         for word in &flags.input {
@@ -312,8 +317,8 @@ impl<'a> DraftBuilder<'a> {
                     for (staged, path) in inputs {
                         self.push(staged, path);
                     }
-                    if !self.draft.spec.uses.contains(&job) {
-                        self.draft.spec.uses.push(job);
+                    if !self.draft.spec.inputs.uses.contains(&job) {
+                        self.draft.spec.inputs.uses.push(job);
                     }
                 }
                 continue;
@@ -335,11 +340,11 @@ impl<'a> DraftBuilder<'a> {
                 true => self.add_own_stdin(flags)?,
                 false => self.add_input(source(word)?, STDIN_PATH.to_vec())?,
             };
-            if self.draft.spec.inputs[position as usize].is_tree {
+            if self.draft.spec.inputs.files[position as usize].is_tree {
                 let message = format!("--stdin {} is a directory", Path::new(word).display());
                 return Err(Failure::usage(message).hint("Pass it with --input, and read it in $ZG_INPUT_DIR"));
             }
-            self.draft.spec.stdin_input = Some(position);
+            self.draft.spec.inputs.stdin = Some(position);
         }
         Ok(())
     }
@@ -359,7 +364,7 @@ impl<'a> DraftBuilder<'a> {
             None => ParentJob::of(&self.connection.job(wanted.job)?),
         };
         // `.finished` selects the chunks that have finished by now, unless this job waits for the other one anyway.
-        let is_awaited = self.draft.spec.after.iter().any(|after| after.job == parent.job);
+        let is_awaited = self.draft.spec.start.after.iter().any(|after| after.job == parent.job);
         if wanted.is_partial && !is_awaited || parent.has_ended && !wanted.is_same_chunk {
             return Ok(false);
         }
@@ -456,7 +461,7 @@ impl<'a> DraftBuilder<'a> {
     fn push(&mut self, staged: Staged, path: Vec<u8>) -> u32 {
         let position = self.draft.inputs.len() as u32;
         self.draft.inputs.push(staged.file);
-        self.draft.spec.inputs.push(Input {
+        self.draft.spec.inputs.files.push(Input {
             hash: staged.hash,
             file_length: staged.length,
             piece: staged.piece,

@@ -12,8 +12,7 @@ use client::quantity::{parse_duration_ms, size_text};
 use client::{Checked, ClientError, Connection, LocalTree, ReadError, TreeOptions, Trust, shape};
 use serde_json::json;
 use wire::record::FileRecord;
-use wire::tree::CLASS_TREE;
-use wire::{FileAddress, FileId, WallTime};
+use wire::{FileAddress, FileClass, FileId};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -102,7 +101,7 @@ impl FileCommand {
             Self::Put { path, pin, name, exclude, follow } => {
                 let name = name.unwrap_or_else(|| name_of(&path)).into_vec();
                 let file = put(&mut connection, output, &path, &TreeOptions { exclude, follow })?;
-                Ok(connection.name_file(file, &name, pin.div_ceil(1_000).max(1)).map(|()| 0)?)
+                Ok(connection.pin_file(file, pin.div_ceil(1_000).max(1), Some(&name)).map(|()| 0)?)
             }
             Self::Get { address, path } => get(&mut connection, output, address, path),
             Self::Cat { address } => cat(&mut connection, address),
@@ -168,7 +167,7 @@ fn get(connection: &mut Connection, output: &Output, address: FileAddress, path:
     }
     if address.piece.is_none()
         && let Some(record) = connection.file(address.file)?
-        && record.class == CLASS_TREE
+        && record.class == FileClass::Tree
     {
         return get_tree(connection, output, &record, &path);
     }
@@ -277,7 +276,7 @@ fn stat(connection: &mut Connection, output: &Output, file: FileId) -> CommandRe
         ("file", record.file.to_string()),
         ("length", format!("{} ({})", record.length, size_text(record.length))),
         ("blake3", record.hash.to_string()),
-        ("class", shape::class(record.class).to_owned()),
+        ("class", record.class.word().to_owned()),
         ("copies", record.copies.to_string()),
         ("stored", local_time(record.stored_at)),
         (
@@ -291,12 +290,12 @@ fn stat(connection: &mut Connection, output: &Output, file: FileId) -> CommandRe
         (
             "pinned",
             match record.pinned_until {
-                WallTime(0) => "no".into(),
-                until => format!("until {}", local_time(until)),
+                None => "no".into(),
+                Some(until) => format!("until {}", local_time(until)),
             },
         ),
     ];
-    if record.class == CLASS_TREE {
+    if record.class == FileClass::Tree {
         connection.on_progress = None;
         let tree = connection.tree(file, record.length)?;
         value["tree"] = shape::tree(&tree);
@@ -315,7 +314,7 @@ fn list(connection: &mut Connection, output: &Output, all: bool) -> CommandResul
             vec![
                 file.file.to_string(),
                 file.length.to_string(),
-                shape::class(file.class).to_owned(),
+                file.class.word().to_owned(),
                 file.copies.to_string(),
                 local_time(file.stored_at),
                 printable(&file.name),
@@ -331,11 +330,14 @@ fn list(connection: &mut Connection, output: &Output, all: bool) -> CommandResul
 }
 
 fn pin(connection: &mut Connection, output: &Output, file: FileId, seconds: u64) -> CommandResult {
-    connection.pin_file(file, seconds)?;
+    match seconds {
+        0 => connection.unpin_file(file)?,
+        _ => connection.pin_file(file, seconds, None)?,
+    }
     let record = connection.file(file)?.ok_or_else(|| unknown(file))?;
     output.value("file", shape::file(&record), || match record.pinned_until {
-        until @ WallTime(1..) => format!("{file} is kept until {}, or longer if in use", local_time(until)),
-        WallTime(0) => format!("{file} is kept until one day after its last use"),
+        Some(until) => format!("{file} is kept until {}, or longer if in use", local_time(until)),
+        None => format!("{file} is kept until one day after its last use"),
     });
     Ok(0)
 }

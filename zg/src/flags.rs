@@ -6,11 +6,10 @@ use std::path::PathBuf;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use client::SINGLETON;
-use client::definition::{RetryOn, parse_signal};
+use client::definition::{parse_retry_on, parse_signal};
 use client::quantity::{parse_cpus_milli, parse_duration_ms, parse_size, parse_wait_ms};
-use ledger::Name;
-use wire::job::EarlySignal;
-use wire::{ArraySpec, DependencyKind, Keep};
+use wire::job::{EarlySignal, RetryOn};
+use wire::{AccountId, ArraySpec, DependencyKind, Keep};
 
 use super::flag_value::begin_ms;
 
@@ -102,7 +101,7 @@ pub struct JobFlags {
     #[arg(long, value_name = "TIME", value_parser = parse_wait_ms)]
     pub retry_wait: Option<u64>,
     /// Failures to retry: exit, exit=CODE, signal, oom, timeout, input_missing [default: all]
-    #[arg(long, value_name = "CAUSES")]
+    #[arg(long, value_name = "CAUSES", value_parser = parse_retry_on)]
     pub retry_on: Option<RetryOn>,
     /// Fail a chunk after it has lost its worker this many times [default: 3]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -130,11 +129,11 @@ pub struct JobFlags {
     #[arg(long, value_name = "TIME", value_parser = begin_ms)]
     pub begin: Option<u64>,
     /// Owner of the research protocol that pays for the job; requires --time-limit
-    #[arg(long, value_name = "ACCOUNT", value_parser = parse_account)]
-    pub protocol: Option<Name>,
+    #[arg(long, value_name = "ACCOUNT")]
+    pub protocol: Option<AccountId>,
     /// Researcher that the job is for [default: your own account]
-    #[arg(long, value_name = "ACCOUNT", value_parser = parse_account)]
-    pub researcher: Option<Name>,
+    #[arg(long, value_name = "ACCOUNT")]
+    pub researcher: Option<AccountId>,
     /// File or directory that each chunk finds in its working directory; can be repeated
     ///
     /// SRC is a local path, the UUID of a stored file, or a quoted pattern such as '*.csv'. DST is the path that the
@@ -251,15 +250,9 @@ const MEMORY_MIN: u64 = 4 << 20;
 
 pub fn parse_memory(text: &str) -> Result<u64, String> {
     match parse_size(text).map_err(|error| error.to_string())? {
-        1..MEMORY_MIN => {
-            Err("no program can start with less than 4 MiB. Without a unit, the number is in bytes".into())
-        }
+        ..MEMORY_MIN => Err("no program can start with less than 4 MiB. Without a unit, the number is in bytes".into()),
         size => Ok(size),
     }
-}
-
-fn parse_account(text: &str) -> Result<Name, String> {
-    text.parse().map_err(|rejection: ledger::Rejection| rejection.message)
 }
 
 /// Parses a duration, and returns milliseconds. Zero is refused, because a request uses it for "no limit".

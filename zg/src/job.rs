@@ -9,13 +9,10 @@ use client::quantity::{age_text, cpus_text, parse_duration_ms, size_text};
 use client::{
     ChunkSelector, Connection, JobSelector, OutputCursor, ReadError, ReadOutcome, Selector, array_text, reason, shape,
 };
-use ledger::Name;
 use serde_json::{Value, json};
+use wire::change::JobStep;
 use wire::record::JobRecord;
-use wire::{
-    ChunkRange, ChunkState, Duration, JOB_BEGIN, JOB_HOLD, JOB_MEMORY, JOB_PRIORITY, JOB_RELEASE, JOB_RUNNING_MAX,
-    JOB_TIME_LIMIT, JobId, JobState, OutputStream, WallTime,
-};
+use wire::{Audience, ChunkRange, ChunkState, Duration, JobId, JobState, OutputStream, UserNameError, WallTime};
 
 use super::chunk;
 use super::context::{CommandResult, Context};
@@ -130,7 +127,7 @@ pub enum JobCommand {
         job: JobSelector,
         /// Accounts to share the job with, or `all`
         #[arg(required = true, value_parser = parse_reader)]
-        accounts: Vec<SharedWith>,
+        accounts: Vec<Audience>,
         /// Stop sharing the job with these accounts
         #[arg(long)]
         stop: bool,
@@ -208,20 +205,18 @@ impl JobCommand {
             Self::Cancel { job } => cancel(&mut connection, output, &job),
             Self::Resubmit { chunks, with_dependents } => resubmit(&mut connection, output, &chunks, with_dependents),
             Self::Requeue { chunks } => requeue::execute(&mut connection, output, &chunks),
-            Self::Hold { job } => change(&mut connection, output, &job, &[(JOB_HOLD, 0)], "held"),
-            Self::Release { job } => change(&mut connection, output, &job, &[(JOB_RELEASE, 0)], "released"),
+            Self::Hold { job } => change(&mut connection, output, &job, &[JobStep::Hold], "held"),
+            Self::Release { job } => change(&mut connection, output, &job, &[JobStep::Release], "released"),
             Self::Set { job, priority, running_max, begin, time_limit, mem } => {
                 let now = connection.clock().wall().0;
-                let changes: Vec<(u8, u64)> = [
-                    priority.map(|priority| (JOB_PRIORITY, i64::from(priority) as u64)),
-                    running_max.map(|running_max| (JOB_RUNNING_MAX, running_max.into())),
-                    begin.map(|wait_ms| (JOB_BEGIN, if wait_ms == 0 { 0 } else { now + wait_ms * 1_000 })),
-                    time_limit.map(|limit_ms| (JOB_TIME_LIMIT, limit_ms)),
-                    mem.map(|memory| (JOB_MEMORY, memory)),
-                ]
-                .into_iter()
-                .flatten()
-                .collect();
+                let mut changes = Vec::new();
+                changes.extend(priority.map(JobStep::SetPriority));
+                changes.extend(running_max.map(|max| JobStep::SetRunningMax((max > 0).then_some(max))));
+                changes.extend(
+                    begin.map(|wait_ms| JobStep::BeginAt((wait_ms > 0).then(|| WallTime(now + wait_ms * 1_000)))),
+                );
+                changes.extend(time_limit.map(|limit_ms| JobStep::SetTimeLimit((limit_ms > 0).then_some(limit_ms))));
+                changes.extend(mem.map(JobStep::SetMemory));
                 if changes.is_empty() {
                     return Err(Failure::usage("nothing to change")
                         .hint("Use --priority, --running-max, --begin, --time-limit or --mem"));
@@ -249,7 +244,7 @@ fn change(
     connection: &mut Connection,
     output: &Output,
     selector: &JobSelector,
-    changes: &[(u8, u64)],
+    changes: &[JobStep],
     verb: &str,
 ) -> CommandResult {
     let mut jobs = connection.select_parts(selector, matches!(selector, JobSelector::One(_)))?;
@@ -258,10 +253,10 @@ fn change(
     }
     jobs.retain(|job| !job.state.is_terminal());
     for job in &mut jobs {
-        for (change, value) in changes {
-            connection.change_job(job.job, *change, *value)?;
+        for change in changes {
+            connection.change_job(job.job, *change)?;
         }
-        *job = connection.job(&job.job.to_string())?;
+        *job = connection.job_by_id(job.job)?;
     }
     let (key, value) = one_or_all(selector, jobs.iter().map(shape::job).collect());
     output.value(key, value, || jobs.iter().map(|job| format!("job {} {verb}\n", job.number)).collect());
@@ -292,18 +287,15 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
     Ok(0)
 }
 
-/// An account that may read a job; `None` = all.
-type SharedWith = Option<Name>;
-
-fn parse_reader(text: &str) -> Result<SharedWith, String> {
-    if text == "all" { Ok(None) } else { text.parse().map(Some).map_err(|error: ledger::Rejection| error.message) }
+fn parse_reader(text: &str) -> Result<Audience, UserNameError> {
+    if text == "all" { Ok(Audience::Everybody) } else { text.parse().map(Audience::Account) }
 }
 
 fn share(
     connection: &mut Connection,
     output: &Output,
     selector: &JobSelector,
-    accounts: &[SharedWith],
+    accounts: &[Audience],
     is_shared: bool,
 ) -> CommandResult {
     let jobs = connection.select_parts(selector, true)?;
@@ -314,7 +306,11 @@ fn share(
         }
     }
     output.value("changed", changed.into(), || {
-        let names: Vec<String> = accounts.iter().map(|it| it.map_or("all users".into(), |it| it.to_string())).collect();
+        let name = |reader: &Audience| match reader {
+            Audience::Everybody => "all users".to_owned(),
+            Audience::Account(account) => account.to_string(),
+        };
+        let names: Vec<String> = accounts.iter().map(name).collect();
         let verb = if is_shared { "can read" } else { "can no longer read" };
         jobs.iter().map(|job| format!("{} {verb} job {}\n", names.join(", "), job.number)).collect()
     });
@@ -338,7 +334,8 @@ fn list(
     output.value("jobs", jobs.iter().map(shape::job).collect(), || {
         let now = connection.clock().wall();
         // One line for each graph. `zg job info` shows its jobs.
-        let is_listed = |job: &&JobRecord| job.graph == 0 || jobs.iter().all(|graph| graph.number != job.graph);
+        let is_listed =
+            |job: &&JobRecord| job.graph.is_none_or(|number| jobs.iter().all(|graph| graph.number != number));
         let jobs: Vec<&JobRecord> = jobs.iter().filter(is_listed).collect();
         let mut rows: Vec<Vec<String>> = jobs.iter().map(|job| list_row(job, now)).collect();
         let mut headers = LIST_HEADERS.to_vec();
@@ -357,8 +354,8 @@ pub const LIST_HEADERS: &[&str] =
 
 pub fn list_row(job: &JobRecord, now: WallTime) -> Vec<String> {
     let counts = &job.counts;
-    let end = if job.finished_at == WallTime(0) { now } else { job.finished_at };
-    let run_time = (job.started_at != WallTime(0)).then(|| age_text(end.0.saturating_sub(job.started_at.0) / 1_000));
+    let end = job.finished_at.unwrap_or(now);
+    let run_time = job.started_at.map(|start| age_text(end.0.saturating_sub(start.0) / 1_000));
     let number = |number: u64| number.to_string();
     vec![
         number(job.number),
@@ -378,7 +375,7 @@ fn info(connection: &mut Connection, output: &Output, selector: &JobSelector) ->
     let jobs = connection.select_jobs(selector, true)?;
     let (mut values, mut texts) = (Vec::new(), Vec::new());
     for job in &jobs {
-        let spec = if job.num_jobs == 0 { connection.spec(job)? } else { None };
+        let spec = if job.num_jobs.is_none() { connection.spec(job)? } else { None };
         let mut text = info_text(output, job);
         let options = spec.iter().filter_map(Value::as_object).flatten();
         // `info_text` has already printed these options.
@@ -387,7 +384,7 @@ fn info(connection: &mut Connection, output: &Output, selector: &JobSelector) ->
             let value = value.as_str().map_or_else(|| value.to_string(), |text| printable(text.as_bytes()));
             text += &format!("{name:<12}{value}\n");
         }
-        if job.num_jobs > 0 {
+        if job.num_jobs.is_some() {
             let now = connection.clock().wall();
             let rows: Vec<Vec<String>> = connection.jobs_in(job)?.iter().map(|job| list_row(job, now)).collect();
             text += &format!("\n{}", output.table(LIST_HEADERS, &rows));
@@ -412,7 +409,7 @@ fn one_or_all(selector: &JobSelector, mut values: Vec<Value>) -> (&'static str, 
 
 fn info_text(output: &Output, job: &JobRecord) -> String {
     let counts = &job.counts;
-    let is_graph = job.num_jobs > 0;
+    let is_graph = job.num_jobs.is_some();
     let number = |number: u64| number.to_string();
     let after: Vec<String> = job.after.iter().map(|(kind, number)| format!("{kind}:{number}")).collect();
     let reason = reason::logged_reason(job).map(|reason| reason.text);
@@ -426,7 +423,7 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ("command", Some(printable(&job.command))),
         ("array", (!is_graph).then(|| array_text(&job.array))),
         ("cpus", (!is_graph).then(|| cpus_text(job.cpus_milli))),
-        ("memory", (job.memory != 0).then(|| size_text(job.memory))),
+        ("memory", job.control.memory.map(size_text)),
         ("priority", (job.control.priority != 0).then(|| job.control.priority.to_string())),
         ("chunks", Some(number(counts.total()))),
         ("  waiting", Some(number(counts.waiting))),
@@ -436,8 +433,8 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ("  canceled", Some(number(counts.canceled))),
         ("  aborted", Some(number(counts.aborted))),
         ("submitted", Some(local_time(job.submitted_at))),
-        ("started", Some(local_time(job.started_at))),
-        ("finished", Some(local_time(job.finished_at))),
+        ("started", Some(local_time(job.started_at.unwrap_or_default()))),
+        ("finished", Some(local_time(job.finished_at.unwrap_or_default()))),
         ("lost files", (job.files_lost != 0).then(|| format!("{}. See: zg file fsck", job.files_lost))),
     ];
     fields(&lines.into_iter().filter_map(|(name, value)| Some((name, value?))).collect::<Vec<_>>())

@@ -3,10 +3,9 @@
 use clap::Subcommand;
 use client::Connection;
 use client::quantity::parse_duration_ms;
-use ledger::Name;
 use serde_json::{Value, json};
 use wire::record::KeyRecord;
-use wire::{ClientKey, Duration, KeyKind, Role};
+use wire::{AccountId, ClientKey, Duration, KeyKind, Role};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -43,8 +42,10 @@ impl KeyCommand {
         let (mut connection, output) = (context.connect()?, &context.output);
         match self {
             Self::Add { valid } => match connection.own_account()? {
-                Some(own) => user::add(&mut connection, output, Name(own.account), Duration::from_millis(valid)),
-                None => Err(Failure::usage("operators have no account").hint("Use: zg invite operator")),
+                AccountId::Operators => {
+                    Err(Failure::usage("operators have no account").hint("Use: zg invite operator"))
+                }
+                own => user::add(&mut connection, output, own, Duration::from_millis(valid)),
             },
             Self::List => list(&mut connection, output),
             Self::Revoke { key, joined } => revoke(&mut connection, output, "key", key, joined),
@@ -64,8 +65,8 @@ pub fn revoke(connection: &mut Connection, output: &Output, what: &str, key: Cli
             others.push((account.account, other, node, joined && other.role != Role::Master));
         }
     }
-    let to_json = |(account, other, node, is_revoked): &(u64, &KeyRecord, Option<String>, bool)| {
-        let account = (*account != 0).then(|| Name(*account).to_string());
+    let to_json = |(account, other, node, is_revoked): &(AccountId, &KeyRecord, Option<String>, bool)| {
+        let account = account.name();
         let (key, role) = (wire::z85(&other.key.0), other.role.word());
         json!({ "key": key, "account": account, "role": role, "node": node, "revoked": is_revoked })
     };
@@ -75,7 +76,7 @@ pub fn revoke(connection: &mut Connection, output: &Output, what: &str, key: Cli
         if others.is_empty() {
             return text;
         }
-        let row = |(account, other, node, is_revoked): &(u64, &KeyRecord, Option<String>, bool)| {
+        let row = |(account, other, node, is_revoked): &(AccountId, &KeyRecord, Option<String>, bool)| {
             let node = printable(node.as_deref().unwrap_or_default().as_bytes());
             let state = if *is_revoked { "revoked" } else { "valid" }.to_owned();
             vec![wire::z85(&other.key.0), owner_name(*account), other.role.to_string(), node, state]
@@ -103,16 +104,16 @@ fn list(connection: &mut Connection, output: &Output) -> CommandResult {
         let of_account = account.keys.into_iter().filter(|key| key.kind == KeyKind::Connection);
         keys.extend(of_account.map(|key| (account.account, key)));
     }
-    let to_json = |(account, key): &(u64, KeyRecord)| -> Value {
+    let to_json = |(account, key): &(AccountId, KeyRecord)| -> Value {
         json!({
             "key": wire::z85(&key.key.0),
-            "account": (*account != 0).then(|| Name(*account).to_string()),
+            "account": account.name(),
             "role": key.role.word(),
             "created_at": client::shape::time(key.added_at),
         })
     };
     output.value("keys", keys.iter().map(to_json).collect(), || {
-        let row = |(account, key): &(u64, KeyRecord)| {
+        let row = |(account, key): &(AccountId, KeyRecord)| {
             vec![wire::z85(&key.key.0), owner_name(*account), key.role.to_string(), local_time(key.added_at)]
         };
         output.table(&["KEY", "ACCOUNT", "ROLE", "CREATED"], &keys.iter().map(row).collect::<Vec<_>>())

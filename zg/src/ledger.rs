@@ -121,10 +121,10 @@ impl LedgerSubcommand {
     }
 }
 
-/// Returns the ledger account of an invited user, which has the same name as the user's certificate. `None` for
+/// Returns the ledger account of an invited user, which is derived from the name in the user's certificate. `None` for
 /// operators.
 pub fn own_account(cluster: &Cluster) -> Option<Name> {
-    let name = cluster.certificate.name()?.parse().ok()?;
+    let name = Name::of(cluster.certificate.name()?.parse().ok()?);
     // Operators sign with the key of the account `operator`, whatever the name in their certificate.
     let is_operator = key::path_of(&cluster.dir, OPERATOR.parse().ok()?).exists();
     (key::path_of(&cluster.dir, name).exists() || !is_operator).then_some(name)
@@ -255,7 +255,7 @@ pub fn wait_served(connection: &mut Connection, agreement: &str, submitted: Subm
 pub fn check_served(connection: &mut Connection, agreement: &str, submitted: Submitted) -> Result<(), Failure> {
     let has_ended = connection.view(&format!("market/agreements/{}", escaped(agreement)))?.body["state"] == "SETTLED";
     // The last results may have ended both the job and the agreement.
-    if !has_ended || connection.job(&submitted.job.to_string())?.state.is_terminal() {
+    if !has_ended || connection.job_by_id(submitted.job)?.state.is_terminal() {
         return Ok(());
     }
     let number = submitted.number;

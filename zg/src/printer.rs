@@ -137,7 +137,7 @@ impl<'a> Printer<'a> {
 
     /// Prints the chunks whose end events were missed.
     fn print_missed(&mut self) -> Result<(), ReadError> {
-        let ended = self.connection.job(&self.submitted.job.to_string())?.counts.ended();
+        let ended = self.connection.job_by_id(self.submitted.job)?.counts.ended();
         // Compare the counts first: usually no event was missed, and listing all chunks is expensive.
         if ended + self.unprinted.len() > u64::from(self.chunk_count) {
             self.print_ended(ChunkRange::new(0, self.chunk_count))?;
@@ -182,7 +182,7 @@ impl<'a> Printer<'a> {
         let exit = exit_code(chunk);
         let mut reason = failure_reason(chunk);
         if self.chunk_count == 1 && chunk.state == ChunkState::Aborted {
-            let job = self.connection.job(&self.submitted.job.to_string())?;
+            let job = self.connection.job_by_id(self.submitted.job)?;
             reason = logged_reason(&job).map(|why| format!("was aborted: {}", why.text)).or(reason);
         }
         let reason = reason.or_else(|| self.not_found.take_if(|_| is_not_found(chunk)));
@@ -254,13 +254,14 @@ fn failure_reason(chunk: &ChunkRecord) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use wire::result::ChunkResult;
-    use wire::{Executor, NodeId, SandboxLevel, WallTime};
+    use wire::{Executor, SandboxLevel, WallTime};
+
+    use super::*;
 
     fn ended(state: ChunkState, exit_code: Option<u8>, signal: Option<u8>, cause: Cause) -> ChunkRecord {
         let result = ChunkResult {
-            started_at: WallTime(1),
+            started_at: Some(WallTime(1)),
             duration_us: 1,
             cpu_us: 1,
             max_rss_kib: 1,
@@ -271,7 +272,7 @@ mod tests {
             cause,
             bundle: None,
         };
-        let (node, started_at, finished_at) = (NodeId::NIL, result.started_at, result.finished_at());
+        let (node, started_at, finished_at) = (None, result.started_at, result.finished_at());
         ChunkRecord { chunk: 0, state, attempt: 1, failures: 0, node, started_at, finished_at, result: Some(result) }
     }
 

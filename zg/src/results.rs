@@ -194,7 +194,7 @@ pub fn get(
 ) -> CommandResult {
     let job = connection.job(&selection.results.chunks.job)?;
     let is_chosen = directory.is_some();
-    let is_own = job.owner == connection.own_account()?.map_or(0, |own| own.account);
+    let is_own = job.owner == connection.own_account()?;
     // Another account must not decide who may use this person's files either.
     let masked = if is_own { 0 } else { umask() };
     let directory = match directory {

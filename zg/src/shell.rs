@@ -13,7 +13,7 @@ use client::{
     ChunkSelector, ClientError, Connection, Fetched, RemainsChoice, ResultPages, ResultSelector, Session, SessionState,
 };
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ChunkState, OutputStream, SessionCommand};
+use wire::{ChunkState, OutputStream, SessionCommand, TerminalSize};
 
 use super::chunk;
 use super::context::CommandResult;
@@ -75,7 +75,7 @@ fn beside_program(
     let terminal = RawTerminal::new();
     let words = with_shell(command).into_iter().map(OsString::into_vec).collect();
     let kind = std::env::var_os("TERM").unwrap_or_else(|| "dumb".into()).into_vec();
-    let size = terminal.as_ref().map_or((0, 0), |_| terminal_size());
+    let size = terminal.as_ref().map(|_| terminal_size());
     let mut session = Session::new(job.job, chunk.chunk, SessionCommand { terminal: kind, words }, size);
     connection.catch_signals();
     let ended = converse(connection, &mut session, terminal.as_ref());
@@ -119,7 +119,8 @@ fn converse(
             thread::sleep(pause);
         }
         if terminal.is_some() && clock.now().since(sized_at) > SIZE_INTERVAL {
-            (session.size, sized_at) = (terminal_size(), clock.now());
+            session.terminal = Some(terminal_size());
+            sized_at = clock.now();
         }
         let is_busy = !session.input.is_empty();
         let mut has_output = false;
@@ -223,11 +224,11 @@ impl RawTerminal {
 }
 
 /// Rows and columns of the terminal of this process.
-pub fn terminal_size() -> (u16, u16) {
+pub fn terminal_size() -> TerminalSize {
     let size = stty(&["size"]).unwrap_or_default();
     let (rows, columns) = size.split_once(' ').unwrap_or_default();
     let number = |text: &str, default| text.parse().ok().filter(|number| *number > 0).unwrap_or(default);
-    (number(rows, 24), number(columns, 80))
+    TerminalSize { rows: number(rows, 24), columns: number(columns, 80) }
 }
 
 impl Drop for RawTerminal {

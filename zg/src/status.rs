@@ -39,7 +39,12 @@ pub fn execute(context: &Context) -> CommandResult {
             ("leader", format!("{} (term {}, log index {})", name_of(status.leader), status.term, status.commit_index)),
             (
                 "primary",
-                format!("{} (epoch {}, log index {})", name_of(status.primary), status.epoch, status.primary_index),
+                format!(
+                    "{} (epoch {}, log index {})",
+                    name_of(status.primary.unwrap_or(NodeId::NIL)),
+                    status.epoch,
+                    status.primary_index
+                ),
             ),
             ("jobs", format!("{} live of {}", status.jobs_live, status.jobs_total)),
             ("chunks", format!("{} running, {} waiting", status.chunks_running, status.chunks_waiting)),

@@ -119,7 +119,7 @@ impl SubmitCommand {
         if !self.wait {
             return Ok(0);
         }
-        let record = connection.job_or_graph(&submitted.job.to_string())?;
+        let record = connection.job_by_id(submitted.job)?;
         let ended = wait::wait_all(&mut connection, &context.output, &record, None)?;
         wait::report_ended(&context.output, &[ended], false)
     }
@@ -201,7 +201,7 @@ fn run_draft(
         context.output.note(&format!("job {number} ({})", submitted.job));
     }
     wait::survive_restarts(&mut connection, &context.output, number);
-    let mut is_note_settled = draft.spec.stdin_input.is_some();
+    let mut is_note_settled = draft.spec.inputs.stdin.is_some();
     let mut note_unread = || {
         if !is_note_settled && unread::has_data() {
             context.output.note("zg: standard input is not passed to the program; to pass it, add --stdin -");

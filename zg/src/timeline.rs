@@ -22,19 +22,19 @@ pub fn print(connection: &mut Connection, selector: &ChunkSelector) -> CommandRe
 
 /// Builds the trace, with one process per worker. Chunks that overlap in time go into different threads (rows).
 fn trace(job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeRecord], now: WallTime) -> Value {
-    let mut ran: Vec<&ChunkRecord> = chunks.iter().filter(|chunk| chunk.started_at != WallTime(0)).collect();
+    let mut ran: Vec<&ChunkRecord> = chunks.iter().collect();
     ran.sort_by_key(|chunk| chunk.started_at);
     // For each worker, the end of the last chunk in each row.
     let mut rows = BTreeMap::<NodeId, Vec<WallTime>>::new();
     let mut events = Vec::new();
     for chunk in ran {
-        let end = if chunk.finished_at == WallTime(0) { now } else { chunk.finished_at };
-        let rows_of_worker = rows.entry(chunk.node).or_default();
-        let row =
-            rows_of_worker.iter().position(|free_at| *free_at <= chunk.started_at).unwrap_or(rows_of_worker.len());
+        let Some((node, start)) = chunk.node.zip(chunk.started_at) else { continue };
+        let end = chunk.finished_at.unwrap_or(now);
+        let rows_of_worker = rows.entry(node).or_default();
+        let row = rows_of_worker.iter().position(|free_at| *free_at <= start).unwrap_or(rows_of_worker.len());
         rows_of_worker.resize(rows_of_worker.len().max(row + 1), WallTime(0));
         rows_of_worker[row] = end;
-        events.push((chunk, row, end));
+        events.push((chunk, node, row, start, end));
     }
     let process = |node: NodeId| rows.keys().position(|known| *known == node);
     let name = |node: &NodeId| {
@@ -43,14 +43,14 @@ fn trace(job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeRecord], now: Wal
     let names = rows.keys().map(
         |node| json!({ "name": "process_name", "ph": "M", "pid": process(*node), "args": { "name": name(node) } }),
     );
-    let bars = events.iter().map(|(chunk, row, end)| {
+    let bars = events.iter().map(|(chunk, node, row, start, end)| {
         json!({
             "name": format!("{}.{}", job.number, job.array.number(chunk.chunk)),
             "cat": chunk.state.word(),
             "ph": "X",
-            "ts": chunk.started_at.0,
-            "dur": end.0.saturating_sub(chunk.started_at.0),
-            "pid": process(chunk.node),
+            "ts": start.0,
+            "dur": end.0.saturating_sub(start.0),
+            "pid": process(*node),
             "tid": row,
             "args": { "attempt": chunk.attempt },
         })

@@ -3,14 +3,13 @@
 use clap::Subcommand;
 use client::quantity::parse_duration_ms;
 use client::{Connection, shape};
-use ledger::Name;
 use serde_json::{Value, json};
 use wire::record::{AccountRecord, KeyRecord};
-use wire::{ClientKey, Duration, KeyKind, Scope, WallTime};
+use wire::{AccountId, ClientKey, Duration, KeyKind, Scope};
 
 use super::context::{CommandResult, Context};
 use super::output::local_time;
-use super::user::{owner_name, parse_key, parse_name};
+use super::user::{owner_name, parse_key};
 
 #[derive(Subcommand)]
 pub enum TokenCommand {
@@ -29,8 +28,8 @@ pub enum TokenCommand {
         #[arg(long, value_name = "TEXT", default_value = "")]
         note: String,
         /// Account that the token acts for; only operators can choose an account other than their own
-        #[arg(long = "as", value_name = "ACCOUNT", value_parser = parse_name)]
-        account: Option<Name>,
+        #[arg(long = "as", value_name = "ACCOUNT")]
+        account: Option<AccountId>,
     },
     /// List your access tokens; operators see those of all accounts
     List,
@@ -61,8 +60,8 @@ impl TokenCommand {
         match self {
             Self::New { scope, valid, note, account } => {
                 let account = match account {
-                    Some(account) => Some(account),
-                    None => connection.own_account()?.map(|own| Name(own.account)),
+                    Some(account) => account,
+                    None => connection.own_account()?,
                 };
                 let token = connection.create_token(account, scope, valid.0, &note)?;
                 context.output.value("token", (&*token).into(), || format!("{token}\n"));
@@ -77,24 +76,24 @@ impl TokenCommand {
 fn list(connection: &mut Connection, context: &Context) -> Result<(), super::failure::Failure> {
     let (accounts, now) = (connection.accounts()?, connection.clock().wall());
     let of = |account: &AccountRecord| {
-        let is_valid = |key: &&KeyRecord| key.ends_at == WallTime(0) || key.ends_at > now;
+        let is_valid = |key: &&KeyRecord| key.ends_at.is_none_or(|end| end > now);
         let tokens = account.keys.iter().filter(|key| key.kind == KeyKind::Token).filter(is_valid);
         tokens.map(|token| (account.account, token.clone())).collect::<Vec<_>>()
     };
-    let tokens: Vec<(u64, KeyRecord)> = accounts.iter().flat_map(of).collect();
-    let to_json = |(account, token): &(u64, KeyRecord)| -> Value {
+    let tokens: Vec<(AccountId, KeyRecord)> = accounts.iter().flat_map(of).collect();
+    let to_json = |(account, token): &(AccountId, KeyRecord)| -> Value {
         json!({
             "key": wire::z85(&token.key.0),
-            "account": (*account != 0).then(|| Name(*account).to_string()),
+            "account": account.name(),
             "scope": token.scope.word(),
             "created_at": shape::time(token.added_at),
-            "expires_at": shape::time(token.ends_at),
+            "expires_at": token.ends_at.and_then(shape::time),
             "note": token.note,
         })
     };
     context.output.value("tokens", tokens.iter().map(to_json).collect(), || {
-        let row = |(account, token): &(u64, KeyRecord)| {
-            let expires = if token.ends_at == WallTime(0) { "never".into() } else { local_time(token.ends_at) };
+        let row = |(account, token): &(AccountId, KeyRecord)| {
+            let expires = token.ends_at.map_or_else(|| "never".into(), local_time);
             let note = super::output::printable(token.note.as_bytes());
             vec![wire::z85(&token.key.0), owner_name(*account), token.scope.to_string(), expires, note]
         };

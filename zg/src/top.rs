@@ -9,7 +9,7 @@ use client::quantity::cpus_text;
 use client::{Connection, shape};
 use serde_json::json;
 use wire::record::{NodeRecord, StatusRecord};
-use wire::{Instant, Role};
+use wire::{Instant, Role, TerminalSize};
 
 use super::context::{CommandResult, Context};
 use super::job::{LIST_HEADERS, list_row};
@@ -35,7 +35,7 @@ pub fn execute(context: &Context) -> CommandResult {
             output.value("top", json!({ "status": shape::status(&status, &nodes) }), || text);
             return Ok(0);
         }
-        let (rows, columns) = terminal_size();
+        let TerminalSize { rows, columns } = terminal_size();
         let lines = text.lines().take(usize::from(rows).saturating_sub(1));
         // Each line is written over the earlier one, so that nothing flickers.
         let lines: String = lines.map(|line| format!("{}\x1b[K\n", cut(line, columns.into()))).collect();
@@ -70,7 +70,8 @@ fn text(
     let now = connection.clock().wall();
     let mut jobs = connection.jobs_of(false, true)?;
     jobs.sort_by_key(|job| (Reverse(job.counts.running), job.number));
-    let rows: Vec<Vec<String>> = jobs.iter().filter(|job| job.num_jobs == 0).map(|job| list_row(job, now)).collect();
+    let rows: Vec<Vec<String>> =
+        jobs.iter().filter(|job| job.num_jobs.is_none()).map(|job| list_row(job, now)).collect();
     text += &format!("\n{}", output.table(LIST_HEADERS, &rows));
     Ok(text)
 }

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use client::quantity::parse_duration_ms;
 use client::{Cluster, Connection, account, shape};
-use ledger::Name;
 use node::Invitation;
 use serde_json::{Value, json};
+use wire::change::NamedUser;
 use wire::record::{AccountRecord, EventRecord};
-use wire::{ClientKey, Duration, KeyKind, Role};
+use wire::{AccountId, ClientKey, Duration, KeyKind, Role};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -24,9 +24,8 @@ pub enum UserCommand {
     /// Other users cannot see or change this person's jobs. If the account exists, the invitation is for another
     /// machine of the same person.
     Add {
-        /// Name of the account: 1 to 13 characters from a-z, 1-5 and '.'
-        #[arg(value_parser = parse_name)]
-        name: Name,
+        /// Name of the account: a user name of up to 32 characters, e.g. j.smith-2
+        name: AccountId,
         /// How long the invitation is valid
         #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
         valid: u64,
@@ -38,8 +37,7 @@ pub enum UserCommand {
     /// The account can then use --cwd, --stdout and --stderr with this user's files. The user must exist on the workers
     /// with the same name and ID. By default, each account runs under its own user ID.
     SetUnixUser {
-        #[arg(value_parser = parse_name)]
-        name: Name,
+        name: AccountId,
         /// Name and id of the Unix user, e.g. alice:1001, or none
         #[arg(value_name = "USER:ID", value_parser = parse_unix_user)]
         user: UnixUserChoice,
@@ -48,34 +46,29 @@ pub enum UserCommand {
     ///
     /// Its results and files stay until they expire. The name cannot be used again.
     Remove {
-        #[arg(value_parser = parse_name)]
-        name: Name,
+        name: AccountId,
         /// Give the files and results to this account
-        #[arg(long, value_name = "ACCOUNT", value_parser = parse_name)]
-        to: Option<Name>,
+        #[arg(long, value_name = "ACCOUNT")]
+        to: Option<AccountId>,
     },
 }
 
-/// A Unix user's name and ID. `None` = no Unix user.
-type UnixUserChoice = Option<(String, u32)>;
+/// `None` = no Unix user.
+type UnixUserChoice = Option<NamedUser>;
 
 fn parse_unix_user(text: &str) -> Result<UnixUserChoice, String> {
     if text == "none" {
         return Ok(None);
     }
-    let found = text.split_once(':').and_then(|(name, id)| Some((name.to_owned(), id.parse().ok()?)));
+    let found = text.split_once(':').and_then(|(name, id)| Some(NamedUser { id: id.parse().ok()?, name: name.into() }));
     found
-        .filter(|(name, _)| !name.is_empty())
+        .filter(|user| !user.name.is_empty())
         .map(Some)
         .ok_or_else(|| "expected USER:ID, e.g. alice:1001, or none".into())
 }
 
 pub fn parse_key(text: &str) -> Result<ClientKey, String> {
     wire::parse_z85(text).map(ClientKey).ok_or_else(|| "expected a key of 40 characters".into())
-}
-
-pub fn parse_name(text: &str) -> Result<Name, String> {
-    text.parse().map_err(|error: ledger::Rejection| error.message)
 }
 
 /// Accept an invitation, and use this cluster from now on
@@ -94,9 +87,9 @@ impl UserCommand {
             Self::Add { name, valid } => add(&mut connection, &context.output, name, Duration::from_millis(valid)),
             Self::List => list(&mut connection, &context.output),
             Self::SetUnixUser { name, user } => {
-                let changed = connection.set_unix_user(name, user.as_ref().map(|(user, id)| (&**user, *id)))?;
+                let changed = connection.set_unix_user(name, user.clone())?;
                 context.output.value("changed", changed.into(), || match &user {
-                    Some((user, id)) => format!("programs of {name} run as {user} ({id})\n"),
+                    Some(NamedUser { id, name: user }) => format!("programs of {name} run as {user} ({id})\n"),
                     None => format!("programs of {name} run under the account's own user ID\n"),
                 });
                 Ok(0)
@@ -110,10 +103,10 @@ impl UserCommand {
     }
 }
 
-pub fn add(connection: &mut Connection, output: &Output, name: Name, valid: Duration) -> CommandResult {
+pub fn add(connection: &mut Connection, output: &Output, name: AccountId, valid: Duration) -> CommandResult {
     let path = PathBuf::from(format!("{name}.invitation"));
     check_new(&path)?;
-    account::save(&connection.invite(Role::Client, Some(name), 1, valid)?, &path)?;
+    account::save(&connection.invite(Role::Client, name, 1, valid)?, &path)?;
     output.value("invitation", path.to_string_lossy().into(), || {
         let path = quoted(&path);
         format!("wrote {path}. Send it to {name} over a private channel. They log in with: zg login {path}\n")
@@ -162,7 +155,7 @@ impl InviteCommand {
         let path = output.unwrap_or_else(|| PathBuf::from(format!("{word}.invitation")));
         check_new(&path)?;
         let mut connection = context.connect()?;
-        let own = connection.own_account()?.map(|account| Name(account.account));
+        let own = connection.own_account()?;
         account::save(&connection.invite(role, own, uses, Duration::from_millis(valid))?, &path)?;
         context.output.value("invitation", path.to_string_lossy().into(), || {
             let path = quoted(&path);
@@ -178,7 +171,7 @@ impl InviteCommand {
 /// Prints administrative changes and refused requests.
 pub fn events(context: &Context) -> CommandResult {
     let events = context.connect()?.events()?;
-    let account = |event: &EventRecord| (event.account != 0).then(|| Name(event.account).to_string());
+    let account = |event: &EventRecord| event.account.name().map(str::to_owned);
     let to_json =
         |event: &EventRecord| json!({ "at": shape::time(event.at), "account": account(event), "event": event.text });
     context.output.value("events", events.iter().map(to_json).collect(), || {
@@ -192,16 +185,16 @@ pub fn events(context: &Context) -> CommandResult {
 }
 
 /// The display name of an account.
-pub fn owner_name(account: u64) -> String {
-    if account == 0 { "(operators)".into() } else { Name(account).to_string() }
+pub fn owner_name(account: AccountId) -> String {
+    account.name().unwrap_or("(operators)").into()
 }
 
 fn to_json(account: &AccountRecord) -> Value {
     let of_kind = |kind| account.keys.iter().filter(move |key| key.kind == kind);
     json!({
-        "name": (account.account != 0).then(|| Name(account.account).to_string()),
-        "created_at": shape::time(account.created_at),
-        "unix_user": Some(&account.user_name).filter(|name| !name.is_empty()),
+        "name": account.account.name(),
+        "created_at": account.created_at.and_then(shape::time),
+        "unix_user": account.user_name,
         "unix_id": account.user_id,
         "keys": of_kind(KeyKind::Connection).map(|key| wire::z85(&key.key.0)).collect::<Vec<_>>(),
         "tokens": of_kind(KeyKind::Token).count(),
@@ -220,7 +213,7 @@ fn list(connection: &mut Connection, output: &Output) -> CommandResult {
                 keys.to_string(),
                 value["tokens"].to_string(),
                 value["open_invitations"].to_string(),
-                shape::time(account.created_at).unwrap_or_default(),
+                account.created_at.and_then(shape::time).unwrap_or_default(),
             ]
         };
         output.table(
@@ -244,8 +237,9 @@ impl LoginCommand {
         let cluster = account::accept(&invitation, &dir)?;
         // An answer to this request proves that the key works.
         let mut connection = Connection::open(cluster)?;
-        if let Some(own) = connection.own_account()? {
-            ledger_commands::register_person(&mut connection, Name(own.account));
+        let own = connection.own_account()?;
+        if !own.is_operators() {
+            ledger_commands::register_person(&mut connection, ledger::Name::of(own));
         }
         let name = Some(&*invitation.account).filter(|name| !name.is_empty());
         context.output.value("account", name.into(), || logged_in(name.unwrap_or("an operator"), &dir, context));
@@ -266,11 +260,11 @@ pub fn whoami(context: &Context) -> CommandResult {
     let dir = Cluster::find(context.cluster.as_deref())?;
     let masters: Vec<String> = Cluster::load(&dir)?.masters.into_iter().map(|master| master.endpoint).collect();
     let account = context.connect()?.own_account()?;
-    let name = account.map(|account| Name(account.account).to_string());
+    let name = account.name();
     let value =
         json!({ "account": name, "is_operator": name.is_none(), "cluster": dir.to_string_lossy(), "masters": masters });
     context.output.value("caller", value, || {
-        let name = name.as_deref().unwrap_or("an operator");
+        let name = name.unwrap_or("an operator");
         format!("{name}\ncluster: {} ({})\n", quoted(&dir), masters.join(", "))
     });
     Ok(0)

@@ -60,7 +60,7 @@ pub fn wait_all(
     for part in connection.jobs_in(record)? {
         ended = wait_job(connection, output, part.job, part.number, deadline)?;
     }
-    if record.num_jobs > 0 {
+    if record.num_jobs.is_some() {
         ended = connection.job_or_graph(&record.job.to_string())?;
     }
     Ok(ended)
@@ -90,7 +90,7 @@ pub fn explain(connection: &mut Connection, output: &Output, job: JobId) -> Resu
     if !output.shows_progress() {
         return Ok(());
     }
-    let record = connection.job(&job.to_string())?;
+    let record = connection.job_by_id(job)?;
     if record.counts.running == 0
         && let Some(reason) = connection.wait_reason(&record)?
     {
@@ -128,11 +128,11 @@ pub fn report_ended(output: &Output, ended: &[JobRecord], ignore_failures: bool)
 
 /// Returns the command that lists the chunks of a job, or the jobs of a graph.
 fn details(record: &JobRecord) -> String {
-    format!("zg {} {}", if record.num_jobs > 0 { "job info" } else { "chunk list" }, record.number)
+    format!("zg {} {}", if record.num_jobs.is_some() { "job info" } else { "chunk list" }, record.number)
 }
 
 fn summary(record: &JobRecord) -> String {
-    let word = if record.num_jobs > 0 { "graph" } else { "job" };
+    let word = if record.num_jobs.is_some() { "graph" } else { "job" };
     let counts = &record.counts;
     let parts = [(counts.failed, "failed"), (counts.canceled, "canceled"), (counts.aborted, "aborted")];
     let parts = parts.iter().filter(|(count, _)| *count > 0).map(|(count, word)| format!("{count} {word}"));

@@ -1,8 +1,7 @@
 //! Guest users, who are invited, submit one job, and then have their key revoked.
 
 use client::{ClientError, Cluster, Connection, JobDraft, account};
-use ledger::Name;
-use wire::{ArraySpec, Duration, Role};
+use wire::{AccountId, ArraySpec, Duration, Role};
 
 use super::Client;
 
@@ -10,11 +9,11 @@ impl Client<'_> {
     /// Invites a user who submits a job, then revokes the key and checks that it is refused. Returns an error if a step
     /// fails, or `None` if the test ends first.
     pub(super) fn receive_guest(&mut self) -> Option<Result<(), String>> {
-        let name = format!("g.{}", self.random_below(1 << 40)).replace(['0', '6', '7', '8', '9'], "z");
-        let name: Name = name[..name.len().min(12)].parse().expect("it is a valid name");
+        let name = format!("g.{}", self.random_below(1 << 40));
+        let name: AccountId = name.parse().expect("it is a valid name");
         let dir = tempfile::tempdir().expect("a directory");
         let valid = Duration::from_secs(3_600);
-        let invitation = self.until_answered(|own| own.connection.invite(Role::Client, Some(name), 1, valid))?;
+        let invitation = self.until_answered(|own| own.connection.invite(Role::Client, name, 1, valid))?;
         let invitation = match invitation {
             Ok(invitation) => invitation,
             Err(error) => return Some(Err(format!("{name} could not be invited: {error}"))),
@@ -54,7 +53,7 @@ impl Client<'_> {
 
 fn submit(guest: &Cluster) -> Result<(), ClientError> {
     let mut draft = JobDraft::new(vec![b"/bin/true".to_vec()]);
-    draft.spec.is_noop = true;
+    draft.spec.command.is_noop = true;
     draft.spec.array = ArraySpec::plain(1);
     Connection::open(guest.clone())?.submit(&draft).map(drop)
 }

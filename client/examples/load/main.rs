@@ -256,7 +256,7 @@ impl<'a> Client<'a> {
                 READING_PROGRAM.into(),
                 checksum(&content).into_bytes(),
             ]);
-            draft.spec.inputs =
+            draft.spec.inputs.files =
                 vec![Input { file_length: content.len() as u64, path: b"in".to_vec(), ..Input::default() }];
             draft.inputs = vec![file];
             self.submit_draft(&draft, 1);
@@ -276,9 +276,9 @@ impl<'a> Client<'a> {
 
     fn submit_array(&mut self, program: Vec<Vec<u8>>, is_noop: bool, chunks: u32) -> Option<JobId> {
         let mut draft = JobDraft::new(program);
-        draft.spec.is_noop = is_noop;
+        draft.spec.command.is_noop = is_noop;
         // The journal may be in /tmp.
-        draft.spec.host_tmp = true;
+        draft.spec.host.host_tmp = true;
         draft.spec.array = ArraySpec::plain(chunks);
         self.submit_draft(&draft, chunks)
     }
@@ -373,7 +373,8 @@ fn results(connection: &mut Connection, job: JobId) -> Result<String, ClientErro
         match &chunk.result {
             // The result of a canceled chunk may arrive later.
             Some(result) if chunk.state != ChunkState::Canceled => {
-                let (start, length, code) = (result.started_at.0, result.duration_us, result.exit_code);
+                let (start, length, code) =
+                    (result.started_at.map_or(0, |at| at.0), result.duration_us, result.exit_code);
                 format!(
                     "{number}:{state}:{attempt}:{start}:{length}:{}",
                     code.map_or("-".into(), |code| code.to_string())

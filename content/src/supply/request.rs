@@ -1,5 +1,7 @@
 //! Queues the data to request, chooses a holder for it, and sends the request.
 
+use wire::FilePart;
+
 use super::*;
 
 impl Supply {
@@ -158,7 +160,7 @@ impl Supply {
         let number = self.next_request;
         self.next_request += 1;
         self.requests.insert(number, SentRequest { file, part, offset, length, to, at: self.now, overtaken_at: None });
-        let part = if part == Part::Outline { PART_OUTLINE } else { 0 };
+        let part = if part == Part::Outline { FilePart::Outline } else { FilePart::Content } as u32;
         let request = FileRequest { file_uuid: file, offset, length, request: number, part, ..FileRequest::DEFAULT };
         self.actions.push(SupplyAction::Send { to, request });
     }

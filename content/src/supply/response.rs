@@ -30,7 +30,7 @@ impl Supply {
             self.requeue(file, request.part);
             return self.on_wrong_data(file, suspect, Part::File, "the file length differs");
         }
-        let is_outline = response.flags & RESPONSE_OUTLINE != 0;
+        let is_outline = response.is_outline;
         let received = (is_outline, response.offset, payload_length);
         if received != (request.part == Part::Outline, request.offset, request.length) {
             self.requeue(file, request.part);
@@ -59,7 +59,7 @@ impl Supply {
     /// Uses a block that arrives after its request timed out, if it is still needed: files never change.
     fn on_late_response(&mut self, from: PeerId, response: &FileResponse, payload_length: u64) {
         let (file, offset) = (response.file_uuid, response.offset);
-        let is_usable = self.holders.is_known(from) && response.flags & RESPONSE_OUTLINE == 0;
+        let is_usable = self.holders.is_known(from) && !response.is_outline;
         let Some(entry) = self.files.get_mut(&file).filter(|_| is_usable) else { return };
         let block = offset / BLOCK;
         let is_needed = entry.stage == FileStage::Ready

@@ -7,10 +7,7 @@ use content::{
     SupplyTask, SupplyTaskId, SupplyTicket, Wanted, hash_bytes, outline_size,
 };
 use wire::limit::BLOCK_SIZE;
-use wire::{
-    Duration, ErrorCode, FileId, FileResponse, FixedPart, Instant, Kind, NodeId, PART_OUTLINE, PeerId,
-    RESPONSE_OUTLINE, ToClient,
-};
+use wire::{Duration, ErrorCode, FileId, FilePart, FileResponse, FixedPart, Instant, Kind, NodeId, PeerId, ToClient};
 
 pub const BLOCK: u64 = BLOCK_SIZE as u64;
 pub const A: PeerId = PeerId(1);
@@ -124,8 +121,8 @@ impl SupplyTest {
     fn describe(&mut self, action: &SupplyAction) -> String {
         let (text, work) = match action {
             SupplyAction::Send { to, request } => {
-                let what = match (request.part, request.length) {
-                    (PART_OUTLINE, _) => format!("outline {}", request.offset),
+                let what = match (FilePart::from_number(request.part), request.length) {
+                    (Some(FilePart::Outline), _) => format!("outline {}", request.offset),
                     (_, 0) if !self.is_opened => "length".to_owned(),
                     (_, _) => format!("block {}", request.offset / BLOCK),
                 };
@@ -241,7 +238,7 @@ impl SupplyTest {
 
     pub fn reports_length(&mut self, from: PeerId, length: u64) -> Vec<String> {
         self.length = length;
-        self.answers(from, "length", 0, 0, 0)
+        self.answers(from, "length", 0, false, 0)
     }
 
     pub fn sends(&mut self, from: PeerId, block: u64) -> Vec<String> {
@@ -250,27 +247,27 @@ impl SupplyTest {
     }
 
     pub fn sends_bytes(&mut self, from: PeerId, block: u64, length: u64) -> Vec<String> {
-        self.answers(from, &format!("block {block}"), block * BLOCK, 0, length)
+        self.answers(from, &format!("block {block}"), block * BLOCK, false, length)
     }
 
     pub fn sends_outline(&mut self, from: PeerId, offset: u64) -> Vec<String> {
         let length = (outline_size(self.length) - offset).min(BLOCK);
-        self.answers(from, &format!("outline {offset}"), offset, RESPONSE_OUTLINE, length)
+        self.answers(from, &format!("outline {offset}"), offset, true, length)
     }
 
     /// Sends the start of the content, like a holder that does not support outlines.
     pub fn sends_instead_of_outline(&mut self, from: PeerId) -> Vec<String> {
-        self.answers(from, "outline 0", 0, 0, outline_size(self.length))
+        self.answers(from, "outline 0", 0, false, outline_size(self.length))
     }
 
-    fn answers(&mut self, from: PeerId, what: &str, offset: u64, flags: u32, length: u64) -> Vec<String> {
+    fn answers(&mut self, from: PeerId, what: &str, offset: u64, is_outline: bool, length: u64) -> Vec<String> {
         let request = self.requests[&(from, what.to_owned())];
         let fixed = FileResponse {
             file_uuid: self.wanted.file,
             file_length: self.length,
             offset,
             request,
-            flags,
+            is_outline,
             ..FileResponse::DEFAULT
         };
         let frame = fixed.frame(NodeId([9; 16]), &[]);

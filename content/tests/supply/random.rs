@@ -10,8 +10,8 @@ use content::{
 use proptest::prelude::*;
 use wire::limit::BLOCK_SIZE;
 use wire::{
-    Duration, ErrorCode, FileId, FileRequest, FileResponse, FixedPart, Instant, Kind, NodeId, PART_OUTLINE, PeerId,
-    RESPONSE_OUTLINE, ToClient,
+    Duration, ErrorCode, FileId, FilePart, FileRequest, FileResponse, FixedPart, Instant, Kind, NodeId, PeerId,
+    ToClient,
 };
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
@@ -252,7 +252,7 @@ impl World {
         let Some((from, asked)) = self.requests.pop_front() else { return };
         let file = self.index(asked.file_uuid);
         let (length, offset, request) = (self.files[file].length, asked.offset, asked.request);
-        let is_outline = asked.part == PART_OUTLINE;
+        let is_outline = asked.part == FilePart::Outline as u32;
         let size = if is_outline { outline_size(length) } else { length };
         let refusal = match behavior {
             Behavior::Silent => return,
@@ -272,7 +272,7 @@ impl World {
                     file_length: told,
                     offset,
                     request,
-                    flags: if is_outline { RESPONSE_OUTLINE } else { 0 },
+                    is_outline,
                     ..FileResponse::DEFAULT
                 };
                 fixed.frame(NodeId([9; 16]), &[])
@@ -405,16 +405,19 @@ fn all_at_once(files: &[FileCopies], asks: &[(usize, NeededData)]) -> Vec<(Optio
         while !world.requests.is_empty() || !world.tasks.is_empty() {
             if let Some((from, asked)) = world.requests.front() {
                 let (copy, block) = (&files[world.index(asked.file_uuid)][from.0 as usize], asked.offset / BLOCK);
-                let behavior =
-                    match copy {
-                        HolderCopy::Unknown => Behavior::Unknown,
-                        HolderCopy::Away => Behavior::Silent,
-                        HolderCopy::Here { is_outline_right, .. } if asked.part == PART_OUTLINE => {
-                            if *is_outline_right { Behavior::Honest } else { Behavior::Wrong }
+                let behavior = match copy {
+                    HolderCopy::Unknown => Behavior::Unknown,
+                    HolderCopy::Away => Behavior::Silent,
+                    HolderCopy::Here { is_outline_right, .. } if asked.part == FilePart::Outline as u32 => {
+                        if *is_outline_right {
+                            Behavior::Honest
+                        } else {
+                            Behavior::Wrong
                         }
-                        HolderCopy::Here { .. } if copy.has_right(block) => Behavior::Honest,
-                        HolderCopy::Here { .. } => Behavior::Wrong,
-                    };
+                    }
+                    HolderCopy::Here { .. } if copy.has_right(block) => Behavior::Honest,
+                    HolderCopy::Here { .. } => Behavior::Wrong,
+                };
                 world.reply(behavior);
             }
             world.work(false);

@@ -1,7 +1,8 @@
 //! The replicated state: random entries, and damaged valid ones.
 
 use fuzz::{Plan, sample};
-use master::core::entry::{EpochGrant, Expiry, RunningRange, founding_frame, from_account, stamped_cancel, tick_frame};
+use master::core::entry::Cancel;
+use master::core::entry::{EpochGrant, Expiry, RunningRange, founding_frame, from_account, tick_frame};
 use master::core::state::State;
 use wire::{ChunkRange, WallTime, log};
 
@@ -18,15 +19,15 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
         frames.push(Expiry { jobs_before: before, remains_before: before, files_before: before }.frame());
     }
     frames.extend([founding_frame(&sample::genesis()), tick_frame(&[ledger::Name(7)], &[wire::JobId([3; 16])])]);
-    let cancels: Vec<Vec<u8>> =
-        frames.iter().filter(|frame| frame[0] == wire::Kind::CancelJob as u8).cloned().collect();
     let running = |first, count, attempt, worker| {
-        let (range, started_at) = (ChunkRange::new(first, count), WallTime(sample::WALL));
+        let (range, started_at) = (ChunkRange::new(first, count), Some(WallTime(sample::WALL)));
         RunningRange { range, attempt, worker, started_at }
     };
-    for cancel in cancels {
-        let ranges = [running(1, 4, 1, sample::WORKER), running(6, 3, 2, sample::OTHER_WORKER)];
-        frames.push(stamped_cancel(&cancel, &ranges));
+    for job in sample::JOBS {
+        for range in [ChunkRange::new(4, 3), ChunkRange::new(0, u32::MAX)] {
+            let running = vec![running(1, 4, 1, sample::WORKER), running(6, 3, 2, sample::OTHER_WORKER)];
+            frames.push(Cancel { job, range, running }.frame());
+        }
     }
     let from_accounts: Vec<Vec<u8>> =
         frames.iter().flat_map(|frame| sample::KEYS[1..].iter().map(|key| from_account(*key, frame))).collect();
@@ -82,7 +83,7 @@ fn any_entries_leave_equal_valid_states_on_all_masters() {
                 let mut to = wire::Writer::new();
                 event.encode(&mut to);
                 let read = wire::event::LogEvent::decode(&mut wire::Reader::new(&to.bytes));
-                assert_eq!(read.as_ref(), Ok(&Some(event.clone())));
+                assert_eq!(read.as_ref(), Ok(event));
             }
             state.check_invariants();
             assert_eq!(state, other);

@@ -4,7 +4,7 @@ use content::{Download, Expected, Outline, OutlineHasher, Put, PutAction, PutCon
 use fuzz::plan::{field, set_field};
 use fuzz::{Plan, memory, sample};
 use wire::limit::{BLOCK_SIZE, MIB};
-use wire::{FileId, Instant, PeerId, ToClient};
+use wire::{FileClass, FileId, Instant, PeerId, ToClient};
 
 use crate::{assert_valid, for_each_plan};
 
@@ -53,8 +53,13 @@ fn a_put_survives_any_message() {
     let file = sample::stored_file(b"input");
     for_each_plan!(|plan: &mut Plan<'_>| {
         let length = if plan.one_in(2) { file.length } else { plan.number().min(1 << 50) };
-        let content =
-            PutContent { hash: file.hash, length, class: 0, is_checked: plan.one_in(2), is_copy: plan.one_in(2) };
+        let content = PutContent {
+            hash: file.hash,
+            length,
+            class: FileClass::Input,
+            is_checked: plan.one_in(2),
+            is_copy: plan.one_in(2),
+        };
         let mut put = Put::new(sample::CLIENT, 6, content);
         let mut now = Instant(1);
         while !plan.is_over() && put.receipts().is_none() {

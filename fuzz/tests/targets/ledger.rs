@@ -1,7 +1,7 @@
 //! The ledger: signed commands with any arguments, and damaged ledger data.
 
 use fuzz::{Plan, sample};
-use ledger::journal::{Record, Replay};
+use ledger::journal::{JournalRecord, Replay};
 use ledger::{Genesis, Kind, Ledger, Name, Reply};
 
 use crate::for_each_plan;
@@ -29,7 +29,7 @@ fn the_ledger_stays_valid_after_any_signed_command() {
     for_each_plan!(|plan: &mut Plan<'_>| {
         let (mut ledger, first) = Ledger::new(&genesis, sample::WALL);
         let mut replay = Replay::default();
-        replay.take(Record::decode(&mut &first[..]).expect("records are valid")).expect("it is the first");
+        replay.take(JournalRecord::decode(&mut &first[..]).expect("records are valid")).expect("it is the first");
         let mut nonce = 0;
         while !plan.is_over() {
             let wall = sample::WALL + u64::from(plan.byte()) * 1_000_000;
@@ -49,7 +49,9 @@ fn the_ledger_stays_valid_after_any_signed_command() {
                 applied.record
             };
             ledger.check_invariants();
-            replay.take(Record::decode(&mut &record[..]).expect("records are valid")).expect("it follows the last one");
+            replay
+                .take(JournalRecord::decode(&mut &record[..]).expect("records are valid"))
+                .expect("it follows the last one");
         }
         assert_eq!(Ledger::decode(&ledger.encode()).as_ref(), Some(&ledger));
     });
@@ -65,7 +67,7 @@ fn damaged_ledger_data_is_decoded_or_refused() {
     for_each_plan!(|plan: &mut Plan<'_>| {
         let mut bytes = plan.pick(&samples).clone();
         plan.damage(&mut bytes, &samples);
-        let _ = (Reply::decode(&bytes), Record::decode(&mut &bytes[..]), Ledger::decode(&bytes));
+        let _ = (Reply::decode(&bytes), JournalRecord::decode(&mut &bytes[..]), Ledger::decode(&bytes));
         if let Some(genesis) = Genesis::decode(&bytes) {
             Ledger::new(&genesis, 0).0.check_invariants();
         }

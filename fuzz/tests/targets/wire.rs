@@ -3,16 +3,18 @@
 use std::fmt::Debug;
 
 use fuzz::{Plan, memory, sample};
+use wire::change::AccessChange;
 use wire::event::LogEvent;
-use wire::job::{JobBody, JobControl, JobSpec, PlaceholderValues, expand, replace};
+use wire::job::{JobAdditions, JobBody, JobControl, JobSpec, PlaceholderValues, expand, replace};
+use wire::query::AnyQuestion;
 use wire::record::{
     self, ChunkItem, ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, RunningItem, StatusRecord, StoredFile,
 };
 use wire::result::{OutputEntry, OutputIndex};
 use wire::tree::{EntryKind, Tree, TreeWriter};
 use wire::{
-    ArraySpec, ChunkSet, ChunkState, DecodeError, DependencyKind, Hash, Message, NodeId, Reader, WallTime, Writer, log,
-    run, running,
+    ArraySpec, ChunkSet, ChunkState, DecodeError, DependencyKind, Hash, Message, NodeId, Reader, Record, WallTime,
+    Writer, log, run, running,
 };
 
 use crate::for_each_plan;
@@ -37,20 +39,30 @@ fn check_encoding<T: PartialEq + Debug>(
     true
 }
 
+/// Like `check_encoding`, for a record with numbered fields.
+fn check_record<T: for<'a> Record<'a> + PartialEq + Debug>(bytes: &[u8]) {
+    let Ok(read) = T::from_record_lenient(bytes) else { return };
+    assert_eq!(T::from_record(&read.to_record()), Ok(read));
+}
+
 /// Decodes the bytes as every type.
 fn decode_as_every_type(bytes: &[u8]) {
     check_encoding(bytes, StoredFile::decode, StoredFile::encode);
-    check_encoding(bytes, NodeRecord::decode, NodeRecord::encode);
-    check_encoding(bytes, JobRecord::decode, JobRecord::encode);
-    check_encoding(bytes, ChunkRecord::decode, ChunkRecord::encode);
-    check_encoding(bytes, FileRecord::decode, FileRecord::encode);
-    check_encoding(bytes, StatusRecord::decode, StatusRecord::encode);
-    check_encoding(bytes, NodeInputs::decode, NodeInputs::encode);
+    check_record::<AnyQuestion>(bytes);
+    check_record::<AccessChange>(bytes);
+    check_record::<JobSpec>(bytes);
+    check_record::<JobAdditions>(bytes);
+    check_record::<NodeRecord>(bytes);
+    check_record::<JobRecord>(bytes);
+    check_record::<ChunkRecord>(bytes);
+    check_record::<FileRecord>(bytes);
+    check_record::<StatusRecord>(bytes);
+    check_record::<NodeInputs>(bytes);
     let mut from = Reader::new(bytes);
-    while let Ok(Some(event)) = LogEvent::decode(&mut from) {
+    while let Ok(event) = LogEvent::decode(&mut from) {
         let mut to = Writer::new();
         event.encode(&mut to);
-        assert_eq!(LogEvent::decode(&mut Reader::new(&to.bytes)), Ok(Some(event)));
+        assert_eq!(LogEvent::decode(&mut Reader::new(&to.bytes)), Ok(event));
     }
     if let Ok(index) = OutputIndex::decode(bytes) {
         assert_eq!(OutputIndex::decode(&index.encode()), Ok(index));
@@ -67,10 +79,10 @@ fn decode_as_every_type(bytes: &[u8]) {
 
 fn read_job(body: &[u8], program_length: u64, num_input_files: u64, chunk_count: u32) {
     let Ok(parts) = JobBody::decode(body, program_length, num_input_files) else { return };
-    let Ok(spec) = JobSpec::decode(parts.spec) else { return };
+    let Ok(spec) = parts.submitted_spec() else { return };
     let whole = JobBody::encode(parts.program, parts.inputs, &spec);
     let again = JobBody::decode(&whole, program_length, num_input_files).expect("encoded jobs are valid");
-    assert_eq!(JobSpec::decode(again.spec).as_ref(), Ok(&spec));
+    assert_eq!(again.submitted_spec().as_ref(), Ok(&spec));
     let is_valid = spec.check(&parts, chunk_count).is_ok();
     for chunk in [0, 1, chunk_count.wrapping_sub(1)] {
         let number = spec.array.number(chunk);
@@ -146,31 +158,30 @@ fn bodies() -> Vec<Vec<u8>> {
         write(&mut to);
         bodies.push(to.bytes);
     };
-    put(&|to| sample::node(sample::WORKER, wire::Role::Worker).encode(to));
+    put(&|to| _ = to.raw(&sample::node(sample::WORKER, wire::Role::Worker).to_record()));
     put(&|to| sample::stored_file(b"bytes").encode(to));
-    put(&|to| StatusRecord { term: 3, ..StatusRecord::default() }.encode(to));
-    put(&|to| NodeInputs { node: sample::WORKER, counts: Default::default() }.encode(to));
+    put(&|to| _ = to.raw(&StatusRecord { term: 3, ..StatusRecord::default() }.to_record()));
+    put(&|to| _ = to.raw(&NodeInputs { node: sample::WORKER, counts: Default::default() }.to_record()));
     let submits = [(); 2].map(|()| sample::submit(1, sample::JOBS[0], &sample::spec()));
     for event in sample::events(&submits) {
         put(&|to| event.encode(to));
     }
     let counts = record::ChunkCounts { waiting: 3, finished: 9, ..Default::default() };
     let job = JobRecord {
-        owner: 7,
+        owner: "ann".parse().unwrap(),
         submitted_at: WallTime(sample::WALL),
-        started_at: WallTime(sample::WALL),
+        started_at: Some(WallTime(sample::WALL)),
         name: b"name".to_vec(),
         command: b"true".to_vec(),
         control: JobControl { priority: -3, ..JobControl::default() },
         blocked: 2,
         waits_for: vec![4, 9],
-        unmet: 4,
-        memory: 1 << 20,
+        unmet: Some(4),
         after: vec![(DependencyKind::Any, 4)],
-        graph: 5,
+        graph: Some(5),
         ..JobRecord::new(sample::JOBS[0], 1, counts)
     };
-    put(&|to| job.encode(to));
+    put(&|to| _ = to.raw(&job.to_record()));
     let hash = Hash([4; 32]);
     let entry = OutputEntry {
         name: b"a/b".to_vec(),

@@ -4,7 +4,8 @@
 //! chunks that the worker holds. Chunks that a silent worker may hold are assigned only after the grace period has
 //! passed, and after all log entries written by then have been read.
 
-use wire::{Answer, NodeId, PeerId, Query, Subject};
+use wire::query::{AnyQuestion, GetStatus};
+use wire::{Answer, NodeId, PeerId, Query, Record};
 
 use super::log_view::KnownEpoch;
 use super::{GracePeriod, LoadBalancer, OwnEpoch, REPEAT_INTERVAL};
@@ -68,8 +69,8 @@ impl LoadBalancer {
         let request = self.next_request;
         self.next_request += 1;
         own.grace_period = GracePeriod::QueryingIndex { request, again_at: self.now + REPEAT_INTERVAL };
-        let query = Query { request, subject: Subject::Status as u16, limit: 1, ..Query::DEFAULT };
-        self.send(self.leader(), &query, &[]);
+        let query = Query { request, ..Query::DEFAULT };
+        self.send(self.leader(), &query, &AnyQuestion::from(GetStatus).to_record());
     }
 
     pub(super) fn on_answer(&mut self, from: PeerId, answer: &Answer) {

@@ -7,8 +7,7 @@ use wire::graph::GraphBody;
 use wire::range_map::complement;
 use wire::record::NodeRecord;
 use wire::{
-    BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, Duration, Instant, JobId, Message, NodeId, NodeState,
-    Role,
+    BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, Duration, JobId, Message, NodeId, NodeState, Role,
 };
 
 use super::LoadBalancer;
@@ -37,7 +36,7 @@ impl LoadBalancer {
                 self.on_job_accepted(number, owner, frame);
             }
             LogEvent::GraphAccepted { number, submitted_at: _, ref owner, frame } => {
-                let body = match Message::decode(frame) {
+                let body = match Message::decode(&frame) {
                     Ok(Message::SubmitGraph(_, body)) => GraphBody::decode(body),
                     Ok(_) => Err(DecodeError::Body { what: "a graph in the log is not a submit_graph" }),
                     Err(error) => Err(error),
@@ -154,7 +153,7 @@ impl LoadBalancer {
             let reserved = |(job, view): &(&JobId, &JobView)| Reserved {
                 job: **job,
                 cpus_milli: view.cpus_milli,
-                memory: view.control.memory,
+                memory: view.control.memory.unwrap_or(0),
             };
             worker.services = own.map(reserved).collect();
         }
@@ -251,8 +250,9 @@ impl LoadBalancer {
         for event in events {
             match event {
                 LogEvent::JobSnapshot { number, submitted_at: _, owner, frame, ended, attempts, blocked, control } => {
-                    match snapshot_job((*number, owner), frame, (ended, blocked), attempts, self.now) {
+                    match JobView::new(*number, owner.clone(), frame, self.now) {
                         Ok((job, mut view)) => {
+                            restore_chunks(&mut view, ended, blocked, attempts);
                             view.control = *control;
                             view.accepted_in_epoch =
                                 before.get(&job).map_or(accepted_in_epoch, |known| known.accepted_in_epoch);
@@ -332,23 +332,22 @@ fn grant_of(event: &LogEvent<'_>) -> Option<KnownEpoch> {
     }
 }
 
-fn snapshot_job(
-    (number, owner): (u64, &JobOwner),
-    frame: &[u8],
-    (ended, blocked): (&[(ChunkState, Vec<u8>)], &[u8]),
+/// Gives the view of a new job the states that a snapshot reports for its chunks.
+fn restore_chunks(
+    view: &mut JobView,
+    ended: &[(ChunkState, ChunkSet)],
+    blocked: &ChunkSet,
     attempts: &[(ChunkRange, u32)],
-    now: Instant,
-) -> Result<(JobId, JobView), DecodeError> {
-    let (job, mut view) = JobView::new(number, owner.clone(), frame, now)?;
+) {
     view.pending = ChunkSet::full(view.chunk_count);
-    for set in ended.iter().map(|(_, set)| &set[..]).chain([blocked]) {
-        view.pending.subtract(&ChunkSet::from_bytes(set)?);
+    for (_, chunks) in ended {
+        view.pending.subtract(chunks);
     }
+    view.pending.subtract(blocked);
     view.unheld = view.pending.clone();
     for (range, attempt) in attempts {
         view.attempts.insert(*range, *attempt);
     }
-    Ok((job, view))
 }
 
 /// The smallest range that contains all `ranges`.

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::event::JobOwner;
-use wire::job::{JobBody, JobControl, JobSpec};
+use wire::job::{JobBody, JobControl};
 use wire::range_map::RangeMap;
-use wire::{BootNonce, ChunkRange, ChunkSet, DecodeError, Instant, JobId, Message, NodeId, WallTime};
+use wire::{BootNonce, ChunkRange, ChunkSet, DecodeError, Instant, JobId, Message, NodeId};
 
 /// The log up to `index`.
 #[derive(Debug, Default)]
@@ -52,8 +52,8 @@ pub struct JobView {
     pub is_exclusive: bool,
     /// True for a reserved container, whose nodes keep resources free for it.
     pub is_service: bool,
-    /// The time limit in the spec that workers have, in milliseconds; 0 = no limit.
-    pub submitted_time_limit_ms: u64,
+    /// The time limit in the spec that workers have, in milliseconds; `None` = no limit.
+    pub submitted_time_limit_ms: Option<u64>,
     /// Chunks that have not ended and wait for nothing but a worker.
     pub pending: ChunkSet,
     /// Pending chunks that no worker is known to hold.
@@ -75,10 +75,10 @@ impl JobView {
             return Err(DecodeError::Body { what: "a job in the log is not a submit_job" });
         };
         let (program_length, num_input_files) = (fixed.program_length, fixed.num_input_files);
-        let spec = JobSpec::decode(JobBody::decode(body, program_length, num_input_files)?.spec)?;
+        let (spec, additions) = JobBody::decode(body, program_length, num_input_files)?.read()?;
         let chunk_count = fixed.chunk_count;
         // With dependencies, the masters release chunks later.
-        let pending = ChunkSet::full(if spec.after.is_empty() { chunk_count } else { 0 });
+        let pending = ChunkSet::full(if spec.start.after.is_empty() { chunk_count } else { 0 });
         let view = JobView {
             number,
             owner: owner.of_job(spec.uses_machine()),
@@ -87,13 +87,13 @@ impl JobView {
             program_length,
             num_input_files,
             chunk_count,
-            cpus_milli: spec.cpus_milli,
-            has_image: spec.image_input.is_some(),
+            cpus_milli: spec.limits.cpus_milli,
+            has_image: spec.inputs.image.is_some(),
             control: spec.control(),
             nodes: None,
             is_exclusive: false,
-            is_service: spec.service.is_some(),
-            submitted_time_limit_ms: spec.time_limit_ms,
+            is_service: additions.service.is_some(),
+            submitted_time_limit_ms: spec.limits.time_limit_ms,
             unheld: pending.clone(),
             delayed: BTreeMap::new(),
             pending,
@@ -111,7 +111,7 @@ impl JobView {
 
     /// The time limit to send in `worker_request`, in milliseconds.
     pub fn time_limit_ms(&self) -> u64 {
-        if self.control.time_limit_ms == 0 { u64::MAX } else { self.control.time_limit_ms }
+        self.control.time_limit_ms.unwrap_or(u64::MAX)
     }
 
     /// The pending parts of `range`, each with its current attempt, in any order.
@@ -124,7 +124,7 @@ impl JobView {
 
     /// True if the job is on hold or has not reached its start time. Unrelated to chunks that workers hold.
     pub fn is_on_hold(&self) -> bool {
-        self.control.is_held || self.control.begin_at != WallTime(0)
+        self.control.is_held || self.control.begin_at.is_some()
     }
 
     /// Delays the retry of these failed chunks until the given time.
@@ -162,8 +162,8 @@ impl JobView {
             return 0;
         }
         match self.control.running_max {
-            0 => unheld,
-            max => unheld.min(u64::from(max).saturating_sub(self.held())),
+            None => unheld,
+            Some(max) => unheld.min(u64::from(max).saturating_sub(self.held())),
         }
     }
 

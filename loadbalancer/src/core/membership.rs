@@ -5,7 +5,7 @@
 //! records the loss.
 
 use wire::record::{ChunkItem, records_bytes};
-use wire::{BootNonce, FixedPart, InventoryRequest, LOST_NEWER_BOOT, LOST_STOPPED, Lost, NodeId, PeerId};
+use wire::{BootNonce, FixedPart, InventoryRequest, Lost, NodeId, PeerId};
 
 use super::worker_view::{HeldChunks, WorkerView};
 use super::{Action, LoadBalancer, REPEAT_INTERVAL, SWEEP_INTERVAL, Timer};
@@ -129,14 +129,16 @@ impl LoadBalancer {
         let received_at = if worker.inventory_epoch == epoch { worker.last_received } else { own.since };
         let is_silent = self.now.since(received_at) >= self.config.timings.grace && worker.deferred_inventory.is_none();
         let is_stopped = worker.stopped.contains(&worker.boot);
-        let flags = |boot, flags| if worker.stopped.contains(&boot) { flags | LOST_STOPPED } else { flags };
-        let former = worker.former.iter();
-        let mut losses: Vec<(BootNonce, Vec<ChunkItem>, u32)> =
-            former.map(|(boot, held)| (*boot, items_of(held), flags(*boot, LOST_NEWER_BOOT))).collect();
-        if (is_silent || is_stopped) && !worker.held.is_empty() {
-            losses.push((worker.boot, items_of(&worker.held), flags(worker.boot, 0)));
+        let mut losses = Vec::new();
+        for (boot, held) in &worker.former {
+            losses.push((*boot, items_of(held)));
         }
-        for (boot, items, flags) in losses {
+        if (is_silent || is_stopped) && !worker.held.is_empty() {
+            losses.push((worker.boot, items_of(&worker.held)));
+        }
+        for (boot, items) in losses {
+            let has_newer_boot = boot != self.workers[&node].boot;
+            let was_stopped = self.workers[&node].stopped.contains(&boot);
             let chunks: u64 = items.iter().map(|item| u64::from(item.count)).sum();
             self.note(format!("worker {node}: proposing the loss of {chunks} chunks of boot {:x}", boot.0));
             for part in items.chunks(LOST_ITEMS_MAX) {
@@ -147,7 +149,8 @@ impl LoadBalancer {
                     epoch,
                     boot: self.config.boot,
                     num_items: part.len() as u32,
-                    flags,
+                    has_newer_boot,
+                    was_stopped,
                     ..Lost::DEFAULT
                 };
                 self.send(self.leader(), &lost, records_bytes(part));

@@ -28,7 +28,7 @@ impl LoadBalancer {
             return;
         }
         let (epoch, job) = (status.epoch, status.job_uuid);
-        self.worker(node).is_full = status.is_full != 0;
+        self.worker(node).is_full = status.is_full;
         if job.is_nil() {
             if let Ok(items) = records_of::<ChunkItem>(body, status.num_items)
                 && !items.is_empty()
@@ -103,7 +103,7 @@ impl LoadBalancer {
             let detail = format!("seen_sequence {} is beyond any that was sent", { inventory.seen_sequence });
             return self.refuse(from, Kind::Inventory, ErrorCode::InvalidRequest, &detail);
         }
-        let is_stopped = inventory.flags & wire::INVENTORY_STOPPED != 0;
+        let is_stopped = inventory.has_stopped;
         if is_stopped
             && let Some(worker) = self.workers.get_mut(&node)
             && worker.former.contains_key(&inventory.boot)
@@ -138,7 +138,7 @@ impl LoadBalancer {
         let worker = self.worker(node);
         worker.cpus_milli = inventory.cpus_milli;
         worker.memory = inventory.memory;
-        worker.lacks_containers = inventory.flags & wire::INVENTORY_NO_CONTAINERS != 0;
+        worker.lacks_containers = inventory.has_no_containers;
         let is_own_epoch = own == Some(epoch);
         let is_first_of_epoch = worker.inventory_epoch != epoch;
         let is_outdated = match own {

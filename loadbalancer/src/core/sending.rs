@@ -6,7 +6,7 @@
 //! have processed the original assignment.
 
 use content::SealedRange;
-use wire::{ChunkRange, Duration, FixedPart, Hash, JobId, Kill, NodeId, REQUEST_KNOWN, Retract, WorkerRequest};
+use wire::{ChunkRange, Duration, FixedPart, Hash, JobId, Kill, NodeId, Retract, WorkerRequest};
 
 use super::log_view::JobView;
 use super::worker_view::{Claim, HeldState, KILLS_MAX, NumberedCommand, UnansweredKill, UnansweredRetract, WorkerView};
@@ -187,26 +187,27 @@ fn request_frame(
         epoch,
         sequence,
         worker_boot: worker.boot,
-        flags: REQUEST_KNOWN,
+        is_known: true,
         ..WorkerRequest::DEFAULT
     };
     let us = sealer.node;
     let Some(view) = view else { return empty.frame(us, &[]) };
     let (count, chunk_count, job_number) = (range.count, view.chunk_count, view.number);
-    let (memory, time_limit_ms) = (view.control.memory, view.time_limit_ms());
+    let (memory, time_limit_ms) = (view.control.memory.unwrap_or(0), view.time_limit_ms());
     let sealed = SealedRange { job, range, attempt, epoch, worker: sealer.worker };
     let seal = content::seal(sealer.key, &sealed).mac;
     let mut user_name = [0; 32];
-    let name = view.owner.user_name.as_bytes();
+    let name = view.owner.user_name.as_deref().unwrap_or_default().as_bytes();
     user_name[..name.len().min(32)].copy_from_slice(&name[..name.len().min(32)]);
     let limits = WorkerRequest { memory, time_limit_ms, ..empty };
-    let of_job = WorkerRequest { chunk_count, job_number, user_id: view.owner.user_id, user_name, ..limits };
+    let of_job =
+        WorkerRequest { chunk_count, job_number, user_id: view.owner.user_id.unwrap_or(0), user_name, ..limits };
     let known = WorkerRequest { count, attempt, seal, ..of_job };
     if worker.bodies.get(&job) != Some(&sequence) {
         return known.frame(us, &[]);
     }
     let (program_length, num_input_files) = (view.program_length, view.num_input_files);
-    WorkerRequest { program_length, num_input_files, flags: 0, ..known }.frame(us, view.body())
+    WorkerRequest { program_length, num_input_files, is_known: false, ..known }.frame(us, view.body())
 }
 
 /// Encodes a `worker_request` that has no chunks and sets the time limit of a job. If `view` is `None`, the request
@@ -225,7 +226,7 @@ fn limit_frame(
         epoch,
         sequence,
         worker_boot: worker.boot,
-        flags: REQUEST_KNOWN,
+        is_known: true,
         time_limit_ms: view.map_or(0, JobView::time_limit_ms),
         ..WorkerRequest::DEFAULT
     };

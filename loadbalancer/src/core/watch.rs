@@ -4,9 +4,7 @@
 //! can be missed.
 
 use wire::event::LogEvent;
-use wire::{
-    BATCH_SNAPSHOT, DecodeError, Duration, Message, PeerId, Reader, WATCH_FRESH, Watch, WatchBatch, WatchSubject,
-};
+use wire::{DecodeError, Duration, Message, PeerId, Reader, Watch, WatchBatch};
 
 use super::{LoadBalancer, Timer};
 
@@ -42,8 +40,7 @@ impl LoadBalancer {
         let watch = Watch {
             request: self.watch.request,
             after: self.log.index,
-            subject: WatchSubject::Dispatch as u16,
-            flags: if self.watch.wants_snapshot { WATCH_FRESH } else { 0 },
+            is_fresh: self.watch.wants_snapshot,
             ..Watch::DEFAULT
         };
         self.send(self.leader(), &watch, &[]);
@@ -71,7 +68,7 @@ impl LoadBalancer {
             return;
         }
         let frames = std::mem::take(&mut self.watch.parts);
-        let is_snapshot = batch.flags & BATCH_SNAPSHOT != 0;
+        let is_snapshot = batch.is_snapshot;
         // Apply only a snapshot, or a batch that starts exactly at the view's index. Any other would leave a gap.
         if is_snapshot || (batch.after == self.log.index && !self.watch.wants_snapshot) {
             match decode_events(&frames) {
@@ -93,7 +90,7 @@ fn decode_events(frames: &[Vec<u8>]) -> Result<Vec<LogEvent<'_>>, DecodeError> {
         };
         let mut from = Reader::new(body);
         for _ in 0..batch.num_events {
-            events.extend(LogEvent::decode(&mut from)?);
+            events.push(LogEvent::decode(&mut from)?);
         }
     }
     Ok(events)

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::range_map::RangeMap;
 use wire::record::ChunkItem;
-use wire::{BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, RetractAnswer};
+use wire::{AccountId, BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, RetractAnswer};
 
 use super::log_view::JobView;
 
@@ -191,8 +191,8 @@ pub struct WorkerView {
     /// Bytes.
     pub memory: u64,
     pub lacks_containers: bool,
-    /// The only account whose jobs the worker runs; 0 = all.
-    pub account: u64,
+    /// The only account whose jobs the worker runs; `None` = all.
+    pub account: Option<AccountId>,
     /// True if the worker starts only jobs that were placed on it.
     pub is_reserved: bool,
     /// The reserved containers that were placed on the worker.
@@ -287,7 +287,7 @@ impl WorkerView {
     pub fn serves(&self, job: &JobView) -> bool {
         let is_allowed = match &job.nodes {
             Some(nodes) => nodes.contains(&self.node),
-            None => wire::record::serves(self.account, job.owner.account),
+            None => self.account.is_none_or(|only| only == job.owner.account),
         };
         self.registered != BootNonce::NONE && is_allowed
     }
@@ -314,7 +314,7 @@ impl WorkerView {
         let memory = of_others.iter().map(|service| service.memory).fold(0, u64::saturating_add);
         self.takes(job)
             && job.cpus_milli <= self.cpus_milli.saturating_sub(cpus_milli)
-            && job.control.memory <= self.memory.saturating_sub(memory)
+            && job.control.memory.unwrap_or(0) <= self.memory.saturating_sub(memory)
     }
 
     /// Records a command as unanswered, and returns its sequence number.

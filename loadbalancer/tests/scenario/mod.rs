@@ -1,8 +1,9 @@
 //! Scenarios for one load balancer: the test plays the masters' log and the workers, and compares the actions as text.
 
 use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
+use wire::NodeNames;
 use wire::event::{JobOwner, LogEvent};
-use wire::job::{JobBody, JobControl, JobSpec};
+use wire::job::{Invocation, JobAdditions, JobBody, JobControl, JobSpec, Service};
 use wire::record::{ChunkItem, NodeRecord, holding, records_bytes, records_of};
 use wire::*;
 
@@ -32,7 +33,8 @@ pub fn ms(milliseconds: u64) -> Duration {
 
 /// A `submit_job` message, as the log contains it.
 pub fn submit(job: JobId, chunk_count: u32, spec: &JobSpec) -> Vec<u8> {
-    let spec = JobSpec { arguments: vec![b"true".to_vec()], ..spec.clone() };
+    let spec =
+        JobSpec { command: Invocation { arguments: vec![b"true".to_vec()], ..spec.command.clone() }, ..spec.clone() };
     let body = JobBody::encode(b"", &[], &spec);
     SubmitJob { job_uuid: job, chunk_count, ..SubmitJob::DEFAULT }.frame(US, &body)
 }
@@ -43,10 +45,10 @@ pub fn job_snapshot(frame: &[u8]) -> LogEvent<'_> {
         number: 1,
         submitted_at: WallTime(0),
         owner: JobOwner::default(),
-        frame,
+        frame: frame.into(),
         ended: vec![],
         attempts: vec![],
-        blocked: ChunkSet::new().to_bytes(),
+        blocked: ChunkSet::new(),
         control: JobControl::default(),
     }
 }
@@ -63,8 +65,8 @@ pub struct Worker {
     pub credit: u32,
     pub cpus_milli: u32,
     pub lacks_containers: bool,
-    /// The account that it serves; 0 = all.
-    pub account: u64,
+    /// The account that it serves; `None` = all.
+    pub account: Option<AccountId>,
     pub is_full: bool,
 }
 
@@ -80,7 +82,7 @@ impl Worker {
             credit: 4,
             cpus_milli: 2_000,
             lacks_containers: false,
-            account: 0,
+            account: None,
             is_full: false,
         }
     }
@@ -92,7 +94,7 @@ impl Worker {
             seen_sequence: self.seen,
             confirmed_index: self.confirmed_index,
             credit: self.credit,
-            is_full: self.is_full.into(),
+            is_full: self.is_full,
             ..WorkerStatus::DEFAULT
         }
     }
@@ -124,7 +126,7 @@ impl Worker {
             cpus_milli: self.cpus_milli,
             memory: 1 << 30,
             num_items: items.len() as u32,
-            flags: if self.lacks_containers { INVENTORY_NO_CONTAINERS } else { 0 },
+            has_no_containers: self.lacks_containers,
             ..Inventory::DEFAULT
         };
         inventory.frame(self.node, records_bytes(items))
@@ -358,7 +360,7 @@ impl Scenario {
     /// Answers the watch if there are new entries.
     pub fn answer_watch(&mut self) -> Vec<String> {
         let index = self.index();
-        let is_due = |watch: &mut Watch| self.answers_watches && watch.flags & WATCH_FRESH == 0 && watch.after < index;
+        let is_due = |watch: &mut Watch| self.answers_watches && !watch.is_fresh && watch.after < index;
         let Some(watch) = self.watch.take_if(is_due) else { return Vec::new() };
         let entries = &self.log[watch.after as usize..];
         let num_events = entries.iter().map(|(count, _)| count).sum();
@@ -382,7 +384,7 @@ impl Scenario {
         let mut body = Writer::new();
         events.iter().for_each(|event| event.encode(&mut body));
         let (index, num_events) = (self.index(), events.len() as u32);
-        let batch = WatchBatch { request, after, index, flags: BATCH_SNAPSHOT, num_events, ..WatchBatch::DEFAULT };
+        let batch = WatchBatch { request, after, index, is_snapshot: true, num_events, ..WatchBatch::DEFAULT };
         [welcomed, self.receives(MASTER, &batch.frame(NODE_OF_MASTER, &body.bytes))].concat()
     }
 
@@ -404,6 +406,14 @@ impl Scenario {
     pub fn submit_with(&mut self, job: JobId, chunk_count: u32, spec: &JobSpec) -> Vec<String> {
         let (number, owner, frame) = (self.index(), JobOwner::default(), submit(job, chunk_count, spec));
         self.log(&[LogEvent::JobAccepted { number, submitted_at: WallTime(0), owner, frame: (&frame[..]).into() }])
+    }
+
+    /// Logs the job of a reserved container.
+    pub fn submit_service(&mut self, job: JobId, spec: &JobSpec, service: Service) -> Vec<String> {
+        let additions = JobAdditions { service: Some(service), copy: None };
+        let frame = [submit(job, 1, spec), additions.to_record()].concat().into();
+        let (number, owner) = (self.index(), JobOwner::default());
+        self.log(&[LogEvent::JobAccepted { number, submitted_at: WallTime(0), owner, frame }])
     }
 
     /// Logs the end of these chunks.
@@ -463,7 +473,7 @@ fn chunks(job: JobId, first: u32, count: u32) -> String {
 fn message_text(message: Message<'_>) -> String {
     match message {
         Message::WorkerRequest(m, body) => {
-            assert_eq!(m.flags & REQUEST_KNOWN != 0, body.is_empty());
+            assert_eq!(m.is_known, body.is_empty());
             let with_body = if body.is_empty() { "" } else { " with body" };
             let assigned = match (m.count, m.time_limit_ms) {
                 (0, 0) => "nothing".into(),
@@ -477,9 +487,8 @@ fn message_text(message: Message<'_>) -> String {
         Message::Kill(m, _) => format!("kill {} index {}", chunks(m.job_uuid, m.first, m.count), m.index),
         Message::InventoryRequest(m, _) => format!("request inventory epoch {}", m.epoch),
         Message::Lost(m, body) => {
-            assert_eq!(m.flags & !(LOST_NEWER_BOOT | LOST_STOPPED), 0);
-            let stopped = if m.flags & LOST_STOPPED != 0 { " stopped" } else { "" };
-            let restarted = if m.flags & LOST_NEWER_BOOT != 0 { " restarted" } else { "" };
+            let stopped = if m.was_stopped { " stopped" } else { "" };
+            let restarted = if m.has_newer_boot { " restarted" } else { "" };
             let items = records_of::<ChunkItem>(body, m.num_items).expect("whole items").iter();
             let text =
                 |it: &ChunkItem| format!(", {} attempt {}", chunks(it.job(), it.first, it.count), { it.attempt });
@@ -488,14 +497,14 @@ fn message_text(message: Message<'_>) -> String {
         }
         Message::Query(..) => "query".into(),
         Message::NodeHello(m, body) => {
-            let name = Reader::new(body).string().expect("a name");
-            format!("hello {} boot {}", String::from_utf8_lossy(name), m.boot.0)
+            let name = NodeNames::from_record(body).expect("names").name;
+            format!("hello {name} boot {}", m.boot.0)
         }
         Message::LoadBalancerHeartbeat(m, _) => {
             format!("heartbeat epoch {} index {} workers {} running {}", m.epoch, m.index, m.workers_seen, m.num_items)
         }
         Message::Watch(m, _) => {
-            format!("watch after {}{}", m.after, if m.flags & WATCH_FRESH != 0 { " fresh" } else { "" })
+            format!("watch after {}{}", m.after, if m.is_fresh { " fresh" } else { "" })
         }
         Message::Error(m, _) => format!("error {}", ErrorCode::from_number(m.code).expect("a known code")),
         other => panic!("unexpected {:?}", other.kind()),

@@ -7,17 +7,19 @@
 
 use content::SealedRange;
 use ledger::{Admission, Mailbox};
-use wire::job::JobSpec;
+use wire::job::ChunkLimits;
 use wire::record::{NodeRecord, Receipt, StoredFile};
 use wire::{
-    BootNonce, ChunkSet, ClientKey, ErrorCode, Instant, Kind, LOST_NEWER_BOOT, LOST_STOPPED, Lost, NodeId, Role,
-    StatusState, ToMaster, WallTime, bytes_text,
+    AccountId, BootNonce, ChunkSet, ClientKey, ErrorCode, Instant, Kind, Lost, NodeId, Role, StatusState, ToMaster,
+    WallTime, bytes_text,
 };
+
+use wire::change::{JobStep, MasterStep, NodeStep};
 
 use super::backlog::{PendingReply, ReplyKind, RequestKey};
 use super::entry::{
-    CANCEL_RUNNING_MAX, Cancel, JobChange, JobStep, LogRequest, MasterChange, MasterStep, NodeChange, NodeStep,
-    RecordedFile, ResultBatch, Submit, SubmittedGraph, from_account, stamped_cancel,
+    CANCEL_RUNNING_MAX, Cancel, JobChange, LogRequest, MasterChange, NodeChange, RecordedFile, ResultBatch, Submit,
+    SubmittedGraph, from_account,
 };
 use super::event::{ErrorReply, LogLevel, Received, Turn};
 use super::raft::raft_id;
@@ -97,8 +99,8 @@ impl Core {
                 self.check_master_change(change)
             }
             LogRequest::DropFiles(..) => PROPOSE,
-            LogRequest::Pin(pin, _) if self.state.files.get(pin.file_uuid).is_none() => {
-                Ok(Some(RequestOutcome::UnknownFile { file: pin.file_uuid }))
+            LogRequest::Pin(file, _) if self.state.files.get(*file).is_none() => {
+                Ok(Some(RequestOutcome::UnknownFile { file: *file }))
             }
             LogRequest::Pin(..) => PROPOSE,
             LogRequest::Forget(job) => {
@@ -146,7 +148,7 @@ impl Core {
                     return self.backlog.push_change(reply, change, frame.to_vec());
                 }
                 let extended = if let LogRequest::Cancel(cancel) = &parsed {
-                    self.stamp_cancel(cancel, frame)
+                    self.stamp_cancel(cancel)
                 } else if let LogRequest::Command(command) = &parsed {
                     self.state.ledger.as_ref().and_then(|ledger| task::with_job(ledger, command, turn.node))
                 } else {
@@ -164,11 +166,11 @@ impl Core {
 
     /// Adds the list of running chunks to a cancel request. Only the leader knows which chunks run, and all masters
     /// must distinguish them from waiting ones.
-    fn stamp_cancel(&self, cancel: &Cancel, frame: &[u8]) -> Option<Vec<u8>> {
+    fn stamp_cancel(&self, cancel: &Cancel) -> Option<Vec<u8>> {
         let job = &self.state.jobs[&cancel.job];
         let mut running = self.presence.running_of(&self.state.epoch, job, cancel.range);
         running.truncate(CANCEL_RUNNING_MAX);
-        (!running.is_empty()).then(|| stamped_cancel(frame, &running))
+        (!running.is_empty()).then(|| Cancel { running, ..*cancel }.frame())
     }
 
     /// Adds a request to the next entry, unless it is in progress already.
@@ -202,14 +204,14 @@ impl Core {
         self.backlog.push(reply, frame);
     }
 
-    fn check_submit(&self, submit: &Submit<'_>, owner: u64, now: Instant) -> Check {
+    fn check_submit(&self, submit: &Submit<'_>, owner: AccountId, now: Instant) -> Check {
         match self.state.known_job(submit.job, submit.frame) {
             Some(outcome) => Ok(Some(outcome)),
             None => self.check_job(submit, owner, now),
         }
     }
 
-    fn check_graph(&self, graph: &SubmittedGraph<'_>, owner: u64, now: Instant) -> Check {
+    fn check_graph(&self, graph: &SubmittedGraph<'_>, owner: AccountId, now: Instant) -> Check {
         if let Some(outcome) = self.state.known_graph(graph) {
             return Ok(Some(outcome));
         }
@@ -223,12 +225,12 @@ impl Core {
     }
 
     /// Checks a new job.
-    fn check_job(&self, submit: &Submit<'_>, owner: u64, now: Instant) -> Check {
+    fn check_job(&self, submit: &Submit<'_>, owner: AccountId, now: Instant) -> Check {
         if submit.frame.len() > wire::limit::SUBMIT_SIZE_MAX {
             let (size, max) = (submit.frame.len(), wire::limit::SUBMIT_SIZE_MAX);
             return refuse(ErrorCode::TooLarge, format!("the job takes {size} bytes, the limit is {max}"));
         }
-        for (id, input) in submit.body.inputs.iter().zip(&submit.spec.inputs) {
+        for (id, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
             let is_held = self.state.may_read(*id, owner);
             let is_known = self.state.files.get(*id).filter(|_| is_held).is_some_and(|file| {
                 file.length == input.file_length && (input.hash.is_nil() || file.hash == input.hash)
@@ -242,15 +244,15 @@ impl Core {
         if let Err(refused) = self.state.payer(&submit.spec) {
             return Ok(Some(refused));
         }
-        self.check_fit(&submit.spec, owner, now)
+        self.check_fit(&submit.spec.limits, owner, now)
     }
 
     /// Refuses a job that no connected worker can run.
-    fn check_fit(&self, spec: &JobSpec, owner: u64, now: Instant) -> Check {
+    fn check_fit(&self, limits: &ChunkLimits, owner: AccountId, now: Instant) -> Check {
         let is_alive = |node: NodeId| self.presence.is_alive(node, now, self.config.timings.grace_ms);
         let is_worker = |node: &&NodeRecord| node.role == Role::Worker && node.serves(owner) && is_alive(node.node);
         let workers = self.state.nodes.values().filter(is_worker);
-        match spec.misfit(workers) {
+        match limits.misfit(workers) {
             Some(detail) => refuse(ErrorCode::Impossible, detail),
             None => PROPOSE,
         }
@@ -262,8 +264,7 @@ impl Core {
         };
         match change.step {
             JobStep::SetMemory(memory) => {
-                let spec = JobSpec { memory, cpus_milli: job.settings.cpus_milli, ..JobSpec::default() };
-                self.check_fit(&spec, job.owner, now)
+                self.check_fit(&ChunkLimits { memory: Some(memory), ..job.settings.limits }, job.owner, now)
             }
             JobStep::Hold
             | JobStep::Release
@@ -282,7 +283,7 @@ impl Core {
         }
     }
 
-    fn check_file(&self, recorded: &RecordedFile, account: u64) -> Check {
+    fn check_file(&self, recorded: &RecordedFile, account: AccountId) -> Check {
         let RecordedFile { file, parts, .. } = recorded;
         self.check_receipts(file)?;
         // A known file needs a new entry only if it would expire soon.
@@ -448,7 +449,7 @@ impl Core {
         let worker = lost.worker_uuid;
         let registered = self.state.nodes.get(&worker).map_or(BootNonce::NONE, |record| record.boot);
         let newest = self.presence.boot(worker);
-        if registered.max(newest) > lost.worker_boot || lost.flags & (LOST_NEWER_BOOT | LOST_STOPPED) != 0 {
+        if registered.max(newest) > lost.worker_boot || lost.has_newer_boot || lost.was_stopped {
             return PROPOSE;
         }
         let grace = self.config.timings.grace_ms;

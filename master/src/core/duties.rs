@@ -1,12 +1,14 @@
 //! Requests that the leader makes itself: registrations, epochs, archived data, expiry, and blocks of the ledger.
 
 use wire::record::{NodeRecord, StoredFile};
-use wire::{ChangeJob, ChunkRange, FixedPart, Instant, JOB_BEGIN, JobId, Kind, Role, WallTime};
+use wire::{ChangeJob, ChunkRange, FixedPart, Instant, JobId, Kind, Record, Role, WallTime};
+
+use wire::change::{JobStep, MasterStep};
 
 use super::Core;
 use super::archive::ArchiveItem;
 use super::backlog::{PendingReply, RequestKey};
-use super::entry::{MasterChange, MasterStep, founding_frame, hello_frame, import_frame, tick_frame};
+use super::entry::{MasterChange, founding_frame, hello_frame, import_frame, tick_frame};
 use super::event::{Action, LogLevel, Ticket, Turn};
 use super::raft::raft_id;
 use super::state::{AcceptedJob, Membership};
@@ -78,8 +80,12 @@ impl Core {
     pub(super) fn consider_begins(&mut self, wall: WallTime) {
         let due = self.state.begins.first().filter(|(at, _)| *at <= wall);
         if let Some((_, job)) = due.copied().filter(|_| self.is_ready() && !self.is_disk_full) {
-            let fixed = ChangeJob { job_uuid: job, change: JOB_BEGIN, ..ChangeJob::DEFAULT };
-            self.propose_own(RequestKey::Begin, Kind::ChangeJob, fixed.frame(self.config.node, &[]));
+            let fixed = ChangeJob { job_uuid: job, ..ChangeJob::DEFAULT };
+            self.propose_own(
+                RequestKey::Begin,
+                Kind::ChangeJob,
+                fixed.frame(self.config.node, &JobStep::BeginAt(None).to_record()),
+            );
         }
     }
 
@@ -122,7 +128,7 @@ impl Core {
         };
         let up: Vec<&NodeRecord> = self.state.nodes.values().filter(|node| is_up(node)).collect();
         let serves = |(name, bound): &(ledger::Name, Option<[u8; 16]>)| {
-            up.iter().any(|node| Some(node.node.0) == *bound || node.account == name.0)
+            up.iter().any(|node| Some(node.node.0) == *bound || node.account.map(ledger::Name::of) == Some(*name))
         };
         ledger.market_nodes().filter(serves).map(|(name, _)| name).collect()
     }

@@ -2,54 +2,77 @@
 //!
 //! Most requests are messages from other nodes, stored as they were received. The leader decodes a request before it
 //! proposes it, and every master decodes it again to apply it, with the same code. Requests that only the leader makes
-//! have numbers from `INTERNAL_KIND_MIN` on, which are not message types, so a peer cannot send them.
+//! begin with a byte that is not a message type, so a peer cannot send them. A request with a field that this version
+//! does not know is refused.
 
 mod request;
 
 use ledger::Name;
 use raft::eraftpb::{Entry, EntryType};
+use wire::change::{AccessChange, JobStep, MasterStep, NamedUser, NewMaster, PinStep};
 use wire::graph::GraphBody;
-use wire::job::{JobBody, JobSpec};
-use wire::record::{
-    AdmittedKey, ChunkItem, NodeRecord, OPERATORS_ONLY, Placement, StoredFile, records, records_bytes, records_of,
-};
+use wire::job::JobBody;
+use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Placement, StoredFile, records, records_bytes, records_of};
 use wire::run::{ResultBody, decode_batch};
 use wire::{
-    ACCESS_INVITE, ACCESS_JOIN, ACCESS_REMOVE, ACCESS_REVOKE, ACCESS_REVOKE_JOINED, ACCESS_TOKEN, ACCESS_UNIX_USER,
-    BootNonce, CancelJob, ChangeAccess, ChangeMaster, ChunkRange, ClientKey, DecodeError, FORGET_FILES, FileId,
-    FixedPart, Hash, JOB_BEGIN, JOB_HOLD, JOB_MEMORY, JOB_PRIORITY, JOB_RELEASE, JOB_RUNNING_MAX, JOB_TIME_LIMIT,
-    JobId, NODE_DRAIN, NODE_FORGET, NODE_LEAVE, NODE_UNDRAIN, NodeHello, NodeId, Reader, Role, SandboxLevel, Scope,
-    ShareJob, StatusState, SubmitJob, ToMaster, WallTime, WorkerStatus, Writer, bytes_text,
+    AccountId, ChangeMaster, ChunkRange, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeHello, NodeId,
+    NodeNames, Reader, Record, Role, SandboxLevel, StatusState, SubmitJob, ToMaster, WorkerStatus, Writer,
+    choice_record,
 };
 
 pub use request::*;
 
-/// The first request kind that occurs only in the log. The comments below give the content of each kind.
-const INTERNAL_KIND_MIN: u8 = 200;
-/// `EpochGrant`: load balancer (16 bytes), boot and epoch as varints.
-const EPOCH_GRANT: u8 = INTERNAL_KIND_MIN;
-/// `Cancel` with running chunks: see `stamped_cancel`.
-const STAMPED_CANCEL: u8 = INTERNAL_KIND_MIN + 1;
-/// `ArchivedSegment`: job (16 bytes), first chunk and count as varints, the stored file.
-const ARCHIVED_SEGMENT: u8 = INTERNAL_KIND_MIN + 2;
-/// `Expiry`: its times as varints.
-const EXPIRE: u8 = INTERNAL_KIND_MIN + 3;
-/// `ledger::Genesis`.
-const FOUND_LEDGER: u8 = INTERNAL_KIND_MIN + 4;
-/// `TickLedger`: the jobs of running reserved containers, and the names of the market's workers that are up.
-const TICK_LEDGER: u8 = INTERNAL_KIND_MIN + 5;
-/// `RunTask`: the signed command and the `submit_job` message, each with its length.
-const RUN_TASK: u8 = INTERNAL_KIND_MIN + 6;
-/// `ArchivedShard`: shard as varint, the stored file.
-const ARCHIVED_SHARD: u8 = INTERNAL_KIND_MIN + 7;
-/// The key of an account (32 bytes), then its request.
-const FROM_ACCOUNT: u8 = INTERNAL_KIND_MIN + 8;
-/// `ImportKeys`: the keys, encoded as in `node_welcome`.
-const IMPORT_KEYS: u8 = INTERNAL_KIND_MIN + 9;
-/// `ArchivedDefinition`: job (16 bytes), the stored file.
-const ARCHIVED_DEFINITION: u8 = INTERNAL_KIND_MIN + 10;
-/// `Survived`: chunk items.
-const SURVIVED: u8 = INTERNAL_KIND_MIN + 11;
+/// The first byte of a `LeaderRequest`.
+const OF_LEADER: u8 = 200;
+/// The first byte of an account's request. Its key (32 bytes) and the request follow.
+const FROM_ACCOUNT: u8 = 201;
+
+/// A request that only the leader makes.
+#[derive(Clone, Debug, bilrost::Oneof)]
+enum LeaderRequest<'a> {
+    #[bilrost(1)]
+    GrantEpoch(EpochGrant),
+    /// A `cancel_job`, with the chunks that were running.
+    #[bilrost(2)]
+    Cancel(Cancel),
+    #[bilrost(3)]
+    ArchiveSegment(ArchivedSegment),
+    #[bilrost(4)]
+    ArchiveShard(ArchivedShard),
+    #[bilrost(5)]
+    ArchiveDefinition(ArchivedDefinition),
+    #[bilrost(6)]
+    Expire(Expiry),
+    /// An encoded `ledger::Genesis`.
+    #[bilrost(tag(7), encoding(plainbytes))]
+    FoundLedger(&'a [u8]),
+    /// The packed names of the market's workers that are up, and the jobs of running reserved containers.
+    #[bilrost(tag(8), message)]
+    TickLedger { alive: Vec<u64>, running: Vec<JobId> },
+    /// A signed command, and the `submit_job` message of its job.
+    #[bilrost(tag(9), message)]
+    RunTask {
+        #[bilrost(encoding(plainbytes))]
+        command: &'a [u8],
+        #[bilrost(encoding(plainbytes))]
+        submit: &'a [u8],
+    },
+    /// Packed `AdmittedKey`s.
+    #[bilrost(tag(10), encoding(plainbytes))]
+    ImportKeys(&'a [u8]),
+    /// Packed `ChunkItem`s.
+    #[bilrost(tag(11), encoding(plainbytes))]
+    Survived(&'a [u8]),
+}
+
+choice_record!(LeaderRequest<'a>, 1 - 11);
+
+impl LeaderRequest<'_> {
+    fn frame(&self) -> Vec<u8> {
+        [&[OF_LEADER][..], &self.to_record()].concat()
+    }
+}
+
 /// Maximum number of running ranges in a `Cancel`. Further chunks are recorded as if they had been waiting.
 pub const CANCEL_RUNNING_MAX: usize = 1024;
 
@@ -80,152 +103,115 @@ pub fn split_account(request: &[u8]) -> (Option<ClientKey>, &[u8]) {
 
 /// Encodes a request to create the ledger.
 pub fn founding_frame(genesis: &ledger::Genesis) -> Vec<u8> {
-    [&[FOUND_LEDGER][..], &genesis.encode()].concat()
+    LeaderRequest::FoundLedger(&genesis.encode()).frame()
 }
 
 /// Encodes a request to import the keys of the first nodes and operators.
 pub fn import_frame(seeds: &[AdmittedKey]) -> Vec<u8> {
     let mut to = Writer::new();
-    to.raw(&[IMPORT_KEYS]).plain(seeds);
-    to.bytes
+    to.plain(seeds);
+    LeaderRequest::ImportKeys(&to.bytes).frame()
 }
 
 /// Encodes a request to forgive the crashes that these runs have survived.
 pub fn survived_frame(items: &[ChunkItem]) -> Vec<u8> {
-    [&[SURVIVED], records_bytes(items)].concat()
+    LeaderRequest::Survived(records_bytes(items)).frame()
 }
 
 /// Encodes a request to add a block to the ledger.
 pub fn tick_frame(alive: &[Name], running: &[JobId]) -> Vec<u8> {
-    let mut to = Writer::new();
-    to.raw(&[TICK_LEDGER]).list(running).varint(alive.len() as u64);
-    for name in alive {
-        to.varint(name.0);
-    }
-    to.bytes
+    LeaderRequest::TickLedger { alive: alive.iter().map(|name| name.0).collect(), running: running.to_vec() }.frame()
 }
 
 /// Encodes a request to start a task.
 pub(super) fn run_task_frame(command: &[u8], submit: &[u8]) -> Vec<u8> {
-    let mut to = Writer::new();
-    to.raw(&[RUN_TASK]).string(command).string(submit);
-    to.bytes
-}
-
-/// Adds the running chunks to a `cancel_job` message, at most `CANCEL_RUNNING_MAX` ranges.
-pub fn stamped_cancel(frame: &[u8], running: &[RunningRange]) -> Vec<u8> {
-    let mut to = Writer::new();
-    to.raw(&[STAMPED_CANCEL]).string(frame).varint(running.len() as u64);
-    for item in running {
-        to.varint(item.range.first.into()).varint(item.range.count.into()).varint(item.attempt.into());
-        to.plain(&item.worker).varint(item.started_at.0);
-    }
-    to.bytes
+    LeaderRequest::RunTask { command, submit }.frame()
 }
 
 impl EpochGrant {
     pub fn frame(&self) -> Vec<u8> {
-        let mut to = Writer::new();
-        to.raw(&[EPOCH_GRANT]).plain(&self.load_balancer).varint(self.boot.0).varint(self.epoch);
-        to.bytes
+        LeaderRequest::GrantEpoch(*self).frame()
     }
 }
 
 impl Expiry {
     pub fn frame(&self) -> Vec<u8> {
-        let mut to = Writer::new();
-        to.raw(&[EXPIRE]).varint(self.jobs_before.0).varint(self.remains_before.0).varint(self.files_before.0);
-        to.bytes
+        LeaderRequest::Expire(*self).frame()
     }
 }
 
 impl ArchivedSegment {
     pub fn frame(&self) -> Vec<u8> {
-        let mut to = Writer::new();
-        to.raw(&[ARCHIVED_SEGMENT]).plain(&self.job).varint(self.range.first.into()).varint(self.range.count.into());
-        self.file.encode(&mut to);
-        to.bytes
+        LeaderRequest::ArchiveSegment(self.clone()).frame()
     }
 }
 
 impl ArchivedShard {
     pub fn frame(&self) -> Vec<u8> {
-        let mut to = Writer::new();
-        to.raw(&[ARCHIVED_SHARD]).varint(self.shard.into());
-        self.file.encode(&mut to);
-        to.bytes
+        LeaderRequest::ArchiveShard(self.clone()).frame()
     }
 }
 
 impl ArchivedDefinition {
     pub fn frame(&self) -> Vec<u8> {
-        let mut to = Writer::new();
-        to.raw(&[ARCHIVED_DEFINITION]).plain(&self.job);
-        self.file.encode(&mut to);
-        to.bytes
+        LeaderRequest::ArchiveDefinition(self.clone()).frame()
     }
 }
 
 impl<'a> LogRequest<'a> {
     /// Decodes a request of an entry.
     pub fn decode(frame: &'a [u8]) -> Result<Self, RequestError> {
-        let Some((kind @ INTERNAL_KIND_MIN.., content)) = frame.split_first() else {
-            return Self::decode_message(frame);
-        };
-        let mut from = Reader::new(content);
-        let request = match *kind {
-            EPOCH_GRANT => {
-                let (load_balancer, boot, epoch) = (*from.plain()?, BootNonce(from.varint()?), from.varint()?);
-                Self::GrantEpoch(EpochGrant { load_balancer, boot, epoch })
+        let Some((&OF_LEADER, record)) = frame.split_first() else { return Self::decode_message(frame) };
+        Ok(match LeaderRequest::from_record(record)? {
+            LeaderRequest::GrantEpoch(grant) => Self::GrantEpoch(grant),
+            LeaderRequest::Cancel(cancel) => {
+                cancel.check()?;
+                Self::Cancel(cancel)
             }
-            STAMPED_CANCEL => Self::Cancel(Cancel::decode_stamped(&mut from)?),
-            ARCHIVED_SEGMENT => {
-                let (job, range) = (*from.plain()?, ChunkRange::new(from.varint32()?, from.varint32()?));
-                Self::ArchiveSegment(ArchivedSegment { job, range, file: decode_file(&mut from)? })
+            LeaderRequest::ArchiveSegment(archived) => {
+                check_name(&archived.file)?;
+                Self::ArchiveSegment(archived)
             }
-            EXPIRE => {
-                let mut time = || from.varint().map(WallTime);
-                Self::Expire(Expiry { jobs_before: time()?, remains_before: time()?, files_before: time()? })
+            LeaderRequest::ArchiveShard(archived) => {
+                check_name(&archived.file)?;
+                Self::ArchiveShard(archived)
             }
-            FOUND_LEDGER => {
-                let genesis = ledger::Genesis::decode(content).ok_or(DecodeError::Body { what: "invalid genesis" })?;
-                return Ok(Self::FoundLedger(Box::new(genesis)));
+            LeaderRequest::ArchiveDefinition(archived) => {
+                check_name(&archived.file)?;
+                Self::ArchiveDefinition(archived)
             }
-            TICK_LEDGER => {
-                let running = from.list()?.iter().copied().collect();
-                let alive = (0..from.varint()?).map(|_| from.varint().map(Name)).collect::<Result<_, _>>()?;
-                Self::TickLedger { alive, running }
+            LeaderRequest::Expire(expiry) => Self::Expire(expiry),
+            LeaderRequest::FoundLedger(bytes) => {
+                let genesis = ledger::Genesis::decode(bytes).ok_or(DecodeError::Body { what: "invalid genesis" })?;
+                Self::FoundLedger(Box::new(genesis))
             }
-            IMPORT_KEYS => Self::ImportKeys(from.slice(content.len() / size_of::<AdmittedKey>())?),
-            SURVIVED => return Ok(Self::Survived(records(content)?)),
-            RUN_TASK => {
-                let (command, submit) = (from.string()?, from.string()?);
-                Self::RunTask(command, Box::new(submit_of(submit)?))
+            LeaderRequest::TickLedger { alive, running } => Self::TickLedger {
+                alive: alive.into_iter().map(Name).collect(),
+                running: running.into_iter().collect(),
+            },
+            LeaderRequest::RunTask { command, submit } => Self::RunTask(command, Box::new(submit_of(submit)?)),
+            LeaderRequest::ImportKeys(bytes) => {
+                let mut from = Reader::new(bytes);
+                let keys = from.slice(bytes.len() / size_of::<AdmittedKey>())?;
+                from.end()?;
+                Self::ImportKeys(keys)
             }
-            ARCHIVED_SHARD => {
-                let out_of_range = |_| DecodeError::Body { what: "the number of a shard is too large" };
-                let shard = u16::try_from(from.varint()?).map_err(out_of_range)?;
-                Self::ArchiveShard(ArchivedShard { shard, file: decode_file(&mut from)? })
-            }
-            ARCHIVED_DEFINITION => {
-                let job = *from.plain()?;
-                Self::ArchiveDefinition(ArchivedDefinition { job, file: decode_file(&mut from)? })
-            }
-            _ => return Self::decode_message(frame),
-        };
-        from.end()?;
-        Ok(request)
+            LeaderRequest::Survived(bytes) => Self::Survived(records(bytes)?),
+        })
     }
 
     fn decode_message(frame: &'a [u8]) -> Result<Self, RequestError> {
-        let message = ToMaster::decode(frame)?;
+        let message = decode_known(frame)?;
         match message {
             ToMaster::LedgerCommand(_, command) => Ok(Self::Command(command)),
             ToMaster::SubmitJob(fixed, body) => Ok(Self::Submit(Box::new(Submit::parse(&fixed, body, frame)?))),
             ToMaster::SubmitGraph(fixed, body) => {
                 Ok(Self::SubmitGraph(Box::new(SubmittedGraph::parse(fixed.job_uuid, body, frame)?)))
             }
-            ToMaster::CancelJob(fixed, _) => Ok(Self::Cancel(Cancel::parse(&fixed))),
+            ToMaster::CancelJob(fixed, _) => {
+                let range = ChunkRange::new(fixed.first, fixed.count);
+                Ok(Self::Cancel(Cancel { job: fixed.job_uuid, range, running: Vec::new() }))
+            }
             ToMaster::RecordFile(fixed, body) => {
                 let mut from = Reader::new(body);
                 let file = decode_file(&mut from)?;
@@ -239,39 +225,33 @@ impl<'a> LogRequest<'a> {
                 }
                 Ok(Self::DropFiles(fixed, files))
             }
-            ToMaster::PinFile(_, name) if name.len() > wire::limit::NAME_SIZE_MAX => {
-                let (size, max) = (name.len(), wire::limit::NAME_SIZE_MAX);
-                Err(RequestError::Rule(format!("a file name of {size} bytes exceeds the limit of {max}")))
+            ToMaster::PinFile(fixed, body) => {
+                let step = PinStep::from_record(body)?;
+                if let PinStep::Pin { name: Some(name), .. } = &step {
+                    check_length("a file name", name)?;
+                }
+                Ok(Self::Pin(fixed.file_uuid, step))
             }
-            ToMaster::PinFile(fixed, name) => Ok(Self::Pin(fixed, name)),
             ToMaster::ForgetJob(fixed, _) => Ok(Self::Forget(fixed.job_uuid)),
-            ToMaster::ChangeNode(fixed, _) => {
-                let step = match fixed.change {
-                    NODE_DRAIN => NodeStep::Drain,
-                    NODE_UNDRAIN => NodeStep::Undrain,
-                    NODE_FORGET => NodeStep::Forget { are_lost: fixed.flags & FORGET_FILES != 0 },
-                    NODE_LEAVE => NodeStep::Leave,
-                    other => return Err(RequestError::Rule(format!("unknown node change {other}"))),
-                };
-                Ok(Self::ChangeNode(NodeChange { node: fixed.subject, step }))
+            ToMaster::ChangeNode(fixed, body) => {
+                Ok(Self::ChangeNode(NodeChange { node: fixed.subject, step: Record::from_record(body)? }))
             }
-            ToMaster::ChangeAccess(fixed, name) => AccessChange::parse(&fixed, name).map(Self::ChangeAccess),
-            ToMaster::ShareJob(fixed, _) => {
-                let ShareJob { job_uuid: job, account, is_shared, .. } = fixed;
-                Ok(Self::Share(JobShare { job, account, is_shared: is_shared != 0 }))
+            ToMaster::ChangeAccess(_, body) => {
+                let change = AccessChange::from_record(body)?;
+                check_access_change(&change).map_err(RequestError::Rule)?;
+                Ok(Self::ChangeAccess(change))
             }
-            ToMaster::ChangeJob(fixed, _) => {
-                let beyond = || RequestError::Rule(format!("{} is out of range", fixed.value));
-                let step = match fixed.change {
-                    JOB_HOLD => JobStep::Hold,
-                    JOB_RELEASE => JobStep::Release,
-                    JOB_PRIORITY => JobStep::SetPriority(i32::try_from(fixed.value as i64).map_err(|_| beyond())?),
-                    JOB_RUNNING_MAX => JobStep::SetRunningMax(u32::try_from(fixed.value).map_err(|_| beyond())?),
-                    JOB_BEGIN => JobStep::BeginAt(WallTime(fixed.value)),
-                    JOB_TIME_LIMIT => JobStep::SetTimeLimit(fixed.value),
-                    JOB_MEMORY => JobStep::SetMemory(fixed.value),
-                    other => return Err(RequestError::Rule(format!("unknown job change {other}"))),
-                };
+            ToMaster::ShareJob(fixed, body) => {
+                Ok(Self::Share(JobShare { job: fixed.job_uuid, sharing: Record::from_record(body)? }))
+            }
+            ToMaster::ChangeJob(fixed, body) => {
+                let step = JobStep::from_record(body)?;
+                if matches!(
+                    step,
+                    JobStep::SetRunningMax(Some(0)) | JobStep::SetTimeLimit(Some(0)) | JobStep::SetMemory(0)
+                ) {
+                    return Err(RequestError::Rule("a limit of a job must be above 0".into()));
+                }
                 Ok(Self::ChangeJob(JobChange { job: fixed.job_uuid, step }))
             }
             ToMaster::WorkerStatus(fixed, body) => ResultBatch::parse(&fixed, body).map(Self::Results),
@@ -284,6 +264,10 @@ impl<'a> LogRequest<'a> {
             | ToMaster::Query(..)
             | ToMaster::Watch(..)
             | ToMaster::ReadOutput(..)
+            | ToMaster::RequeueChunk(..)
+            | ToMaster::ChunkRequeued(..)
+            | ToMaster::SessionRequest(..)
+            | ToMaster::SessionReply(..)
             | ToMaster::OutputRead(..) => {
                 Err(RequestError::Rule(format!("{} does not change the log", message.kind().name())))
             }
@@ -291,32 +275,34 @@ impl<'a> LogRequest<'a> {
     }
 }
 
+/// Decodes a message whose fixed part has no unknown fields.
+fn decode_known(frame: &[u8]) -> Result<ToMaster<'_>, DecodeError> {
+    let message = ToMaster::decode(frame)?;
+    if message.header().length > message.kind().fixed_size() as u64 {
+        return Err(DecodeError::UnknownField);
+    }
+    Ok(message)
+}
+
 impl Cancel {
-    fn decode_stamped(from: &mut Reader<'_>) -> Result<Self, RequestError> {
-        let ToMaster::CancelJob(fixed, _) = ToMaster::decode(from.string()?)? else {
-            return Err(RequestError::Rule("the message is not a cancel_job".into()));
-        };
-        let count = from.varint()?;
-        if count > CANCEL_RUNNING_MAX as u64 {
+    /// Encodes the request with its running chunks, at most `CANCEL_RUNNING_MAX` ranges.
+    pub fn frame(&self) -> Vec<u8> {
+        LeaderRequest::Cancel(self.clone()).frame()
+    }
+
+    fn check(&self) -> Result<(), RequestError> {
+        let count = self.running.len();
+        if count > CANCEL_RUNNING_MAX {
             return Err(RequestError::Rule(format!("{count} running ranges, the limit is {CANCEL_RUNNING_MAX}")));
         }
-        let mut running = Vec::new();
         let mut end = 0;
-        for _ in 0..count {
-            let range = ChunkRange::new(from.varint32()?, from.varint32()?);
+        for RunningRange { range, .. } in &self.running {
             if range.count == 0 || u64::from(range.first) < end || !range.is_within(u32::MAX) {
                 return Err(DecodeError::Body { what: "running ranges overlap or are not sorted" }.into());
             }
             end = range.end();
-            let (attempt, worker, started_at) = (from.varint32()?, *from.plain()?, WallTime(from.varint()?));
-            running.push(RunningRange { range, attempt, worker, started_at });
         }
-        Ok(Self { running, ..Self::parse(&fixed) })
-    }
-
-    fn parse(fixed: &CancelJob) -> Self {
-        let range = ChunkRange::new(fixed.first, fixed.count);
-        Self { job: fixed.job_uuid, range, running: Vec::new() }
+        Ok(())
     }
 }
 
@@ -327,72 +313,48 @@ const NOTE_SIZE_MAX: usize = 100;
 /// Unix users with smaller ids belong to the system.
 const USER_ID_MIN: u32 = 1_000;
 
-impl AccessChange {
-    fn parse(fixed: &ChangeAccess, name: &[u8]) -> Result<Self, RequestError> {
-        let rule = |detail: String| Err(RequestError::Rule(detail));
-        let ChangeAccess { account, public_key: key, seconds, uses, subject: node, user_id: id, .. } = *fixed;
-        let role = Role::from_number(fixed.role);
-        let step = match fixed.change {
-            ACCESS_INVITE => {
-                let Some(role) = role.filter(|role| *role != Role::Gateway) else {
-                    return rule(format!("cannot create an invitation with role {}", fixed.role));
-                };
-                if !(1..=USES_MAX).contains(&uses) {
-                    return rule(format!("an invitation must allow 1 to {USES_MAX} uses, not {uses}"));
-                }
-                Self::Invite(NewInvitation { account, key, role, uses, seconds })
+/// Returns the rule that the change breaks, if any.
+fn check_access_change(change: &AccessChange) -> Result<(), String> {
+    let key = match change {
+        AccessChange::Invite(invited) => {
+            if invited.role == Role::Gateway {
+                return Err("cannot create an invitation for a gateway".into());
             }
-            ACCESS_JOIN => Self::Join { key, node },
-            ACCESS_REMOVE if name.is_empty() => Self::Remove { account, heir: 0 },
-            ACCESS_REMOVE => match bytes_text(name).parse::<ledger::Name>() {
-                Ok(heir) => Self::Remove { account, heir: heir.0 },
-                Err(_) => return rule(format!("'{}' is not the name of an account", bytes_text(name))),
-            },
-            ACCESS_REVOKE => Self::Revoke { key, with_joined: false },
-            ACCESS_REVOKE_JOINED => Self::Revoke { key, with_joined: true },
-            ACCESS_TOKEN => {
-                let Some(scope) = Scope::from_number(fixed.scope) else {
-                    return rule(format!("unknown scope {} of an access token", fixed.scope));
-                };
-                if name.len() > NOTE_SIZE_MAX {
-                    return rule(format!("the note has {} bytes, the limit is {NOTE_SIZE_MAX}", name.len()));
-                }
-                Self::AddToken(NewToken { account, key, scope, seconds, note: bytes_text(name) })
+            if !(1..=USES_MAX).contains(&invited.uses) {
+                return Err(format!("an invitation must allow 1 to {USES_MAX} uses, not {}", invited.uses));
             }
-            ACCESS_UNIX_USER => {
-                let name = bytes_text(name);
-                let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-.".contains(c);
-                if name.len() > 32 || !name.chars().all(is_allowed) {
-                    return rule(format!("'{name}' is not the name of a Unix user"));
-                }
-                if !name.is_empty() && id < USER_ID_MIN {
-                    return rule(format!(
-                        "Unix user {name} has id {id}, but ids below {USER_ID_MIN} belong to the system"
-                    ));
-                }
-                Self::SetUnixUser { account, id, name }
-            }
-            other => return rule(format!("unknown access change {other}")),
-        };
-        let needs_account = matches!(step, Self::Remove { .. } | Self::SetUnixUser { .. });
-        if needs_account && account == 0 {
-            return rule("the name of the account is missing".into());
+            invited.key
         }
-        if !needs_account && key == ClientKey::default() {
-            return rule("the key is missing".into());
+        AccessChange::AddToken(token) => {
+            if token.note.len() > NOTE_SIZE_MAX {
+                return Err(format!("the note has {} bytes, the limit is {NOTE_SIZE_MAX}", token.note.len()));
+            }
+            token.key
         }
-        Ok(step)
-    }
+        AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
+        AccessChange::Remove { account, .. } | AccessChange::SetUnixUser { account, .. } if account.is_operators() => {
+            return Err("the name of the account is missing".into());
+        }
+        AccessChange::SetUnixUser { user: Some(user), .. } => return check_unix_user(user),
+        AccessChange::Remove { .. } | AccessChange::SetUnixUser { user: None, .. } => return Ok(()),
+    };
+    if key == ClientKey::default() { Err("the key is missing".into()) } else { Ok(()) }
 }
 
-const ADD: u8 = 1;
-const PROMOTE: u8 = 2;
-const REMOVE: u8 = 3;
+fn check_unix_user(NamedUser { id, name }: &NamedUser) -> Result<(), String> {
+    if name.parse::<AccountId>().is_err() {
+        return Err(format!("'{}' is not the name of a Unix user", wire::bytes_text(name.as_bytes())));
+    }
+    if *id < USER_ID_MIN {
+        return Err(format!("Unix user {name} has id {id}, but ids below {USER_ID_MIN} belong to the system"));
+    }
+    Ok(())
+}
 
 impl MasterChange {
     /// Encodes the promotion of a learner, which only a leader proposes.
     pub(super) fn promotion(node: NodeId, leader: NodeId) -> Vec<u8> {
-        ChangeMaster { subject: node, change: PROMOTE, ..ChangeMaster::DEFAULT }.frame(leader, b"")
+        ChangeMaster { subject: node, ..ChangeMaster::DEFAULT }.frame(leader, &MasterStep::Promote.to_record())
     }
 
     fn parse(fixed: &ChangeMaster, body: &[u8]) -> Result<Self, RequestError> {
@@ -400,23 +362,17 @@ impl MasterChange {
         if node.is_nil() {
             return Err(RequestError::Rule("the uuid of the master is zero".into()));
         }
-        let mut from = Reader::new(body);
-        let step = match fixed.change {
-            ADD => {
-                let [name, endpoint, raft_endpoint] = [text(&mut from)?, text(&mut from)?, text(&mut from)?];
-                if !raft_endpoint.starts_with("tcp://") {
-                    return Err(RequestError::Rule(format!(
-                        "invalid address '{raft_endpoint}' for other masters to reach {name}: expected tcp://HOST:PORT"
-                    )));
-                }
-                let record = node_record(node, Role::Master, fixed.public_key, [name, endpoint, raft_endpoint]);
-                MasterStep::Add(Box::new(record))
+        let step = MasterStep::from_record(body)?;
+        if let MasterStep::Add(NewMaster { name, endpoint, raft_endpoint, .. }) = &step {
+            for text in [name, endpoint, raft_endpoint] {
+                check_length("a name or endpoint", text.as_bytes())?;
             }
-            PROMOTE => MasterStep::Promote,
-            REMOVE => MasterStep::Remove,
-            other => return Err(RequestError::Rule(format!("unknown master change {other}"))),
-        };
-        from.end()?;
+            if !raft_endpoint.starts_with("tcp://") {
+                return Err(RequestError::Rule(format!(
+                    "invalid address '{raft_endpoint}' for other masters to reach {name}: expected tcp://HOST:PORT"
+                )));
+            }
+        }
         Ok(Self { node, step })
     }
 }
@@ -424,14 +380,14 @@ impl MasterChange {
 impl<'a> Submit<'a> {
     fn parse(fixed: &SubmitJob, body: &'a [u8], frame: &'a [u8]) -> Result<Self, RequestError> {
         let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files)?;
-        let spec = JobSpec::decode(body.spec)?;
+        let (spec, additions) = body.read()?;
         let chunk_count = fixed.chunk_count;
         spec.check(&body, chunk_count).map_err(|error| RequestError::Rule(error.to_string()))?;
         let job = fixed.job_uuid;
         if job.is_nil() {
             return Err(RequestError::Rule("the uuid of the job is zero".into()));
         }
-        Ok(Self { job, chunk_count, body, spec, frame })
+        Ok(Self { job, chunk_count, body, spec, additions, frame })
     }
 
     /// Hash of everything that describes the job. It excludes the sender and the request number, so a repeated request
@@ -443,9 +399,7 @@ impl<'a> Submit<'a> {
             for number in [fixed.program_length, fixed.num_input_files] {
                 hasher.update(&number.to_le_bytes());
             }
-            for number in [fixed.chunk_count, fixed.flags] {
-                hasher.update(&number.to_le_bytes());
-            }
+            hasher.update(&fixed.chunk_count.to_le_bytes());
             hasher.update(body);
         }
         hasher.finish()
@@ -483,7 +437,7 @@ impl<'a> SubmittedGraph<'a> {
 
 /// Decodes a `submit_job` that is a part of another request.
 pub(super) fn submit_of(frame: &[u8]) -> Result<Submit<'_>, RequestError> {
-    let ToMaster::SubmitJob(fixed, body) = ToMaster::decode(frame)? else {
+    let ToMaster::SubmitJob(fixed, body) = decode_known(frame)? else {
         return Err(DecodeError::Body { what: "a job is not a submit_job" }.into());
     };
     Submit::parse(&fixed, body, frame)
@@ -536,16 +490,6 @@ fn check_name(file: &StoredFile) -> Result<(), RequestError> {
     Err(RequestError::Rule(format!("the uuid {} does not match the hash {}", file.file, file.hash)))
 }
 
-/// Creates the record of a node. The three strings are its name, endpoint and bulk endpoint.
-pub(super) fn node_record(
-    node: NodeId,
-    role: Role,
-    public_key: ClientKey,
-    [name, endpoint, bulk_endpoint]: [String; 3],
-) -> NodeRecord {
-    NodeRecord { public_key, name, endpoint, bulk_endpoint, ..NodeRecord::new(node, role) }
-}
-
 fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, RequestError> {
     let Some(role) = Role::from_number(fixed.role) else {
         return Err(RequestError::Rule(format!("unknown role {}", fixed.role)));
@@ -556,32 +500,32 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
     let Some(sandbox) = SandboxLevel::from_number(fixed.sandbox) else {
         return Err(RequestError::Rule(format!("unknown sandbox level {}", fixed.sandbox)));
     };
-    let from = &mut Reader::new(body);
-    let names = [text(from)?, text(from)?, text(from)?];
-    let failure_domain = if from.is_empty() { String::new() } else { text(from)? };
+    let NodeNames { name, endpoint, bulk_endpoint, failure_domain } = Record::from_record(body)?;
+    for text in [&name, &endpoint, &bulk_endpoint, &failure_domain] {
+        check_length("a name, endpoint or failure domain", text.as_bytes())?;
+    }
     Ok(NodeRecord {
         boot: fixed.boot,
         pid: fixed.pid,
         cpus_milli: fixed.cpus_milli,
         memory: fixed.memory,
         sandbox,
-        account: if fixed.serves_one_account == 0 { 0 } else { OPERATORS_ONLY },
+        account: fixed.serves_one_account.then_some(AccountId::Operators),
         placement: Placement { weight: fixed.weight, failure_domain },
-        ..node_record(fixed.subject, role, fixed.public_key, names)
+        public_key: fixed.public_key,
+        name,
+        endpoint,
+        bulk_endpoint,
+        ..NodeRecord::new(fixed.subject, role)
     })
 }
 
-/// Decodes a name, endpoint or failure domain.
-fn text(from: &mut Reader<'_>) -> Result<String, RequestError> {
-    let bytes = from.string()?;
-    if bytes.len() > wire::limit::NAME_SIZE_MAX {
-        let (size, max) = (bytes.len(), wire::limit::NAME_SIZE_MAX);
-        return Err(RequestError::Rule(format!(
-            "a name, endpoint or failure domain has {size} bytes, the limit is {max}"
-        )));
+fn check_length(what: &str, text: &[u8]) -> Result<(), RequestError> {
+    let (size, max) = (text.len(), wire::limit::NAME_SIZE_MAX);
+    if size > max {
+        return Err(RequestError::Rule(format!("{what} of {size} bytes exceeds the limit of {max}")));
     }
-    String::from_utf8(bytes.to_vec())
-        .map_err(|_| RequestError::Rule("a name, endpoint or failure domain is not UTF-8".into()))
+    Ok(())
 }
 
 /// Encodes the `node_hello` by which a master registers.
@@ -594,13 +538,19 @@ pub(super) fn hello_frame(record: &NodeRecord) -> Vec<u8> {
         subject: record.node,
         ..NodeHello::DEFAULT
     };
-    let mut body = Writer::new();
-    body.string(record.name.as_bytes()).string(record.endpoint.as_bytes()).string(record.bulk_endpoint.as_bytes());
-    fixed.frame(record.node, &body.bytes)
+    let names = NodeNames {
+        name: record.name.clone(),
+        endpoint: record.endpoint.clone(),
+        bulk_endpoint: record.bulk_endpoint.clone(),
+        failure_domain: String::new(),
+    };
+    fixed.frame(record.node, &names.to_record())
 }
 
 #[cfg(test)]
 mod tests {
+    use wire::BootNonce;
+
     use super::*;
 
     #[test]
@@ -612,6 +562,6 @@ mod tests {
 
     #[test]
     fn internal_numbers_are_not_message_types() {
-        assert!((INTERNAL_KIND_MIN..=u8::MAX).all(|number| wire::Kind::from_number(number).is_none()));
+        assert!([OF_LEADER, FROM_ACCOUNT].into_iter().all(|number| wire::Kind::from_number(number).is_none()));
     }
 }

@@ -2,7 +2,7 @@
 
 use wire::event::LogEvent;
 use wire::record::{AdmittedKey, NodeRecord, StoredFile};
-use wire::{ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role, ToMaster, WallTime};
+use wire::{AccountId, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role, ToMaster, WallTime};
 
 use super::entry::RequestError;
 use super::state::access::MessageSender;
@@ -28,7 +28,7 @@ pub enum Event<'a> {
     /// No storage node accepted the segment with this ticket.
     SegmentNotStored { ticket: Ticket },
     /// Bytes of the ledger's journal from `position` on, for the query `request`.
-    JournalRead { to: PeerId, request: u64, position: u64, bytes: &'a [u8] },
+    JournalRead { to: PeerId, request: u64, bytes: &'a [u8] },
     /// The disk has no space for a `Persist`. The shell keeps retrying the write. The disk counts as full until the
     /// next `Persisted`.
     DiskFull,
@@ -116,7 +116,7 @@ impl Received<'_> {
     pub(super) fn sender(&self, state: &State, now: WallTime) -> MessageSender {
         let by = match state.directory.caller(self.key, state.stamp.max(now)) {
             // The shell passes no key for a worker that was invited for all accounts.
-            Caller::Operator if self.role == Some(Role::Worker) => Caller::Worker(0),
+            Caller::Operator if self.role == Some(Role::Worker) => Caller::Worker(AccountId::Operators),
             by @ (Caller::Operator | Caller::Account(_) | Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked) => {
                 by
             }

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use wire::{CopyFiles, FileId, FixedPart, NodeId, NodeState, RECONCILE_REMOVED, ReconcileFiles, Role};
+use wire::{CopyFiles, FileId, FixedPart, NodeId, NodeState, ReconcileFiles, Role};
 
 use super::state::State;
 
@@ -94,9 +94,15 @@ impl FileSync {
         }
         self.hurried.insert(node);
         // The page covers an empty range of ids, so the node does not compare its other files with it.
-        let (num_files, flags) = (files.len() as u32, RECONCILE_REMOVED);
-        let fixed =
-            ReconcileFiles { after: LAST, last: LAST, num_files, group: state.group, flags, ..ReconcileFiles::DEFAULT };
+        let num_files = files.len() as u32;
+        let fixed = ReconcileFiles {
+            after: LAST,
+            last: LAST,
+            num_files,
+            group: state.group,
+            are_removed: true,
+            ..ReconcileFiles::DEFAULT
+        };
         let mut body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
         body.extend(wire::bits(files.iter().map(|_| true)));
         Some(fixed.frame(master, &body))

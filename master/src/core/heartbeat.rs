@@ -3,8 +3,8 @@
 use wire::record::{ChunkItem, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
-    BootNonce, ChunkRange, ErrorCode, FixedPart, HEARTBEAT_LEADER, JobId, Kind, LeaderHeartbeat, LoadBalancerHeartbeat,
-    NodeId, PeerId, WorkerStatus,
+    BootNonce, ChunkRange, ErrorCode, FixedPart, JobId, Kind, LeaderHeartbeat, LoadBalancerHeartbeat, NodeId, PeerId,
+    WorkerStatus,
 };
 
 use super::Core;
@@ -21,7 +21,7 @@ impl Core {
         // The status of a single chunk is for load balancers. Here it only shows that the worker is alive.
         if fixed.job_uuid.is_nil() && self.presence.is_current(node, boot) {
             self.presence.on_inputs(&self.state, fixed);
-            self.presence.set_full(node, fixed.is_full != 0);
+            self.presence.set_full(node, fixed.is_full);
             self.outputs.on_contact(node, from);
             if let Ok(running) = decode_running(body, fixed.num_items) {
                 let running: Vec<RunningChunk> = running.take(STARTS_MAX).collect();
@@ -40,7 +40,9 @@ impl Core {
         let Some(record) = self.state.nodes.get(&worker).filter(|_| !self.is_disk_full) else { return };
         let has_survived = |run: &&RunningChunk| {
             let job = self.state.jobs.get(&run.job).filter(|job| job.has_survived(run.chunk, run.attempt));
-            job.is_some_and(|job| record.serves(job.owner) || self.state.serves(record.account, job))
+            job.is_some_and(|job| {
+                record.serves(job.owner) || job.placement.as_ref().is_some_and(|it| it.nodes.contains(&worker))
+            })
         };
         let item =
             |run: &RunningChunk| ChunkItem::new(run.job, ChunkRange::one(run.chunk), run.attempt, holding::RUNNING);
@@ -91,7 +93,7 @@ impl Core {
             index: self.state.index,
             epoch: self.state.epoch.number,
             nodes_version: self.state.nodes_version,
-            flags: HEARTBEAT_LEADER,
+            is_leader: true,
             ..LeaderHeartbeat::DEFAULT
         };
         turn.send(to, fixed.frame(turn.node, b""));

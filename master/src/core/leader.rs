@@ -1,14 +1,17 @@
 //! Proposes log entries as the leader, and replies to their requests when they are applied.
 
 use raft::eraftpb::ConfChangeType;
+use wire::record::NodeList;
 use wire::{
-    BootNonce, Committed, ErrorCode, FixedPart, Hash, Instant, JobAccepted, LedgerReply, NodeId, NodeWelcome,
+    BootNonce, Committed, ErrorCode, FixedPart, Hash, Instant, JobAccepted, LedgerReply, NodeId, NodeWelcome, Record,
     ResultConfirmed, Role, Writer, log,
 };
 
+use wire::change::MasterStep;
+
 use super::Core;
 use super::backlog::{PendingReply, ReplyKind};
-use super::entry::{MasterChange, MasterStep};
+use super::entry::MasterChange;
 use super::event::{ErrorReply, LogLevel, Turn};
 use super::raft::raft_id;
 use super::state::RequestOutcome;
@@ -122,19 +125,24 @@ impl Core {
             let detail = format!("a newer boot of {} is registered: {}", newer.name, newer.boot.start_counter());
             return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
         }
-        let mut body = Writer::new();
+        let mut list = NodeList::default();
+        let mut size = 0;
         let is_listed = |role: Role| matches!(role, Role::Master | Role::LoadBalancer | Role::Storage);
         for record in self.state.nodes.values().filter(|record| is_listed(record.role)) {
             // With thousands of storage nodes, the list does not fit. The node fetches the rest with a query.
-            if body.bytes.len() >= wire::limit::BLOCK_SIZE {
+            if size >= wire::limit::BLOCK_SIZE {
                 break;
             }
-            self.with_bulk_token(node, record.clone()).encode(&mut body);
+            let record = self.with_bulk_token(node, record.clone());
+            // The number of the field and the length take at most four bytes.
+            size += record.record_size() + 4;
+            list.nodes.push(record);
         }
         let role = self.state.nodes.get(&node).map_or(Role::Client, |record| record.role);
         let keys = self.state.directory.admitted(role);
         let num_keys = keys.len() as u32;
-        body.plain(&keys[..]);
+        let mut body = Writer::new();
+        body.raw(&list.to_record()).plain(&keys[..]);
         let fixed = NodeWelcome {
             request,
             index: self.state.index,

@@ -42,7 +42,10 @@ use std::collections::BTreeSet;
 use ::ledger::Mailbox;
 use ::raft::eraftpb::EntryType;
 use wire::record::NodeRecord;
-use wire::{ClientKey, ErrorCode, Instant, JobId, Kind, PeerId, Role, TimerTable, ToMaster, WallTime};
+use wire::{
+    ChunkRequeued, ClientKey, ErrorCode, Instant, JobId, Kind, OutputRead, PeerId, Role, SessionReply, TimerTable,
+    ToMaster, WallTime,
+};
 
 use crate::config::CoreConfig;
 
@@ -56,7 +59,7 @@ use backlog::{Backlog, ReplyKind, RequestKey};
 use clocks::MasterClocks;
 use event::{ErrorReply, Received, Turn};
 use file_sync::FileSync;
-use output::OutputRelay;
+use output::{ChunkRequest, OutputRelay};
 use peers::MasterPeers;
 use presence::Presence;
 use raft::Raft;
@@ -204,8 +207,8 @@ impl Core {
                 self.is_disk_full = true;
                 self.step_down(turn);
             }
-            Event::JournalRead { to, request, position, bytes } => {
-                self.on_journal_read((to, request), position, bytes, turn);
+            Event::JournalRead { to, request, bytes } => {
+                self.on_journal_read(to, request, bytes, turn);
             }
             Event::DiskLow { is_low } => {
                 self.is_disk_low = is_low;
@@ -445,12 +448,18 @@ impl Core {
                 self.answer_when_confirmed(received, turn);
             }
             ToMaster::Watch(fixed, _) => self.on_watch((from, by), &fixed, turn),
-            ToMaster::ReadOutput(fixed, body) => {
-                if let Err(error) = self.outputs.on_read((from, by), &fixed, body, &self.state, &self.presence, turn) {
-                    turn.refuse(from, Kind::ReadOutput, fixed.request, fixed.job_uuid, &error);
-                }
+            ToMaster::ReadOutput(fixed, body) => self.relay(from, by, ChunkRequest::Read(fixed), body, turn),
+            ToMaster::RequeueChunk(fixed, body) => self.relay(from, by, ChunkRequest::Requeue(fixed), body, turn),
+            ToMaster::SessionRequest(fixed, body) => self.relay(from, by, ChunkRequest::Session(fixed), body, turn),
+            ToMaster::OutputRead(fixed, body) => {
+                self.outputs.on_answer(from, fixed.request, |request| OutputRead { request, ..fixed }, body, turn);
             }
-            ToMaster::OutputRead(fixed, body) => self.outputs.on_answer(from, &fixed, body, turn),
+            ToMaster::ChunkRequeued(fixed, body) => {
+                self.outputs.on_answer(from, fixed.request, |request| ChunkRequeued { request, ..fixed }, body, turn);
+            }
+            ToMaster::SessionReply(fixed, body) => {
+                self.outputs.on_answer(from, fixed.request, |request| SessionReply { request, ..fixed }, body, turn);
+            }
             // A master expects no replies on this socket, so it ignores errors.
             ToMaster::Error(..) => {}
             ToMaster::FileRequest(fixed, _) => {
@@ -467,11 +476,18 @@ impl Core {
         access::admit(&self.state, sender, &received.message).map_err(refuse).ok().map(|()| sender.by)
     }
 
+    /// Forwards a request to the worker that runs its chunk.
+    fn relay(&mut self, from: PeerId, by: Caller, request: ChunkRequest, body: &[u8], turn: &mut Turn<'_>) {
+        if let Err(error) = self.outputs.on_request(from, by, request, body, &self.state, &self.presence, turn) {
+            turn.refuse(from, request.kind(), request.number(), request.job(), &error);
+        }
+    }
+
     fn on_watch(&mut self, (from, by): (PeerId, Caller), fixed: &wire::Watch, turn: &mut Turn<'_>) {
         let source = WatchSource { state: &self.state, term: self.raft.term() };
         let hold = self.config.timings.watch_hold_ms;
         if let Err(error) = self.watchers.on_watch((from, by), fixed, source, hold, turn) {
-            turn.refuse(from, Kind::Watch, fixed.request, JobId(fixed.uuid), &error);
+            turn.refuse(from, Kind::Watch, fixed.request, fixed.job_uuid, &error);
         }
     }
 
@@ -490,7 +506,7 @@ impl Core {
             // The key may have been revoked since the message arrived.
             let Some(by) = self.admit(received, turn) else { continue };
             if let ToMaster::Query(fixed, body) = received.message {
-                self.on_query((read.from, by), &fixed, body, turn);
+                self.on_query(read.from, by, &fixed, body, turn);
             } else if let ToMaster::Watch(fixed, _) = received.message {
                 self.on_watch((read.from, by), &fixed, turn);
             } else {
@@ -504,14 +520,21 @@ impl Core {
         while let Some(read) = self.outputs.pop_expired(turn.now) {
             let name = self.state.nodes.get(&read.worker).map_or(String::new(), |node| format!(" {}", node.name));
             let error = ErrorReply::new(ErrorCode::NotReady, format!("worker{name} does not answer"));
-            turn.refuse(read.from, Kind::ReadOutput, read.request, read.job, &error);
+            turn.refuse(read.from, read.kind, read.request, read.job, &error);
         }
     }
 
     /// The record of this master in the list of nodes.
     fn own_record(&self) -> NodeRecord {
         let CoreConfig { node, boot, public_key, pid, .. } = self.config;
-        let names = [&self.config.name, &self.config.endpoint, &self.config.raft_endpoint].map(String::clone);
-        NodeRecord { boot, pid, ..entry::node_record(node, Role::Master, public_key, names) }
+        NodeRecord {
+            boot,
+            pid,
+            public_key,
+            name: self.config.name.clone(),
+            endpoint: self.config.endpoint.clone(),
+            bulk_endpoint: self.config.raft_endpoint.clone(),
+            ..NodeRecord::new(node, Role::Master)
+        }
     }
 }

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{
-    Duration, ErrorCode, FixedPart, Instant, JobId, NodeId, OutputRead, OutputStream, PeerId, READ_REQUEUE, ReadOutput,
+    ChunkRequeued, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, OutputRead, OutputStream, PeerId,
+    ReadOutput, RequeueChunk, SessionReply, SessionRequest,
 };
 
 use super::event::{ErrorReply, Turn};
@@ -24,6 +25,78 @@ const BODY_SIZE_MAX: usize = 1 << 20;
 /// How long a worker may take to read a local file. Shorter than the client's timeout.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(800);
 
+/// A request that only the worker of a running chunk can answer.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ChunkRequest {
+    Read(ReadOutput),
+    Requeue(RequeueChunk),
+    Session(SessionRequest),
+}
+
+impl ChunkRequest {
+    pub(super) fn kind(&self) -> Kind {
+        match self {
+            Self::Read(_) => Kind::ReadOutput,
+            Self::Requeue(_) => Kind::RequeueChunk,
+            Self::Session(_) => Kind::SessionRequest,
+        }
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        match self {
+            Self::Read(fixed) => fixed.request,
+            Self::Requeue(fixed) => fixed.request,
+            Self::Session(fixed) => fixed.request,
+        }
+    }
+
+    pub(super) fn job(&self) -> JobId {
+        match self {
+            Self::Read(fixed) => fixed.job_uuid,
+            Self::Requeue(fixed) => fixed.job_uuid,
+            Self::Session(fixed) => fixed.job_uuid,
+        }
+    }
+
+    fn chunk(&self) -> u32 {
+        match self {
+            Self::Read(fixed) => fixed.chunk,
+            Self::Requeue(fixed) => fixed.chunk,
+            Self::Session(fixed) => fixed.chunk,
+        }
+    }
+
+    /// False if the request is meant for another attempt.
+    fn is_for(&self, attempt: u32) -> bool {
+        match self {
+            Self::Requeue(fixed) => fixed.attempt == attempt,
+            Self::Read(_) | Self::Session(_) => true,
+        }
+    }
+
+    /// The message for the worker, with the leader's number and the running attempt.
+    fn forwarded(self, sender: NodeId, request: u64, attempt: u32, body: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Read(fixed) => {
+                let length = fixed.length.min(OUTPUT_READ_SIZE_MAX as u32);
+                ReadOutput { request, attempt, length, ..fixed }.frame(sender, b"")
+            }
+            Self::Requeue(fixed) => RequeueChunk { request, ..fixed }.frame(sender, b""),
+            Self::Session(fixed) => SessionRequest { request, attempt, ..fixed }.frame(sender, body),
+        }
+    }
+
+    /// The answer if the chunk is not running.
+    fn not_running(self, sender: NodeId) -> Vec<u8> {
+        let request = self.number();
+        match self {
+            Self::Read(_) => OutputRead { request, ..OutputRead::DEFAULT }.frame(sender, b""),
+            Self::Requeue(_) => ChunkRequeued { request, ..ChunkRequeued::DEFAULT }.frame(sender, b""),
+            Self::Session(_) => SessionReply { request, ..SessionReply::DEFAULT }.frame(sender, b""),
+        }
+    }
+}
+
 /// Connections to workers, and requests that they have not answered.
 #[derive(Debug, Default)]
 pub(super) struct OutputRelay {
@@ -38,6 +111,7 @@ pub(super) struct OutputRelay {
 #[derive(Debug)]
 pub(super) struct ForwardedRead {
     pub from: PeerId,
+    pub kind: Kind,
     pub request: u64,
     pub job: JobId,
     pub worker: NodeId,
@@ -62,23 +136,23 @@ impl OutputRelay {
     }
 
     /// Forwards a request to the worker that runs the chunk. If none does, answers it without output.
-    pub(super) fn on_read(
+    pub(super) fn on_request(
         &mut self,
-        (from, by): (PeerId, Caller),
-        read: &ReadOutput,
+        from: PeerId,
+        by: Caller,
+        request: ChunkRequest,
         body: &[u8],
         state: &State,
         presence: &Presence,
         turn: &mut Turn<'_>,
     ) -> Result<(), ErrorReply> {
         let invalid = |detail: String| Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
-        let (id, chunk) = (read.job_uuid, read.chunk);
+        let (id, chunk) = (request.job(), request.chunk());
         let job = state.jobs.get(&id).filter(|job| may_see(by, job)).ok_or_else(|| ErrorReply::unknown_job(id))?;
         if job.is_hidden {
             let detail = format!("job {} is a copy: its output can be read when all copies have ended", job.number);
             return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
         }
-        let is_requeue = read.flags & READ_REQUEUE != 0;
         if !job.range().contains(chunk) {
             return invalid(format!(
                 "job {} has {} chunks, but no chunk {chunk}",
@@ -88,15 +162,16 @@ impl OutputRelay {
         if body.len() > BODY_SIZE_MAX {
             return invalid(format!("{} bytes of input exceed the limit of {BODY_SIZE_MAX}", body.len()));
         }
-        if OutputStream::from_number(read.stream).is_none() {
+        if let ChunkRequest::Read(read) = request
+            && OutputStream::from_number(read.stream).is_none()
+        {
             return invalid(format!("unknown output stream {}", read.stream));
         }
         let run = if job.open.contains(chunk) { presence.run_of(state, job, chunk) } else { None };
-        let run = run.filter(|(_, attempt)| !is_requeue || *attempt == read.attempt);
+        let run = run.filter(|(_, attempt)| request.is_for(*attempt));
         let found = run.and_then(|(worker, attempt)| Some((worker, attempt, *self.workers.get(&worker)?)));
         let Some((worker, attempt, to)) = found else {
-            let answer = OutputRead { request: read.request, ..OutputRead::DEFAULT };
-            turn.send(from, answer.frame(turn.node, b""));
+            turn.send(from, request.not_running(turn.node));
             return Ok(());
         };
         let owner = by.into();
@@ -106,22 +181,37 @@ impl OutputRelay {
         self.shares.take(owner, 1);
         self.last_number += 1;
         let deadline = turn.now + WORKER_TIMEOUT;
-        let forwarded = ForwardedRead { from, request: read.request, job: id, worker, owner, to, deadline };
+        let forwarded = ForwardedRead {
+            from,
+            kind: request.kind(),
+            request: request.number(),
+            job: id,
+            worker,
+            owner,
+            to,
+            deadline,
+        };
         self.reads.insert(self.last_number, forwarded);
-        let length = read.length.min(OUTPUT_READ_SIZE_MAX as u32);
-        let request = ReadOutput { request: self.last_number, attempt, length, ..*read };
-        turn.send(to, request.frame(turn.node, body));
+        turn.send(to, request.forwarded(turn.node, self.last_number, attempt, body));
         Ok(())
     }
 
-    /// Forwards a worker's answer to the client. Ignores answers that are late or were not requested.
-    pub(super) fn on_answer(&mut self, from: PeerId, answer: &OutputRead, body: &[u8], turn: &mut Turn<'_>) {
-        if self.reads.get(&answer.request).is_some_and(|read| read.to == from)
-            && let Some(read) = self.reads.remove(&answer.request)
+    /// Forwards a worker's answer to the client. Ignores answers that are late or were not requested. `renumbered`
+    /// returns the answer with the number of the client's request.
+    pub(super) fn on_answer<M: FixedPart>(
+        &mut self,
+        from: PeerId,
+        number: u64,
+        renumbered: impl FnOnce(u64) -> M,
+        body: &[u8],
+        turn: &mut Turn<'_>,
+    ) {
+        if self.reads.get(&number).is_some_and(|read| read.to == from)
+            && let Some(read) = self.reads.remove(&number)
         {
             self.shares.give_back(read.owner, 1);
-            let answer = OutputRead { request: read.request, ..*answer };
-            turn.send(read.from, answer.frame(turn.node, &body[..body.len().min(OUTPUT_READ_SIZE_MAX)]));
+            let body = &body[..body.len().min(OUTPUT_READ_SIZE_MAX)];
+            turn.send(read.from, renumbered(read.request).frame(turn.node, body));
         }
     }
 

@@ -186,7 +186,7 @@ impl Presence {
         for (range, attempt, worker) in self.reported_runs(epoch, job.job) {
             let Some(range) = range.within(within).and_then(|range| range.within(job.range())) else { continue };
             for (range, _) in job.tries.pieces(range).into_iter().filter(|(_, tries)| tries.attempt == attempt) {
-                let unknown = RunningRange { range, attempt, worker, started_at: WallTime(0) };
+                let unknown = RunningRange { range, attempt, worker, started_at: None };
                 self.split_by_start(unknown, job.job, &mut running);
             }
         }
@@ -208,7 +208,7 @@ impl Presence {
     fn split_by_start(&self, running: RunningRange, job: JobId, parts: &mut Vec<RunningRange>) {
         let RunningRange { range, attempt, worker, .. } = running;
         let mut at = u64::from(range.first);
-        let mut push = |first: u64, end: u64, started_at: WallTime| {
+        let mut push = |first: u64, end: u64, started_at: Option<WallTime>| {
             if first < end {
                 let range = ChunkRange::new(first as u32, (end - first) as u32);
                 parts.push(RunningRange { range, started_at, ..running });
@@ -217,11 +217,11 @@ impl Presence {
         let keys = (job, range.first)..(job, u32::try_from(range.end()).unwrap_or(u32::MAX));
         let starts = self.starts.get(&worker).into_iter().flat_map(|starts| starts.range(keys.clone()));
         for ((_, chunk), (_, started_at)) in starts.filter(|(_, (of, _))| *of == attempt) {
-            push(at, (*chunk).into(), WallTime(0));
-            push((*chunk).into(), u64::from(*chunk) + 1, *started_at);
+            push(at, (*chunk).into(), None);
+            push((*chunk).into(), u64::from(*chunk) + 1, Some(*started_at));
             at = u64::from(*chunk) + 1;
         }
-        push(at, range.end(), WallTime(0));
+        push(at, range.end(), None);
     }
 
     /// The worker that runs a chunk at its current attempt, and the attempt. The primary's report has a limited length.

@@ -59,7 +59,7 @@ impl Recovered {
 }
 
 /// Version of the layout: the first byte.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// Encodes a snapshot: the term of its last entry, and the compressed state.
 pub fn encode_snapshot(term: u64, state: &State) -> Vec<u8> {
@@ -83,8 +83,9 @@ pub fn decode_snapshot(bytes: &[u8]) -> Result<(State, u64), DecodeError> {
 #[cfg(test)]
 mod tests {
     use wire::event::LogEvent;
-    use wire::job::JobBody;
-    use wire::{ArraySpec, FixedPart, JobId, SubmitJob, WallTime, log};
+    use wire::job::{JobBody, JobSpec};
+
+    use wire::{FixedPart, JobId, SubmitJob, WallTime, log};
 
     use super::*;
 
@@ -94,11 +95,7 @@ mod tests {
         for number in 1..=count {
             let mut job = JobId([7; 16]);
             job.0[..4].copy_from_slice(&number.to_be_bytes());
-            let spec = wire::job::JobSpec {
-                arguments: vec![b"sh".to_vec(), b"-c".to_vec(), format!("./run {number}").into_bytes()],
-                array: ArraySpec::plain(1),
-                ..Default::default()
-            };
+            let spec = JobSpec::of_command(["sh", "-c", &format!("./run {number}")]);
             let body = JobBody::encode(b"", &[], &spec);
             let fixed = SubmitJob { job_uuid: job, chunk_count: 1, ..SubmitJob::DEFAULT };
             let frame = fixed.frame(wire::NodeId([1; 16]), &body);

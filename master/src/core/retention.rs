@@ -55,7 +55,7 @@ impl RetentionClock {
             && now >= self.spare_at
             && let Some(oldest) = state.jobs_with_remains(WallTime(u64::MAX)).next()
         {
-            expiry.remains_before = expiry.remains_before.max(state.jobs[&oldest].finished_at);
+            expiry.remains_before = expiry.remains_before.max(state.jobs[&oldest].ended_at());
             self.spare_at = now + SPARE_INTERVAL;
         }
         let has_old = state.jobs_ended.first().is_some_and(|(end, _)| *end <= expiry.jobs_before)

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use wire::AccountId;
+
 use super::state::Caller;
 
 /// An account may use 1/`PER_ACCOUNT` of the capacity, but always at least one item.
@@ -21,7 +23,7 @@ pub(super) struct Shares {
 pub(super) enum Owner {
     /// All nodes and operators.
     Operators,
-    Account(u64),
+    Account(AccountId),
     /// The holders of invitations and revoked keys.
     Others,
 }
@@ -29,7 +31,7 @@ pub(super) enum Owner {
 impl From<Caller> for Owner {
     fn from(caller: Caller) -> Self {
         match caller {
-            Caller::Operator | Caller::Worker(0) => Self::Operators,
+            Caller::Operator | Caller::Worker(AccountId::Operators) => Self::Operators,
             Caller::Account(account) | Caller::Worker(account) => Self::Account(account),
             Caller::Invited(_) | Caller::Revoked => Self::Others,
         }
@@ -75,6 +77,7 @@ mod tests {
 
     #[test]
     fn an_account_cannot_starve_the_others() {
+        let owner = |number: u32| Owner::Account(format!("u{number}").parse().unwrap());
         let mut shares = Shares::default();
         let take_all = |shares: &mut Shares, owner| {
             let mut taken = 0;
@@ -84,14 +87,14 @@ mod tests {
             }
             taken
         };
-        assert_eq!(take_all(&mut shares, Owner::Account(1)), 10);
-        let others: usize = (2..20).map(|account| take_all(&mut shares, Owner::Account(account))).sum();
+        assert_eq!(take_all(&mut shares, owner(1)), 10);
+        let others: usize = (2..20).map(|account| take_all(&mut shares, owner(account))).sum();
         assert_eq!(others, 62);
         assert_eq!(take_all(&mut shares, Owner::Operators), 8);
         shares.give_back(Owner::Operators, 8);
-        shares.give_back(Owner::Account(1), 10);
-        assert!(shares.has_room(Owner::Account(1), 10, 80), "a single large item is accepted");
-        assert!(!shares.has_room(Owner::Account(1), 11, 80));
+        shares.give_back(owner(1), 10);
+        assert!(shares.has_room(owner(1), 10, 80), "a single large item is accepted");
+        assert!(!shares.has_room(owner(1), 11, 80));
         assert_eq!(shares.total(), 62);
     }
 }

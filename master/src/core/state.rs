@@ -20,7 +20,6 @@ mod ledger;
 mod masters;
 mod nodes;
 mod outcome;
-mod ranges;
 mod results;
 mod services;
 mod serving;
@@ -34,25 +33,28 @@ use ::ledger::Name;
 use wire::event::{JobOwner, LogEvent};
 use wire::record::{ChunkItem, NodeRecord, Totals};
 use wire::run::Alike;
-use wire::segment::CLASS_SEGMENT;
-use wire::{ChunkRange, ClientKey, FileId, Hash, JobId, LOST_STOPPED, Lost, NodeId, Role, StatusState, WallTime, log};
+use wire::{
+    AccountId, Audience, ChunkRange, ClientKey, FileClass, FileId, Hash, JobId, Lost, NodeId, Role, StatusState,
+    WallTime, log,
+};
+
+use wire::change::{AccessChange, JobStep, NewInvitation, Sharing};
 
 use super::entry::{
-    AccessChange, ArchivedDefinition, ArchivedSegment, Cancel, EpochGrant, JobChange, JobShare, JobStep, LogRequest,
-    NewInvitation, ResultBatch, split_account,
+    ArchivedDefinition, ArchivedSegment, Cancel, EpochGrant, JobChange, JobShare, LogRequest, ResultBatch,
+    split_account,
 };
 
 pub use admin_events::{AdminEvents, describe};
 pub use canceled::CanceledRun;
 pub use copies::placed_event;
 use definitions::Definitions;
-pub use directory::{AccountDirectory, Caller, gateway_account, name_of};
+pub use directory::{AccountDirectory, Caller, gateway_account};
 pub use files::{FileTable, TrackedFile};
 use forget::DeletedJobs;
 pub use graphs::JobGraph;
 pub use job::{AcceptedJob, JobPlacement, event_ranges};
 use job::{BillingClock, ChunkHolder, EndedChunks, JobChanges};
-use job_settings::JobSettings;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
 pub use results::AcceptedResult;
@@ -68,64 +70,100 @@ const SHARES_MAX: usize = 100;
 const STALL_MIN_US: u64 = 1_000_000;
 
 /// Everything that all masters agree on.
-#[derive(Clone, PartialEq, Debug, Default)]
+///
+/// A snapshot is the record of this struct. The fields that it ignores are derived when it is loaded (`snapshot.rs`).
+#[derive(Clone, PartialEq, Debug, Default, bilrost::Message)]
+#[bilrost(default_per_field)]
 pub struct State {
     /// Index of the last applied entry.
+    #[bilrost(1)]
     pub index: u64,
     /// Hash chain over all entries, outcomes and events. Two masters whose chains are equal hold equal states.
+    #[bilrost(2)]
     pub chain: Hash,
     /// Stamp of the newest entry. It never decreases.
+    #[bilrost(3)]
     pub stamp: WallTime,
     /// The latest value at which `stamp` stood still, because the masters' clocks were set back.
+    #[bilrost(4)]
     pub(crate) stalled_at: WallTime,
+    #[bilrost(5)]
     pub epoch: Epoch,
     /// The load balancers of the latest epochs.
+    #[bilrost(6)]
     pub(crate) dispatchers: BTreeMap<u64, NodeId>,
     /// Identifies the group of masters. Derived from the uuids of its founders; 0 while this master waits to join a
     /// group.
+    #[bilrost(7)]
     pub group: u64,
+    #[bilrost(8)]
     pub members: BTreeMap<NodeId, Membership>,
     /// Removed masters and the index of the entry that removed them. They can never be added again.
+    #[bilrost(9)]
     pub removed: BTreeMap<NodeId, u64>,
     /// Version of the node list that `node_welcome` contains: masters, load balancers and storage nodes.
+    #[bilrost(10)]
     pub nodes_version: u64,
+    #[bilrost(11)]
     pub nodes: BTreeMap<NodeId, NodeRecord>,
+    #[bilrost(12)]
     pub directory: AccountDirectory,
+    #[bilrost(13)]
     pub admin_events: AdminEvents,
+    #[bilrost(14)]
     pub files: FileTable,
+    #[bilrost(15)]
     pub jobs: BTreeMap<JobId, AcceptedJob>,
     /// Jobs and graphs.
+    #[bilrost(ignore)]
     pub jobs_by_number: BTreeMap<u64, JobId>,
+    #[bilrost(16)]
     pub graphs: BTreeMap<JobId, JobGraph>,
+    #[bilrost(ignore)]
     pub(crate) graph_numbers: BTreeMap<u64, JobId>,
     /// Number of the newest job or graph, which may have been deleted since.
+    #[bilrost(17)]
     pub last_job_number: u64,
     /// Jobs that have not ended.
+    #[bilrost(ignore)]
     pub jobs_live: BTreeSet<JobId>,
     /// Ended jobs, ordered by the time of their end.
+    #[bilrost(ignore)]
     pub(crate) jobs_ended: BTreeSet<(WallTime, JobId)>,
+    #[bilrost(18)]
     pub(crate) forgotten: DeletedJobs,
     /// For each live job, the jobs that wait for its end.
+    #[bilrost(ignore)]
     pub(crate) dependents: BTreeMap<JobId, BTreeSet<JobId>>,
     /// Live jobs with a delayed start, ordered by start time.
+    #[bilrost(ignore)]
     pub(crate) begins: BTreeSet<(WallTime, JobId)>,
     /// Live jobs that a protocol (a funding contract in the ledger) pays for. Keyed by the protocol's owner and
     /// researcher, and ordered by job number.
+    #[bilrost(ignore)]
     pub(crate) paid: BTreeMap<(Name, Name), BTreeSet<(u64, JobId)>>,
     /// Ended jobs that can be submitted again.
+    #[bilrost(ignore)]
     pub(crate) definitions: Definitions,
     /// For each file of a shared job, the shared jobs that give access to it.
+    #[bilrost(ignore)]
     pub(crate) shared_files: BTreeMap<FileId, BTreeSet<JobId>>,
+    #[bilrost(19)]
     pub totals: Totals,
     /// Sum of `AcceptedJob::record_bytes`.
+    #[bilrost(ignore)]
     pub record_bytes: u64,
     /// Accounts, money and contracts. `None` if this cluster has no ledger.
+    #[bilrost(ignore)]
     pub ledger: Option<::ledger::Ledger>,
     /// Files that contain archived rows of the ledger. They are never deleted.
+    #[bilrost(tag(20), encoding(packed))]
     pub(crate) shard_files: BTreeSet<FileId>,
     /// The images of tasks. Each is kept until its task is refreshed or removed.
+    #[bilrost(tag(21), encoding(packed))]
     pub(crate) image_files: BTreeSet<FileId>,
     /// Configured number of copies of each file. This is a setting of this master, not part of the log.
+    #[bilrost(ignore)]
     pub(crate) copies: u32,
 }
 
@@ -218,7 +256,7 @@ impl State {
             LogRequest::ArchiveShard(archived) => self.archive_shard(&archived, &mut applied.journal),
             LogRequest::ChangeMaster(change) => self.change_master(change, applied).into(),
             LogRequest::DropFiles(drop, files) => self.drop_copies(&drop, files).into(),
-            LogRequest::Pin(pin, name) => self.pin(&pin, name, by.account()).into(),
+            LogRequest::Pin(file, step) => self.pin(file, &step, by.account()).into(),
             LogRequest::Forget(job) => self.forget_now(job).into(),
             LogRequest::Expire(expiry) => self.expire(expiry).into(),
             LogRequest::ChangeNode(change) => self.change_node(change, applied).into(),
@@ -289,7 +327,7 @@ impl State {
         let id = change.job;
         let job = self.jobs.get_mut(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
         let (before, is_live) = (job.control, job.is_live());
-        if change.step == JobStep::SetTimeLimit(0) && job.payer != 0 {
+        if change.step == JobStep::SetTimeLimit(None) && job.payer.is_some() {
             return Err(RequestOutcome::refused("a paid job needs a time limit, so that its cost is known"));
         }
         change.step.apply(&mut job.control);
@@ -298,10 +336,10 @@ impl State {
             job.control = before;
             return Ok(false);
         }
-        self.begins.remove(&(before.begin_at, id));
-        if control.begin_at != WallTime(0) {
-            self.begins.insert((control.begin_at, id));
+        if let Some(at) = before.begin_at {
+            self.begins.remove(&(at, id));
         }
+        self.begins.extend(control.begin_at.map(|at| (at, id)));
         applied.events.push(LogEvent::JobChanged { job: id, control: job.dispatch_control() });
         for copy in job.copies.clone() {
             self.change_job(JobChange { job: copy, step: change.step }, applied)?;
@@ -328,13 +366,14 @@ impl State {
         {
             return Err(RequestOutcome::not_allowed("this is the key of a node"));
         }
+        let maker = Some(sender).filter(|key| *key != ClientKey::default());
         let changed = match (change, self.caller(sender)) {
-            (AccessChange::Invite(invited), _) => self.directory.invite(&invited, sender, stamp)?,
+            (AccessChange::Invite(invited), _) => self.directory.invite(&invited, maker, stamp)?,
             (AccessChange::Join { key, node }, Caller::Invited(invitation)) => {
                 self.directory.join(invitation, key, node, stamp)?
             }
             (AccessChange::Join { .. }, _) => return Err(RequestOutcome::refused("this key is not an invitation")),
-            (AccessChange::SetUnixUser { account, id, name }, _) => self.directory.set_unix_user(account, id, &name)?,
+            (AccessChange::SetUnixUser { account, user }, _) => self.directory.set_unix_user(account, user)?,
             (AccessChange::Revoke { key, with_joined }, _) => {
                 let mut masters = self.members.keys().filter_map(|node| self.nodes.get(node));
                 if let Some(master) = masters.find(|master| master.public_key == key) {
@@ -343,13 +382,13 @@ impl State {
                 }
                 self.directory.revoke(key, with_joined)?
             }
-            (AccessChange::AddToken(token), _) => self.directory.add_token(token, sender, stamp)?,
-            (AccessChange::Remove { heir, .. }, _) if heir != 0 && !self.directory.has(heir) => {
-                return Err(RequestOutcome::refused(format!("no account {}: see zg user list", Name(heir))));
+            (AccessChange::AddToken(token), _) => self.directory.add_token(token, maker, stamp)?,
+            (AccessChange::Remove { heir: Some(heir), .. }, _) if !self.directory.has(heir) => {
+                return Err(RequestOutcome::refused(format!("no account {heir}: see zg user list")));
             }
             (AccessChange::Remove { account, heir }, _) => {
                 let removed = self.directory.remove(account)?;
-                if heir != 0 {
+                if let Some(heir) = heir {
                     self.files.give(account, heir);
                 }
                 let live = self.jobs_live.iter().filter(|job| self.jobs[job].owner == account);
@@ -367,18 +406,20 @@ impl State {
     }
 
     fn share(&mut self, share: JobShare) -> Changed<bool> {
-        let JobShare { job: id, account, is_shared } = share;
-        if account != 0 && !self.directory.has(account) {
-            return Err(RequestOutcome::refused(format!("no account {}: see zg user list", Name(account))));
+        let JobShare { job: id, sharing: Sharing { with, is_shared } } = share;
+        if let Audience::Account(account) = with
+            && !self.directory.has(account)
+        {
+            return Err(RequestOutcome::refused(format!("no account {account}: see zg user list")));
         }
         let job = self.jobs.get_mut(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
-        let is_another = is_shared && account != 0 && !job.shared_with.contains(&account);
+        let is_another = is_shared && with != Audience::Everybody && !job.shared_with.contains(&with);
         if is_another && job.shared_with.len() >= SHARES_MAX {
             return Err(RequestOutcome::refused(format!(
                 "a job can be shared with {SHARES_MAX} accounts, or with all"
             )));
         }
-        let has_changed = if is_shared { job.shared_with.insert(account) } else { job.shared_with.remove(&account) };
+        let has_changed = if is_shared { job.shared_with.insert(with) } else { job.shared_with.remove(&with) };
         let files = job.references();
         if job.shared_with.is_empty() {
             self.hide_files(id, files)
@@ -393,7 +434,7 @@ impl State {
         let job = self.jobs.get(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
         job.check_runs(runs)?;
         let (stamp, clock) = (self.stamp, self.billing_clock());
-        let (is_success, is_copy) = (state == StatusState::Succeeded, !job.settings.copy_of.is_nil());
+        let (is_success, is_copy) = (state == StatusState::Succeeded, job.settings.copy.is_some());
         let memory_max = if state == StatusState::Failed { self.memory_max(job.owner) } else { 0 };
         if is_copy && results.changes_chunks() {
             self.jobs.get_mut(&id).expect("found above").keep_digests(runs);
@@ -446,8 +487,8 @@ impl State {
             let count = u64::from(*count);
             self.totals.ran.add(result.duration_us, count);
             self.totals.cpu_us = self.totals.cpu_us.saturating_add(result.cpu_us.saturating_mul(count));
-            if results.attempt == 1 && result.started_at != WallTime(0) {
-                self.totals.waited.add(result.started_at.0.saturating_sub(submitted_at), count);
+            if let Some(started_at) = result.started_at.filter(|_| results.attempt == 1) {
+                self.totals.waited.add(started_at.0.saturating_sub(submitted_at), count);
             }
         }
         let bytes = results.files.iter().map(|file| file.length).fold(0, u64::saturating_add);
@@ -455,7 +496,7 @@ impl State {
     }
 
     /// Memory of the largest worker that runs jobs of this account, in bytes.
-    fn memory_max(&self, account: u64) -> u64 {
+    fn memory_max(&self, account: AccountId) -> u64 {
         let serves = |node: &&NodeRecord| node.role == Role::Worker && node.serves(account);
         self.nodes.values().filter(serves).map(|node| node.memory).max().unwrap_or(0)
     }
@@ -464,7 +505,7 @@ impl State {
         self.epoch.check_sender(lost)?;
         // This boot has ended, so it no longer holds any chunk at any attempt.
         let holder = ChunkHolder { worker: lost.worker_uuid, boot: lost.worker_boot, attempt_max: u32::MAX };
-        let is_crash = lost.flags & LOST_STOPPED == 0;
+        let is_crash = !lost.was_stopped;
         let mut changed = 0;
         for item in items {
             let stamp = self.stamp;
@@ -504,7 +545,7 @@ impl State {
             return Err(RequestOutcome::refused(detail));
         }
         self.files.store(file, &[], self.stamp)?;
-        self.files.set_class(file.file, CLASS_SEGMENT);
+        self.files.set_class(file.file, FileClass::Segment);
         self.files.hold(file.file, self.jobs[&id].owner);
         self.change(id, |job| job.archive(range, file.file))?;
         self.keep_for(id, file.file);
@@ -561,11 +602,14 @@ impl State {
         if known.is_live() || !self.jobs_live.remove(&job) {
             return;
         }
-        self.jobs_ended.insert((known.finished_at, job));
+        self.jobs_ended.insert((known.ended_at(), job));
         let inputs = known.input_files().to_vec();
-        self.begins.remove(&(known.control.begin_at, job));
-        let protocol = (Name(known.payer), Name(known.settings.researcher));
-        if let Some(jobs) = self.paid.get_mut(&protocol) {
+        if let Some(at) = known.control.begin_at {
+            self.begins.remove(&(at, job));
+        }
+        if let Some(protocol) = known.protocol()
+            && let Some(jobs) = self.paid.get_mut(&protocol)
+        {
             jobs.remove(&(known.number, job));
             if jobs.is_empty() {
                 self.paid.remove(&protocol);
@@ -599,7 +643,7 @@ impl State {
             return Err(RequestOutcome::refused(detail));
         }
         self.files.store(file, &[], self.stamp)?;
-        self.files.set_class(file.file, CLASS_SEGMENT);
+        self.files.set_class(file.file, FileClass::Segment);
         self.files.hold(file.file, self.jobs[&id].owner);
         self.drop_definition(id);
         self.jobs.get_mut(&id).expect("it was found above").definition_file = Some(file.file);
@@ -623,14 +667,14 @@ impl State {
     }
 
     pub(super) fn find_begins(&self) -> BTreeSet<(WallTime, JobId)> {
-        let later = self.jobs.values().filter(|job| job.is_live() && job.control.begin_at != WallTime(0));
-        later.map(|job| (job.control.begin_at, job.job)).collect()
+        let live = self.jobs.values().filter(|job| job.is_live());
+        live.filter_map(|job| Some((job.control.begin_at?, job.job))).collect()
     }
 
     pub(super) fn find_paid(&self) -> BTreeMap<(Name, Name), BTreeSet<(u64, JobId)>> {
         let mut paid = BTreeMap::<_, BTreeSet<(u64, JobId)>>::new();
-        for (id, job) in self.jobs.iter().filter(|(_, job)| job.is_live() && job.payer != 0) {
-            let protocol = (Name(job.payer), Name(job.settings.researcher));
+        for (id, job) in self.jobs.iter().filter(|(_, job)| job.is_live()) {
+            let Some(protocol) = job.protocol() else { continue };
             paid.entry(protocol).or_default().insert((job.number, *id));
         }
         paid
@@ -664,7 +708,7 @@ impl State {
         assert_eq!(self.record_bytes, record_bytes, "record_bytes is the sum over all jobs");
         let mut segments = self.jobs.values().flat_map(|job| job.segments.iter());
         assert!(segments.all(|(_, file)| self.files.get(file).is_some()), "the file of every segment exists");
-        let ended = self.jobs.values().filter(|job| !job.is_live()).map(|job| (job.finished_at, job.job));
+        let ended = self.jobs.values().filter(|job| !job.is_live()).map(|job| (job.ended_at(), job.job));
         assert_eq!(ended.collect::<BTreeSet<_>>(), self.jobs_ended, "jobs_ended contains exactly the ended jobs");
         assert!(self.jobs.keys().all(|job| !self.forgotten.names(*job)), "deleted jobs are not in the state");
         let needs = self.jobs.values().flat_map(AcceptedJob::references);

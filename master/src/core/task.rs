@@ -1,7 +1,7 @@
 //! Creates the job that runs a task: an array job with the task's image or program as input.
 
 use ledger::{Kind, Ledger, SignedCommand};
-use wire::job::{Input, JobBody, JobSpec};
+use wire::job::{Input, JobBody, JobPayment, JobSpec};
 use wire::{ArraySpec, FileId, FixedPart, Hash, JobId, NodeId, SubmitJob};
 
 use super::entry::run_task_frame;
@@ -24,26 +24,27 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
         // As usual, the first argument is the name of the program.
         arguments.insert(0, text(&task.name));
     }
-    let position = Some(0);
-    let spec = JobSpec {
-        name: task.name.as_bytes()[..task.name.floor_char_boundary(wire::limit::NAME_SIZE_MAX)].to_vec(),
-        arguments,
-        environment: run.parameters.iter().map(|(name, value)| (text(name), text(value))).collect(),
-        array: ArraySpec::plain(count),
-        inputs: vec![Input {
-            hash,
-            file_length: task.size,
-            path: IMAGE_PATH.to_vec(),
-            executable: task.is_program,
-            ..Input::default()
-        }],
-        program_input: position.filter(|_| task.is_program),
-        image_input: position.filter(|_| !task.is_program),
-        researcher: run.researcher.map_or(0, |name| name.0),
+    let mut spec = JobSpec::of_command(arguments);
+    spec.name = task.name.as_bytes()[..task.name.floor_char_boundary(wire::limit::NAME_SIZE_MAX)].to_vec();
+    spec.command.environment = run.parameters.iter().map(|(name, value)| (text(name), text(value))).collect();
+    spec.array = ArraySpec::plain(count);
+    spec.inputs.files.push(Input {
+        hash,
+        file_length: task.size,
+        path: IMAGE_PATH.to_vec(),
+        executable: task.is_program,
+        ..Input::default()
+    });
+    if task.is_program {
+        spec.inputs.program = Some(0);
+    } else {
+        spec.inputs.image = Some(0);
+    }
+    if let Some(researcher) = run.researcher {
+        spec.payment = Some(JobPayment { researcher: researcher.account(), protocol: None });
         // A paid run needs a time limit to bound its cost.
-        time_limit_ms: if run.researcher.is_some() { PAID_TIME_MAX_MS } else { 0 },
-        ..JobSpec::default()
-    };
+        spec.limits.time_limit_ms = Some(PAID_TIME_MAX_MS);
+    }
     let fixed = SubmitJob { job_uuid: JobId(run.job), num_input_files: 1, chunk_count: count, ..SubmitJob::DEFAULT };
     let submit = fixed.frame(sender, &JobBody::encode(b"", &[FileId::of(hash)], &spec));
     Some(run_task_frame(command, &submit))

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use wire::event::LogEvent;
 use wire::limit::{BLOCK_SIZE, FRAME_SIZE_MAX, KIB, WATCH_BATCH_SIZE_MAX};
 use wire::{
-    BATCH_SNAPSHOT, ChunkRange, ChunkSet, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, PeerId, WATCH_FRESH,
-    Watch, WatchBatch, WatchSubject, Writer,
+    ChunkRange, ChunkSet, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, PeerId, Record, Watch, WatchBatch,
+    Writer,
 };
 
 use super::event::{ErrorReply, Turn};
@@ -170,23 +170,14 @@ impl Watchers {
         hold: Duration,
         turn: &mut Turn<'_>,
     ) -> Result<(), ErrorReply> {
-        let job = JobId(fixed.uuid);
-        let topic = match fixed.subject {
-            subject if subject == WatchSubject::Dispatch as u16 => Topic::Dispatch,
-            subject if subject == WatchSubject::Job as u16 => {
-                if !source.state.jobs.get(&job).is_some_and(|job| may_see(by, job)) {
-                    return Err(ErrorReply::unknown_job(job));
-                }
-                Topic::Job(job)
-            }
-            subject => {
-                return Err(ErrorReply::new(ErrorCode::InvalidRequest, format!("unknown watch subject {subject}")));
-            }
-        };
-        let Watch { request, after, flags, .. } = *fixed;
+        let Watch { request, after, job_uuid: job, is_fresh, .. } = *fixed;
+        let topic = if job.is_nil() { Topic::Dispatch } else { Topic::Job(job) };
+        if topic != Topic::Dispatch && !source.state.jobs.get(&job).is_some_and(|job| may_see(by, job)) {
+            return Err(ErrorReply::unknown_job(job));
+        }
         let watch = OpenWatch { from, owner: by.into(), request, topic, after, deadline: turn.now + hold };
         // The watcher may have read a log that no longer exists.
-        if flags & WATCH_FRESH != 0 || after > source.state.index {
+        if is_fresh || after > source.state.index {
             source.send_snapshot(&watch, turn);
             return Ok(());
         }
@@ -271,7 +262,7 @@ impl EncodedEvent {
 
 /// True if the watch names an unknown job or an index beyond this state. A deposed leader must not answer it.
 pub(super) fn is_ahead(fixed: &Watch, state: &State) -> bool {
-    let is_unknown = fixed.subject == WatchSubject::Job as u16 && !state.jobs.contains_key(&JobId(fixed.uuid));
+    let is_unknown = !fixed.job_uuid.is_nil() && !state.jobs.contains_key(&fixed.job_uuid);
     is_unknown || fixed.after > state.index
 }
 
@@ -283,7 +274,7 @@ impl WatchSource<'_> {
             Topic::Dispatch => dispatch_snapshot(self.state),
             Topic::Job(id) => match self.state.jobs.get(&id) {
                 Some(job) => {
-                    shown = job.displayed_frame();
+                    shown = job.summary_frame();
                     job_snapshot(self.state, job, &shown)
                 }
                 None => {
@@ -295,7 +286,7 @@ impl WatchSource<'_> {
         let events: Vec<EncodedEvent> = events.iter().map(EncodedEvent::new).collect();
         let events: Vec<&[u8]> = events.iter().map(|event| &*event.bytes).collect();
         let (request, index) = (watch.request, self.state.index);
-        let batch = WatchBatch { request, after: index, index, flags: BATCH_SNAPSHOT, ..WatchBatch::DEFAULT };
+        let batch = WatchBatch { request, after: index, index, is_snapshot: true, ..WatchBatch::DEFAULT };
         self.send_parts(watch.from, batch, &events, turn);
     }
 
@@ -345,27 +336,27 @@ fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
     events
 }
 
-/// Bytes reserved in a snapshot event for everything except the job's message and chunk sets.
-const SNAPSHOT_EVENT_RESERVE: usize = 4 * KIB;
-
 /// The current state of a job.
 fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<LogEvent<'a>> {
     let owner = state.owner_of(job);
     let (id, number, submitted_at) = (job.job, state.number_for_programs(job), job.submitted_at);
-    let ended: Vec<_> = job.ended_sets().map(|(state, set)| (state, set.to_bytes())).collect();
+    let ended: Vec<_> = job.ended_sets().map(|(state, set)| (state, set.clone())).collect();
     let attempts: Vec<(ChunkRange, u32)> = job.tries.iter().map(|(range, tries)| (range, tries.attempt)).collect();
     let (control, blocked) = (job.dispatch_control(), job.dependencies.blocked());
-    let size = frame.len()
-        + ended.iter().map(|(_, set)| set.len() + 8).sum::<usize>()
-        + attempts.len() * 15
-        + blocked.to_bytes().len();
-    let snapshot = |ended, attempts, blocked: &ChunkSet| {
-        let blocked = blocked.to_bytes();
-        LogEvent::JobSnapshot { number, submitted_at, owner, frame, ended, attempts, blocked, control }
+    let snapshot = |ended, attempts, blocked: &ChunkSet| LogEvent::JobSnapshot {
+        number,
+        submitted_at,
+        owner: owner.clone(),
+        frame: frame.into(),
+        ended,
+        attempts,
+        blocked: blocked.clone(),
+        control,
     };
     let mut events = Vec::new();
-    if size + SNAPSHOT_EVENT_RESERVE <= FRAME_SIZE_MAX - KIB {
-        events.push(snapshot(ended, attempts, &blocked));
+    let whole = snapshot(ended, attempts.clone(), &blocked);
+    if whole.record_size() <= FRAME_SIZE_MAX - KIB {
+        events.push(whole);
     } else {
         // Too large for one event: first the job as it was submitted, then the changes.
         let whole = ChunkSet::full(if blocked.is_empty() { 0 } else { job.settings.chunk_count });
@@ -383,8 +374,8 @@ fn job_snapshot<'a>(state: &State, job: &AcceptedJob, frame: &'a [u8]) -> Vec<Lo
         }
     }
     events.extend(placed_event(job));
-    if !job.is_live() {
-        events.push(LogEvent::JobEnded { job: id, state: job.counts().job_state(), at: job.finished_at });
+    if let Some(at) = job.finished_at {
+        events.push(LogEvent::JobEnded { job: id, state: job.counts().job_state(), at });
     }
     events
 }

@@ -68,7 +68,6 @@ pub(super) enum DiskEvent {
     JournalRead {
         to: PeerId,
         request: u64,
-        position: u64,
         bytes: Vec<u8>,
     },
     /// There is no space for the log. The write is tried again, so a `Persisted` follows once there is.
@@ -496,7 +495,7 @@ impl SnapshotThread {
                 }
                 SnapshotCommand::ReadJournal { to, request, position } => {
                     match self.journal.read(position) {
-                        Ok(bytes) => drop(self.done.send(DiskEvent::JournalRead { to, request, position, bytes })),
+                        Ok(bytes) => drop(self.done.send(DiskEvent::JournalRead { to, request, bytes })),
                         Err(error) => tracing::warn!(%error, "cannot read the ledger's journal"),
                     }
                     continue;

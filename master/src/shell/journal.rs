@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use ledger::journal::Record;
+use ledger::journal::JournalRecord;
 use wire::limit::BLOCK_SIZE;
 
 use super::data_dir::numbered_files;
@@ -39,7 +39,7 @@ impl LedgerJournal {
 
     /// Writes complete records. They replace existing ones from the first one's number on.
     pub(super) fn write(&mut self, records: &[u8]) -> io::Result<()> {
-        let first = Record::number_of(records).expect("the core returns complete records");
+        let first = JournalRecord::number_of(records).expect("the core returns complete records");
         let mut open = match self.open.take() {
             Some(open) if open.next == first && open.size < FILE_SIZE_MAX => open,
             before => {
@@ -98,8 +98,8 @@ impl LedgerJournal {
 /// The size of the complete records with numbers below `before`, and the number of the next record.
 fn end_of(bytes: &[u8], before: u64) -> (usize, u64) {
     let (mut rest, mut next) = (bytes, 0);
-    while Record::number_of(rest).is_some_and(|number| number < before) {
-        let Some(record) = Record::decode(&mut rest) else { break };
+    while JournalRecord::number_of(rest).is_some_and(|number| number < before) {
+        let Some(record) = JournalRecord::decode(&mut rest) else { break };
         next = record.number + 1;
     }
     (bytes.len() - rest.len(), next)
@@ -124,7 +124,7 @@ mod tests {
         let read = |(_, path): &(u64, PathBuf)| {
             let bytes = fs::read(path).unwrap();
             let mut rest = &bytes[..];
-            let numbers = std::iter::from_fn(|| Record::decode(&mut rest)).map(|record| record.number).collect();
+            let numbers = std::iter::from_fn(|| JournalRecord::decode(&mut rest)).map(|record| record.number).collect();
             assert!(rest.is_empty(), "{} ends with a complete record", path.display());
             numbers
         };
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(numbers(dir.path()), [(1..=8).collect::<Vec<_>>()]);
         let (bytes, mut replay) = (fs::read(path).unwrap(), Replay::default());
         let mut rest = &bytes[..];
-        while let Some(record) = Record::decode(&mut rest) {
+        while let Some(record) = JournalRecord::decode(&mut rest) {
             assert!(matches!(record.input, LedgerInput::Genesis(_) | LedgerInput::Tick));
             replay.take(record).unwrap();
         }

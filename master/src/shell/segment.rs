@@ -6,8 +6,7 @@ use content::{Holder, HolderAddress, Holders, LocalIdentity, PutError, Source};
 use node::channel::{self, Inbox, Orders, Outbox};
 use node::{Bell, Certificate};
 use wire::record::{NodeRecord, StoredFile};
-use wire::segment::CLASS_SEGMENT;
-use wire::{BootNonce, Duration, NodeId, NodeState};
+use wire::{BootNonce, Duration, FileClass, NodeId, NodeState};
 
 use crate::core::Ticket;
 
@@ -70,7 +69,7 @@ fn put(holders: &mut Holders, mut source: Source, nodes: &[NodeRecord]) -> Optio
     let mut order: Vec<&NodeRecord> = (0..nodes.len()).map(|at| &nodes[(first + at) % nodes.len()]).collect();
     order.sort_by_key(|node| node.state == NodeState::Draining);
     for node in order {
-        let put = |holder: &mut Holder| holder.put_hashed(&mut source, hash, CLASS_SEGMENT, PUT_TIMEOUT);
+        let put = |holder: &mut Holder| holder.put_hashed(&mut source, hash, FileClass::Segment, PUT_TIMEOUT);
         let connected = holders.to(&HolderAddress::of_node(node));
         let connected =
             connected.map_err(|error| PutError::Local { what: node.endpoint.clone(), why: error.to_string() });

@@ -1,15 +1,25 @@
 //! Builders for requests to masters, and random requests.
 
-use master::core::entry::{RunningRange, stamped_cancel};
+use master::core::entry::{Cancel, RunningRange};
 use proptest::prelude::*;
 use wire::result::{Bundle, ChunkResult};
 use wire::{Cause, ChunkRange, NodeId, StatusState, WallTime};
 
 pub use super::messages::*;
 
+/// A time in microseconds; 0 = none.
+pub fn time(micros: u64) -> Option<WallTime> {
+    (micros > 0).then_some(WallTime(micros))
+}
+
+/// The leader's request to cancel chunks of J1, of which these were running.
+pub fn cancel_running(first: u32, count: u32, running: &[RunningRange]) -> Vec<u8> {
+    Cancel { job: J1, range: ChunkRange::new(first, count), running: running.to_vec() }.frame()
+}
+
 /// A running range in a cancel.
 pub fn running(first: u32, count: u32, attempt: u32, worker: NodeId, started_at: u64) -> RunningRange {
-    RunningRange { range: ChunkRange::new(first, count), attempt, worker, started_at: WallTime(started_at) }
+    RunningRange { range: ChunkRange::new(first, count), attempt, worker, started_at: time(started_at) }
 }
 
 /// A random request that changes chunks of a job with `chunks` chunks.
@@ -40,7 +50,7 @@ pub fn a_request(chunks: u32) -> impl Strategy<Value = Vec<u8>> {
     let cancels =
         (0u32..chunks, 1u32..4, 0u32..chunks, 1u32..4, 1u32..3).prop_map(move |(first, count, from, runs, attempt)| {
             let items = [running(from, 1, attempt, W1, 5), running(from + 1, runs, 1, W2, 0)];
-            stamped_cancel(&cancel(1, J1, first, count), &items)
+            cancel_running(first, count, &items)
         });
     prop_oneof![6 => results, 2 => saves, 3 => losses, 1 => cancels]
 }

@@ -1,7 +1,8 @@
 //! Builders for messages to masters and their contents. The crate `fuzz` uses them too.
 
+use wire::change::{AccessChange, JobStep, NewInvitation, NodeStep, PinStep, Sharing};
 use wire::graph::GraphBody;
-use wire::job::{JobBody, JobSpec};
+use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{
     ChunkItem, InputCounts, NodeRecord, Receipt, RunningItem, Seal, StoredFile, holding, records_bytes,
 };
@@ -9,9 +10,10 @@ use wire::result::ChunkResult;
 use wire::run::{Run, encode_results};
 use wire::running::encode_running;
 use wire::{
-    ArraySpec, BootNonce, CancelJob, Cause, ChunkRange, ClientKey, Duration, Executor, FileId, FixedPart, ForgetJob,
-    Hash, JobId, LoadBalancerHeartbeat, Lost, NodeHello, NodeId, Query, RecordFile, Role, SandboxLevel, Subject,
-    SubmitGraph, SubmitJob, WallTime, Watch, WorkerStatus, Writer,
+    AccountId, ArraySpec, Audience, BootNonce, CancelJob, Cause, ChangeAccess, ChangeJob, ChangeNode, ChunkRange,
+    ClientKey, Duration, Executor, FileClass, FileId, FixedPart, ForgetJob, Hash, JobId, LoadBalancerHeartbeat, Lost,
+    NodeHello, NodeId, NodeNames, PinFile, Record, RecordFile, Role, SandboxLevel, ShareJob, SubmitGraph, SubmitJob,
+    WallTime, Watch, WorkerStatus, Writer,
 };
 
 pub const CLIENT: NodeId = NodeId([0xC1; 16]);
@@ -30,7 +32,7 @@ pub fn boot(start_counter: u32) -> BootNonce {
 
 /// A job of `count` chunks that runs `true`.
 pub fn a_spec(count: u32) -> JobSpec {
-    JobSpec { arguments: vec![b"true".to_vec()], array: ArraySpec::plain(count), ..JobSpec::default() }
+    JobSpec { array: ArraySpec::plain(count), ..JobSpec::of_command(["true"]) }
 }
 
 pub fn submit(request: u64, job: JobId, spec: &JobSpec) -> Vec<u8> {
@@ -48,6 +50,11 @@ pub fn submit_with(request: u64, job: JobId, spec: &JobSpec, inputs: &[FileId]) 
     fixed.frame(CLIENT, &JobBody::encode(b"", inputs, spec))
 }
 
+/// A job as the masters send it, with what they have added.
+pub fn submit_with_additions(job: JobId, spec: &JobSpec, additions: &JobAdditions) -> Vec<u8> {
+    [submit(0, job, spec), additions.to_record()].concat()
+}
+
 /// A graph of jobs without inputs.
 pub fn submit_graph(request: u64, graph: JobId, name: &[u8], jobs: &[(JobId, JobSpec)]) -> Vec<u8> {
     let jobs = jobs.iter().map(|(job, spec)| submit(0, *job, spec)).collect();
@@ -56,7 +63,6 @@ pub fn submit_graph(request: u64, graph: JobId, name: &[u8], jobs: &[(JobId, Job
 }
 
 pub fn cancel(request: u64, job: JobId, first: u32, count: u32) -> Vec<u8> {
-    let (first, count) = (first, count);
     CancelJob { request, job_uuid: job, first, count, ..CancelJob::DEFAULT }.frame(CLIENT, b"")
 }
 
@@ -67,7 +73,7 @@ pub fn forget(request: u64, job: JobId) -> Vec<u8> {
 /// A successful result.
 pub fn a_result() -> ChunkResult {
     ChunkResult {
-        started_at: WallTime(5_000),
+        started_at: Some(WallTime(5_000)),
         duration_us: 900,
         cpu_us: 700,
         max_rss_kib: 1_500,
@@ -209,9 +215,9 @@ pub fn hello(request: u64, record: &NodeRecord) -> Vec<u8> {
         subject: record.node,
         ..NodeHello::DEFAULT
     };
-    let mut body = Writer::new();
-    body.string(record.name.as_bytes()).string(record.endpoint.as_bytes()).string(record.bulk_endpoint.as_bytes());
-    fixed.frame(record.node, &body.bytes)
+    let NodeRecord { name, endpoint, bulk_endpoint, placement, .. } = record.clone();
+    let names = NodeNames { name, endpoint, bulk_endpoint, failure_domain: placement.failure_domain };
+    fixed.frame(record.node, &names.to_record())
 }
 
 /// A file with this content and a valid receipt.
@@ -220,7 +226,7 @@ pub fn a_file(content: &[u8]) -> StoredFile {
     let file = FileId::of(hash);
     let length = content.len() as u64;
     let mac = content::receipt(&RECEIPT_KEY, STORAGE, file, hash, length);
-    StoredFile { file, hash, length, class: 0, receipts: vec![Receipt { node: STORAGE, mac }] }
+    StoredFile { file, hash, length, class: FileClass::Input, receipts: vec![Receipt { node: STORAGE, mac }] }
 }
 
 pub fn record_file(request: u64, file: &StoredFile) -> Vec<u8> {
@@ -240,21 +246,46 @@ pub fn balancer_heartbeat(boot: BootNonce, epoch: u64, items: &[RunningItem]) ->
     fixed.frame(BALANCER, records_bytes(items))
 }
 
-/// A query whose other fields can be set by the caller.
-pub fn query(request: u64, subject: Subject) -> Query {
-    Query { request, subject: subject as u16, ..Query::DEFAULT }
+pub fn change_job(job: JobId, step: JobStep) -> Vec<u8> {
+    ChangeJob { request: 1, job_uuid: job, ..ChangeJob::DEFAULT }.frame(CLIENT, &step.to_record())
 }
 
-pub fn watch(request: u64, after: u64, job: Option<JobId>, flags: u32) -> Vec<u8> {
-    let fixed = Watch {
-        request,
-        after,
-        subject: u16::from(job.is_some()),
-        uuid: job.unwrap_or(JobId::NIL).0,
-        flags,
-        ..Watch::DEFAULT
-    };
-    fixed.frame(BALANCER, b"")
+pub fn share_job(job: JobId, with: Audience, is_shared: bool) -> Vec<u8> {
+    let sharing = Sharing { with, is_shared };
+    ShareJob { request: 1, job_uuid: job, ..ShareJob::DEFAULT }.frame(CLIENT, &sharing.to_record())
+}
+
+pub fn pin_file(file: FileId, step: PinStep) -> Vec<u8> {
+    PinFile { request: 1, file_uuid: file, ..PinFile::DEFAULT }.frame(CLIENT, &step.to_record())
+}
+
+pub fn change_node(request: u64, node: NodeId, step: NodeStep) -> Vec<u8> {
+    ChangeNode { request, subject: node, ..ChangeNode::DEFAULT }.frame(CLIENT, &step.to_record())
+}
+
+pub fn change_access(change: AccessChange) -> Vec<u8> {
+    ChangeAccess { request: 1, ..ChangeAccess::DEFAULT }.frame(CLIENT, &change.to_record())
+}
+
+pub fn account(name: &str) -> AccountId {
+    name.parse().expect("it is a valid name")
+}
+
+/// Creates an invitation that admits one key within a minute.
+pub fn invite(key: ClientKey, name: &str, role: Role) -> Vec<u8> {
+    change_access(AccessChange::Invite(NewInvitation { account: account(name), key, role, uses: 1, seconds: 60 }))
+}
+
+pub fn join(key: ClientKey, node: NodeId) -> Vec<u8> {
+    change_access(AccessChange::Join { key, node })
+}
+
+pub fn remove_account(name: &str, heir: Option<&str>) -> Vec<u8> {
+    change_access(AccessChange::Remove { account: account(name), heir: heir.map(account) })
+}
+
+pub fn watch(request: u64, after: u64, job: Option<JobId>, is_fresh: bool) -> Vec<u8> {
+    Watch { request, after, job_uuid: job.unwrap_or(JobId::NIL), is_fresh, ..Watch::DEFAULT }.frame(BALANCER, b"")
 }
 
 /// An arbitrary hash.

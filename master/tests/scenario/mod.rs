@@ -10,10 +10,11 @@ use frames::*;
 use master::core::{Action, Core, Event, Recovered, Ticket};
 use master::{CoreConfig, Limits};
 use wire::event::LogEvent;
+use wire::query::{LedgerAnswer, Question};
 use wire::record::{NodeRecord, RunningItem};
 use wire::{
-    BATCH_SNAPSHOT, ClientKey, Duration, ErrorCode, Instant, JobId, Message, NodeId, PeerId, Reader, Role, Subject,
-    WallTime, WatchBatch,
+    ClientKey, Duration, ErrorCode, Instant, JobId, Message, NodeId, PeerId, Reader, Record, Role, WallTime,
+    WatchBatch, bytes_text,
 };
 
 pub const MASTER: NodeId = NodeId([0xA1; 16]);
@@ -241,7 +242,7 @@ impl Scenario {
         }
         for (to, request, position) in reads {
             let bytes = self.journal.split_off(position as usize);
-            sent.extend(self.step(Event::JournalRead { to, request, position, bytes: &bytes }));
+            sent.extend(self.step(Event::JournalRead { to, request, bytes: &bytes }));
             self.journal.extend(bytes);
         }
         sent
@@ -296,11 +297,8 @@ pub fn describe(to: PeerId, frame: &[u8]) -> String {
         Message::ResultConfirmed(fixed, _) => format!("{to}: confirmed {}", fixed.batch),
         Message::LeaderHeartbeat(fixed, _) => format!("{to}: heartbeat epoch {}", fixed.epoch),
         Message::NodeWelcome(fixed, body) => {
-            let mut from = Reader::new(body);
-            let mut names = Vec::new();
-            while !from.is_empty() {
-                names.push(NodeRecord::decode(&mut from).expect("a record").name);
-            }
+            let (nodes, _) = NodeRecord::decode_all(body, fixed.num_keys).expect("nodes");
+            let names: Vec<String> = nodes.into_iter().map(|node| node.name).collect();
             format!("{to}: welcome #{} {names:?}", fixed.request)
         }
         Message::Error(fixed, detail) => {
@@ -309,7 +307,7 @@ pub fn describe(to: PeerId, frame: &[u8]) -> String {
         }
         Message::WatchBatch(fixed, body) => {
             let events: Vec<String> = events(&fixed, body).iter().map(event_word).collect();
-            let kind = if fixed.flags & BATCH_SNAPSHOT != 0 { "snapshot" } else { "batch" };
+            let kind = if fixed.is_snapshot { "snapshot" } else { "batch" };
             format!("{to}: {kind} #{} ({}, {}] {}", fixed.request, fixed.after, fixed.index, events.join("; "))
         }
         Message::LedgerReply(fixed, reply) => {
@@ -317,26 +315,29 @@ pub fn describe(to: PeerId, frame: &[u8]) -> String {
             let outcome = reply.outcome.map_or_else(|rejection| rejection.code.into_owned(), |_| "done".into());
             format!("{to}: reply #{} {outcome}{}", fixed.request, if reply.is_replayed { " before" } else { "" })
         }
-        Message::Answer(fixed, shown) if fixed.subject == Subject::Ledger as u16 => {
-            let mut from = Reader::new(shown);
-            let mut text = || String::from_utf8_lossy(from.string().expect("a text")).into_owned();
-            format!("{to}: shown #{} {}{}", fixed.request, text(), text())
+        Message::RequeueChunk(fixed, _) => {
+            format!("{to}: requeue #{} chunk {} attempt {}", fixed.request, fixed.chunk, fixed.attempt)
         }
+        Message::ChunkRequeued(fixed, _) => format!("{to}: requeued #{} {}", fixed.request, fixed.was_running),
         Message::ReadOutput(fixed, _) => {
             format!("{to}: read #{} chunk {} attempt {} at {}", fixed.request, fixed.chunk, fixed.attempt, fixed.offset)
         }
         Message::OutputRead(fixed, bytes) => {
             format!("{to}: output #{} attempt {} '{}'", fixed.request, fixed.attempt, String::from_utf8_lossy(bytes))
         }
-        Message::Answer(fixed, _) => format!("{to}: answer #{} of {}", fixed.request, fixed.num_records),
+        // Tests that read other answers use `asks`.
+        Message::Answer(fixed, body) => match LedgerAnswer::from_record(body) {
+            Ok(LedgerAnswer::View { json, .. }) => format!("{to}: shown #{} {json}", fixed.request),
+            Ok(LedgerAnswer::Rejected { code, message }) => format!("{to}: shown #{} {code}{message}", fixed.request),
+            Err(_) => format!("{to}: answer #{}", fixed.request),
+        },
         other => panic!("a master does not send {:?}", other.kind()),
     }
 }
 
 pub fn events<'a>(fixed: &WatchBatch, body: &'a [u8]) -> Vec<LogEvent<'a>> {
     let mut from = Reader::new(body);
-    let read =
-        (0..fixed.num_events).map(|_| LogEvent::decode(&mut from).expect("an event").expect("a known event")).collect();
+    let read = (0..fixed.num_events).map(|_| LogEvent::decode(&mut from).expect("an event")).collect();
     assert!(from.is_empty());
     read
 }
@@ -362,3 +363,30 @@ pub fn event_word(event: &LogEvent<'_>) -> String {
 
 /// A ticket that no action has.
 pub const NO_TICKET: Ticket = Ticket(0);
+
+impl Scenario {
+    /// Sends a query as an operator.
+    pub fn asks<Q: Question>(&mut self, question: Q) -> Result<Q::Answer, (ErrorCode, String)> {
+        self.asks_as(ClientKey::default(), Role::Client, question)
+    }
+
+    pub fn asks_as<Q: Question>(
+        &mut self,
+        key: ClientKey,
+        role: Role,
+        question: Q,
+    ) -> Result<Q::Answer, (ErrorCode, String)> {
+        let frame = question.frame(CLIENT, 1, 0);
+        let mut sent = self.step(Event::Received { from: CLIENT_PEER, role: Some(role), key, frame: &frame });
+        sent.extend(self.step(Event::Tick));
+        sent.retain(|(to, _)| *to == CLIENT_PEER);
+        assert_eq!(sent.len(), 1);
+        match Message::decode(&sent[0].1).expect("a valid message") {
+            Message::Answer(_, body) => Ok(Q::Answer::from_record(body).expect("a valid answer")),
+            Message::Error(error, detail) => {
+                Err((ErrorCode::from_number(error.code).expect("a code"), bytes_text(detail)))
+            }
+            other => panic!("answered by {:?}", other.kind()),
+        }
+    }
+}

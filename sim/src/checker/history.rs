@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::journal::{Record, Replay};
+use ledger::journal::{JournalRecord, Replay};
 use master::core::entry::{LogRequest, payload};
 use master::core::state::State;
 use wire::event::LogEvent;
@@ -219,7 +219,7 @@ impl History {
         let index = self.state.index + 1;
         let applied = self.state.apply(index, entry);
         let mut records = &applied.journal[..];
-        while let Some(record) = Record::decode(&mut records) {
+        while let Some(record) = JournalRecord::decode(&mut records) {
             self.replay.take(record).expect("the ledger's journal is complete");
         }
         for event in &applied.events {
@@ -277,9 +277,9 @@ impl History {
         for ChunkRecord { chunk, node, .. } in records() {
             let (chunk, node) = (*chunk, *node);
             let is_it = |run: &&crate::process::RunEntry| {
-                run.worker == node && matches!(run.ended, Some((_, Ending::Succeeded)))
+                Some(run.worker) == node && matches!(run.ended, Some((_, Ending::Succeeded)))
             };
-            let name = machines.iter().find(|machine| machine.node == node).map(|machine| &machine.name);
+            let name = machines.iter().find(|machine| Some(machine.node) == node).map(|machine| &machine.name);
             assert!(
                 journal.of_chunk(job, chunk).any(|run| is_it(&run)),
                 "chunk {chunk} of job {job} is finished, but never ran successfully on {name:?}"

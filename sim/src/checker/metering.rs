@@ -17,7 +17,7 @@ pub fn check_end(state: &State, records: &RecordChecker, journal: &RunJournal) {
         let all = ChunkRange::new(0, run.times as u32);
         for record in records.of(job, all).filter(|record| record.state == ChunkState::Finished) {
             let cpu_us = record.result.expect("a finished chunk has a result").cpu_us;
-            let is_its = |ran: &&RunEntry| ran.worker == record.node && ran.attempt == record.attempt;
+            let is_its = |ran: &&RunEntry| Some(ran.worker) == record.node && ran.attempt == record.attempt;
             let took = |ran: &RunEntry| ran.ended.map(|(at, how)| (at.since(ran.started_at).as_micros() as u64, how));
             let has_run = journal
                 .of_chunk(job, record.chunk)

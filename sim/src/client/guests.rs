@@ -1,8 +1,8 @@
 //! Tests access control. A client invites one guest user at a time; each guest joins, uses the cluster, and has its key
 //! revoked.
 
-use ledger::Name;
-use wire::{ACCESS_INVITE, ACCESS_JOIN, ACCESS_REVOKE, ChangeAccess, ClientKey, FixedPart, NodeId, Role};
+use wire::change::{AccessChange, NewInvitation};
+use wire::{ChangeAccess, ClientKey, FixedPart, NodeId, Record, Role};
 
 use crate::network::Host;
 
@@ -51,21 +51,22 @@ impl Guests {
         self.is_waiting = true;
         let digits: String = self.number.to_string().bytes().map(|digit| char::from(digit - b'0' + b'a')).collect();
         let account = format!("guest.{}{digits}", char::from(b'a' + self.host.0 as u8));
-        let account = account.parse::<Name>().expect("it is a valid name").0;
+        let account = account.parse().expect("it is a valid name");
         let (own, nobody) = (self.key(GuestStep::Join), ClientKey::default());
         let node = |step| NodeId(*self.key(step).0.first_chunk().expect("a key is longer"));
-        let common = ChangeAccess { request, account, seconds: 3_600, ..ChangeAccess::DEFAULT };
-        let invite = ChangeAccess { change: ACCESS_INVITE, public_key: self.key(self.step), ..common };
-        let join = ChangeAccess { subject: node(self.step), change: ACCESS_JOIN, ..invite };
-        let (fixed, key, sender) = match self.step {
-            GuestStep::Invite => (invite, nobody, operator),
-            GuestStep::Join | GuestStep::JoinAgain => (join, self.key(GuestStep::Invite), node(self.step)),
-            GuestStep::Use | GuestStep::UseAgain => {
-                (ChangeAccess { role: Role::Worker as u8, ..invite }, own, node(GuestStep::Join))
-            }
-            GuestStep::Revoke => (ChangeAccess { change: ACCESS_REVOKE, public_key: own, ..common }, nobody, operator),
+        let invite = |role| {
+            AccessChange::Invite(NewInvitation { account, key: self.key(self.step), role, uses: 1, seconds: 3_600 })
         };
-        (fixed.frame(sender, &[]), key)
+        let (change, key, sender) = match self.step {
+            GuestStep::Invite => (invite(Role::Client), nobody, operator),
+            GuestStep::Join | GuestStep::JoinAgain => {
+                let join = AccessChange::Join { key: self.key(self.step), node: node(self.step) };
+                (join, self.key(GuestStep::Invite), node(self.step))
+            }
+            GuestStep::Use | GuestStep::UseAgain => (invite(Role::Worker), own, node(GuestStep::Join)),
+            GuestStep::Revoke => (AccessChange::Revoke { key: own, with_joined: false }, nobody, operator),
+        };
+        (ChangeAccess { request, ..ChangeAccess::DEFAULT }.frame(sender, &change.to_record()), key)
     }
 
     /// Handles the answer to the current request. Returns false if the request was wrongly accepted or refused.

@@ -24,7 +24,7 @@ impl JobPlan {
     /// One chunk that takes this long, fails at its first attempt, and is retried once.
     pub fn failing_once(duration: Duration) -> Self {
         let mut plan = Self::new(1, Behaviour { fail_attempt_max: 1, ..Behaviour::lasting(duration) });
-        plan.spec.retries = 1;
+        plan.spec.retry.count = 1;
         plan
     }
 
@@ -47,15 +47,15 @@ impl JobPlan {
             ..Behaviour::default()
         };
         let mut plan = Self::new(chunk_count, behaviour);
-        plan.spec.retries = *random.pick(&[0, 1, 3]);
-        plan.spec.retry_wait_ms = *random.pick(&[0, 50]);
-        plan.spec.max_fails = (random.happens(150)).then(|| random.between(0, 3) as u32);
-        plan.spec.priority = random.between(0, 3) as i32;
+        plan.spec.retry.count = *random.pick(&[0, 1, 3]);
+        plan.spec.retry.wait_ms = *random.pick(&[0, 50]);
+        plan.spec.retry.max_fails = (random.happens(150)).then(|| random.between(0, 3) as u32);
+        plan.spec.start.priority = random.between(0, 3) as i32;
         if random.happens(100) {
-            plan.spec.array.running_max = random.between(1, 4) as u32;
+            plan.spec.array.running_max = Some(random.between(1, 4) as u32);
         }
         if is_long && random.happens(300) {
-            plan.spec.time_limit_ms = 500;
+            plan.spec.limits.time_limit_ms = Some(500);
         }
         if !files.is_empty() && random.happens(250) {
             plan.input = Some(random.pick(files).clone());
@@ -66,14 +66,14 @@ impl JobPlan {
     pub(super) fn frame(&self, sender: NodeId, job: JobId, request: u64) -> Vec<u8> {
         let mut spec = self.spec.clone();
         spec.array = ArraySpec { running_max: spec.array.running_max, ..ArraySpec::plain(self.chunk_count) };
-        spec.arguments = self.behaviour.arguments();
+        spec.command.arguments = self.behaviour.arguments();
         let input = |file: &StoredFile| Input {
             hash: file.hash,
             file_length: file.length,
             path: b"in".to_vec(),
             ..Input::default()
         };
-        spec.inputs = self.input.iter().map(input).collect();
+        spec.inputs.files = self.input.iter().map(input).collect();
         let uuids: Vec<_> = self.input.iter().map(|file| file.file).collect();
         let body = JobBody::encode(b"", &uuids, &spec);
         let fixed = SubmitJob {

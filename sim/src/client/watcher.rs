@@ -1,8 +1,7 @@
 //! Watches a job, and checks that each chunk ends once and that the job ends only after all its chunks.
 
 use wire::event::LogEvent;
-use wire::{BATCH_SNAPSHOT, ChunkSet, Duration, FixedPart, Instant, JobId, NodeId, Reader, Watch, WatchBatch};
-use wire::{ChunkRange, WatchSubject};
+use wire::{ChunkRange, ChunkSet, Duration, FixedPart, Instant, JobId, NodeId, Reader, Watch, WatchBatch};
 
 /// Time until a watch without an answer is repeated.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -36,14 +35,13 @@ impl Watcher {
     pub fn request_frame(&mut self, sender: NodeId, request: u64, now: Instant) -> Vec<u8> {
         self.request = request;
         self.resend_at = now + ANSWER_TIMEOUT;
-        let fixed =
-            Watch { request, after: self.after, subject: WatchSubject::Job as u16, uuid: self.job.0, ..Watch::DEFAULT };
+        let fixed = Watch { request, after: self.after, job_uuid: self.job, ..Watch::DEFAULT };
         fixed.frame(sender, &[])
     }
 
     pub fn receive(&mut self, batch: &WatchBatch, body: &[u8]) {
         assert_eq!(batch.parts, 1, "small jobs have batches of one part");
-        let is_snapshot = batch.flags & BATCH_SNAPSHOT != 0;
+        let is_snapshot = batch.is_snapshot;
         if is_snapshot {
             self.ended = ChunkSet::new();
         } else {
@@ -54,15 +52,14 @@ impl Watcher {
         let mut from = Reader::new(body);
         for _ in 0..batch.num_events {
             match LogEvent::decode(&mut from).expect("masters send valid events") {
-                Some(LogEvent::ChunksEnded { job, ranges, .. }) if job == self.job => self.end(&ranges),
-                Some(LogEvent::JobSnapshot { ended, .. }) => {
+                LogEvent::ChunksEnded { job, ranges, .. } if job == self.job => self.end(&ranges),
+                LogEvent::JobSnapshot { ended, .. } => {
                     for (_, set) in ended {
-                        let ranges: Vec<ChunkRange> =
-                            ChunkSet::from_bytes(&set).expect("masters send valid sets").ranges().collect();
+                        let ranges: Vec<ChunkRange> = set.ranges().collect();
                         self.end(&ranges);
                     }
                 }
-                Some(LogEvent::JobEnded { job, .. }) if job == self.job => {
+                LogEvent::JobEnded { job, .. } if job == self.job => {
                     let reported = self.ended.len();
                     assert_eq!(
                         reported,
@@ -72,7 +69,7 @@ impl Watcher {
                     self.is_done = true;
                 }
                 // Other events are about attempts and holders.
-                Some(_) | None => {}
+                _ => {}
             }
         }
     }

@@ -3,8 +3,7 @@
 use master::core::{Action, Core, Event, Ticket};
 use master::{CoreConfig, Limits, Retention, Timings};
 use wire::record::NodeRecord;
-use wire::segment::CLASS_SEGMENT;
-use wire::{ClientKey, Duration, Instant, PeerId, Role, ToClient};
+use wire::{ClientKey, Duration, FileClass, Instant, PeerId, Role, ToClient};
 
 use crate::client::ledger_client;
 use crate::context::{RECEIPT_KEY, SimSettings, TurnContext};
@@ -141,7 +140,7 @@ impl MasterShell {
         let number = self.identity.number_base + self.transfers;
         let host = |node: &NodeRecord| network::host_at(&node.endpoint).expect("all endpoints are simulated");
         let hosts: Vec<Host> = nodes.iter().map(host).collect();
-        let upload = SimUpload::new(self.identity.node, number, CLASS_SEGMENT.into(), bytes, &hosts, context.now);
+        let upload = SimUpload::new(self.identity.node, number, FileClass::Segment, bytes, &hosts, context.now);
         self.storing = Some(Storing { ticket, upload, until: context.now + SEGMENT_TIMEOUT });
         self.continue_upload(context);
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use wire::job::Input;
 use wire::record::NodeRecord;
 use wire::result::Bundle;
-use wire::{Duration, FixedPart, Instant, JobId, PeerId, Role, ToClient, WallTime};
+use wire::{Duration, FileClass, FixedPart, Instant, JobId, PeerId, Role, SessionReply, ToClient, WallTime};
 use worker::core::{Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, Take, Usage, Worker};
 
 use super::storage::LEASE;
@@ -237,10 +237,11 @@ impl WorkerShell {
             Action::Release { run } => {
                 self.kept.remove(&run);
             }
-            // Simulated programs write only when they end.
-            Action::SendOutput { to, answer, .. } | Action::Converse { to, answer, .. } => {
-                context.send(to, answer.frame(self.identity.node, b""))
+            Action::Converse { to, request, .. } => {
+                context.send(to, SessionReply { request, ..SessionReply::DEFAULT }.frame(self.identity.node, b""))
             }
+            // Simulated programs write only when they end.
+            Action::SendOutput { to, answer, .. } => context.send(to, answer.frame(self.identity.node, b"")),
         }
     }
 
@@ -258,7 +259,7 @@ impl WorkerShell {
     fn start_program(&mut self, run: u64, job: JobId, chunk: u32, attempt: u32, context: &mut TurnContext<'_>) {
         let details = self.jobs.get(&job).expect("the core sent the job first");
         assert!(chunk < details.chunk_count, "job {job} has no chunk {chunk}");
-        let behaviour = Behaviour::parse(&details.spec.arguments).expect("the job's body is intact");
+        let behaviour = Behaviour::parse(&details.spec.command.arguments).expect("the job's body is intact");
         context.note(&mut self.notes, || format!("starts {}[{chunk}], attempt {attempt}", wire::hex(&job.0[12..])));
         let number = context.journal.start(RunEntry {
             host: self.identity.host,
@@ -349,7 +350,7 @@ impl WorkerShell {
             if staging.download.is_none()
                 && let Some(position) = staging.missing.pop_front()
             {
-                let Input { hash, file_length, .. } = self.jobs[&job].spec.inputs[position];
+                let Input { hash, file_length, .. } = self.jobs[&job].spec.inputs.files[position];
                 staging.download = Some(SimDownload::new(self.identity.node, first_request, hash, file_length));
             }
             if let Some(download) = &mut staging.download {
@@ -382,7 +383,7 @@ impl WorkerShell {
         }
         if !bundles.is_empty() {
             let number = self.next_transfer();
-            let upload = SimUpload::new(self.identity.node, number, 1, bytes, &self.storages, now);
+            let upload = SimUpload::new(self.identity.node, number, FileClass::Result, bytes, &self.storages, now);
             self.upload = Some((upload, bundles));
         }
     }

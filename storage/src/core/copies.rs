@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use wire::record::{NodeRecord, Receipt, StoredFile};
-use wire::{Duration, FileId, NodeId, PeerId, PutDone, Reader, RecordFile, Writer};
+use wire::{Duration, FileClass, FileId, NodeId, PeerId, PutDone, Reader, RecordFile, Writer};
 
 use super::disk::{DiskOrder, DiskOutput, DiskResult, Sealed};
 use super::pending::{AwaitedCopies, AwaitedReceipts, PendingOrder};
@@ -33,7 +33,7 @@ impl Storage {
         match next.filter(|node| !self.copy_targets.unavailable.contains(&node.node)).cloned() {
             Some(to) => {
                 copies.asked.push(to.node);
-                let order = DiskOrder::Copy { to, files: vec![file], is_awaited: true };
+                let order = DiskOrder::Copy { to: Box::new(to), files: vec![file], is_awaited: true };
                 self.order(PendingOrder::Copy { copies }, order);
             }
             None => self.send_receipts(&copies.client, &copies.stored_by),
@@ -76,7 +76,7 @@ impl Storage {
 
     fn copy_in_background(&mut self, to: NodeRecord, files: Vec<FileId>) {
         let pending = PendingOrder::BackgroundCopy { node: to.node };
-        self.order(pending, DiskOrder::Copy { to, files, is_awaited: false });
+        self.order(pending, DiskOrder::Copy { to: Box::new(to), files, is_awaited: false });
     }
 
     fn receipt(&self, node: NodeId, sealed: &Sealed) -> Receipt {
@@ -131,7 +131,7 @@ impl Storage {
             let Sealed { file, hash, length } = sealed;
             let receipts = [self.config.node, node].map(|node| self.receipt(node, &sealed)).to_vec();
             let mut body = Writer::new();
-            StoredFile { file, hash, length, class: 0, receipts }.encode(&mut body);
+            StoredFile { file, hash, length, class: FileClass::Input, receipts }.encode(&mut body);
             let fixed = RecordFile { request: self.next_request(), ..RecordFile::DEFAULT };
             self.send(leader, &fixed, &body.bytes);
         }

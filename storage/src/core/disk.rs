@@ -36,7 +36,7 @@ pub enum DiskOrder {
     /// Check the content of a file, and remove the file from the store if it is damaged.
     Check { file: FileId },
     /// Copy files to another storage node. With `is_awaited`, a client waits for the copy.
-    Copy { to: NodeRecord, files: Vec<FileId>, is_awaited: bool },
+    Copy { to: Box<NodeRecord>, files: Vec<FileId>, is_awaited: bool },
     /// Compare the stored files between `after` (exclusive) and `last` (inclusive) with the masters' list. `group`
     /// identifies the group of masters. The first comparison binds the store to that group.
     Compare { group: u64, after: FileId, last: FileId, files: Vec<FileId> },

@@ -65,7 +65,7 @@ impl Storage {
         }
         let shown = |id: &[u8; 16]| Some(FileId(*id)).filter(|file| may_read(*file)).unwrap_or(FileId::NIL);
         let files: Vec<FileId> = ids.iter().map(shown).collect();
-        let is_read = have.flags & wire::HAVE_READ != 0;
+        let is_read = have.is_checked;
         // A request that only checks the files needs no lease.
         if !is_read && !files.iter().filter(|file| !file.is_nil()).all(|file| self.renew_lease(*file)) {
             return Err(busy("one of the files is being deleted"));

@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{
-    Answer, ClientKey, Duration, ErrorCode, FileId, Instant, PeerId, Query, Role, Subject, ToStorage, Writer, bit,
-};
+use wire::query::{CheckReadable, FileVerdicts, Question};
+use wire::{Answer, ClientKey, Duration, ErrorCode, FileId, Instant, PeerId, Role, ToStorage};
 
 use super::{Action, Storage};
 
@@ -124,29 +123,25 @@ impl Storage {
             return None;
         };
         let request = self.next_request();
-        let mut body = Writer::new();
-        body.plain(&key);
-        unknown.iter().for_each(|file| {
-            body.plain(file);
-        });
-        let query = Query { request, subject: Subject::Readable as u16, ..Query::DEFAULT };
-        self.send(leader, &query, &body.bytes);
-        let waiting =
-            WaitingMessage { from, sender, frame: frame.to_vec(), files: unknown.into_iter().collect(), since: now };
+        let files: Vec<FileId> = unknown.into_iter().collect();
+        let question = CheckReadable { key, files: files.clone() };
+        self.actions.push(Action::Send { to: leader, frame: question.frame(self.config.node, request, 0) });
+        let waiting = WaitingMessage { from, sender, frame: frame.to_vec(), files, since: now };
         self.readers.waiting.insert(request, waiting);
         None
     }
 
     /// Handles the message that waited for this answer.
-    pub(super) fn on_answer(&mut self, answer: &Answer, bits: &[u8]) {
+    pub(super) fn on_answer(&mut self, answer: &Answer, body: &[u8]) {
         let Some(waiting) = self.readers.waiting.remove(&answer.request) else { return };
-        if bits.len() != waiting.files.len().div_ceil(8) {
+        let Ok(FileVerdicts { are_allowed }) = CheckReadable::read_answer(body) else { return };
+        if are_allowed.len() != waiting.files.len() {
             return;
         }
         let KeyedPeer { key, is_worker, .. } = waiting.sender;
         let until = self.now + if is_worker { WORKER_ANSWER_TIME } else { ANSWER_TIME };
-        for (position, file) in waiting.files.into_iter().enumerate() {
-            if bit(bits, position) {
+        for (file, is_allowed) in waiting.files.into_iter().zip(are_allowed) {
+            if is_allowed {
                 self.readers.allowed.insert((key, file), until);
             } else {
                 self.readers.refused.insert(file);

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use wire::{DROP_LOST, DropFiles, Duration, ErrorCode, FileId, PeerId, RECONCILE_REMOVED, ReconcileFiles, bit};
+use wire::{DropFiles, Duration, ErrorCode, FileId, PeerId, ReconcileFiles, bit};
 
 use super::disk::{DiskOrder, DiskOutput, DiskResult};
 use super::pending::PendingOrder;
@@ -58,7 +58,7 @@ impl Storage {
         let to_go = files.iter().enumerate().filter(|(at, _)| bit(bits, *at)).map(|(_, file)| *file).collect();
         self.reconciler.is_comparing = true;
         let order = DiskOrder::Compare { group: page.group, after: page.after, last: page.last, files };
-        let is_removed = page.flags & RECONCILE_REMOVED != 0;
+        let is_removed = page.are_removed;
         self.order(PendingOrder::Compare { to_go, is_removed }, order);
     }
 
@@ -126,7 +126,7 @@ impl Storage {
         let fixed = DropFiles {
             request: dropping.request,
             boot: self.config.boot,
-            flags: if dropping.are_lost { DROP_LOST } else { 0 },
+            are_lost: dropping.are_lost,
             num_files: dropping.files.len() as u32,
             ..DropFiles::DEFAULT
         };

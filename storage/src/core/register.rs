@@ -50,7 +50,7 @@ impl Storage {
     /// Sends a heartbeat to the leader, or to every master while the leader is unknown.
     pub(super) fn on_heartbeat_due(&mut self) {
         if self.is_registered() {
-            let (boot, is_full) = (self.config.boot, self.is_full.into());
+            let (boot, is_full) = (self.config.boot, self.is_full);
             let frame = WorkerStatus { boot, is_full, ..WorkerStatus::DEFAULT }.frame(self.config.node, &[]);
             let send = |to| Action::Send { to, frame: frame.clone() };
             self.actions.extend(self.masters.recipients().into_iter().map(send));

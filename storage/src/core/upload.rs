@@ -5,15 +5,13 @@
 
 use content::ServeRefusal;
 use wire::limit::BLOCK_SIZE;
-use wire::{ErrorCode, FileId, Hash, Kind, NodeId, PeerId, PutAck, PutBegin, PutBlock, PutCommit, PutGrant};
+use wire::{ErrorCode, FileClass, FileId, Hash, Kind, NodeId, PeerId, PutAck, PutBegin, PutBlock, PutCommit, PutGrant};
 
 use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
 use super::pending::{AwaitedReceipts, PendingOrder, UploadKey};
 use super::upload_table::{Upload, UploadState};
 use super::{Storage, Timer, busy, refusal};
 
-/// The value of `put_begin.class` for chunk results.
-const CLASS_RESULT: u16 = 1;
 /// `put_begin.file_length` if the length is not known yet.
 const LENGTH_UNKNOWN: u64 = u64::MAX;
 
@@ -79,7 +77,7 @@ impl Storage {
             peer: from,
             hash: begin.hash,
             length,
-            is_result: begin.class == CLASS_RESULT,
+            is_result: begin.class == FileClass::Result as u16,
             is_secret: !may_read,
             account,
             state: UploadState::Beginning,
@@ -87,7 +85,7 @@ impl Storage {
             blocks_in_flight: 0,
             active_at: self.now,
         };
-        let order = upload.begin_order(begin.flags & wire::PUT_CHECKED != 0);
+        let order = upload.begin_order(begin.is_checked);
         self.uploads.open.insert(key, upload);
         self.order(PendingOrder::Begin { key, request }, order);
         Ok(())
@@ -121,7 +119,7 @@ impl Storage {
             }
             Ok(DiskOutput::Exists { length }) => {
                 self.uploads.open.remove(&key);
-                self.send_grant(to, key, request, length, 0, wire::GRANT_EXISTS);
+                self.send_grant(to, key, request, length, 0, true);
             }
             Ok(other) => unreachable!("the begin of an upload returned {other:?}"),
             Err(DiskError::Unchecked(file)) => {
@@ -249,7 +247,7 @@ impl Storage {
             // new number, and looks for the file.
             self.uploads.next_number()
         };
-        let is_copy = commit.flags & wire::COMMIT_COPY != 0;
+        let is_copy = commit.is_copy;
         let order = DiskOrder::Commit { upload: number, hash, length: commit.file_length };
         self.order(PendingOrder::Commit { key, upload: number, request, to: from, is_copy }, order);
         Ok(())
@@ -321,11 +319,11 @@ impl Storage {
         let upload = &self.uploads.open[&key];
         // Blocks that wait for the disk have used credit, and their acknowledgements return it.
         let credit = self.credit().saturating_sub(upload.blocks_in_flight);
-        self.send_grant(upload.peer, key, request, upload.contiguous, credit, 0);
+        self.send_grant(upload.peer, key, request, upload.contiguous, credit, false);
     }
 
-    fn send_grant(&mut self, to: PeerId, key: UploadKey, request: u64, contiguous: u64, credit: u32, flags: u32) {
-        let fixed = PutGrant { request, upload: key.1, contiguous, credit, flags, ..PutGrant::DEFAULT };
+    fn send_grant(&mut self, to: PeerId, key: UploadKey, request: u64, contiguous: u64, credit: u32, exists: bool) {
+        let fixed = PutGrant { request, upload: key.1, contiguous, credit, exists, ..PutGrant::DEFAULT };
         self.send(to, &fixed, &[]);
     }
 

@@ -6,8 +6,8 @@ use storage::{
 };
 use wire::record::AdmittedKey;
 use wire::{
-    BootNonce, ClientKey, Duration, ErrorCode, FileId, FixedPart, GenericMessage, HEARTBEAT_LEADER, Instant,
-    LeaderHeartbeat, MasterAddress, Message, NodeId, NodeWelcome, PeerId, PutBegin, PutBlock, PutCommit, Role, Writer,
+    BootNonce, ClientKey, Duration, ErrorCode, FileId, FixedPart, GenericMessage, Instant, LeaderHeartbeat,
+    MasterAddress, Message, NodeId, NodeWelcome, PeerId, PutBegin, PutBlock, PutCommit, Role, Writer,
 };
 
 pub const NODE: NodeId = NodeId([9; 16]);
@@ -115,7 +115,7 @@ impl Scenario {
         let nodes_version = self.nodes_version;
         if self.storage.is_registered() {
             // A newer list is requested with a hello.
-            let heartbeat = LeaderHeartbeat { flags: HEARTBEAT_LEADER, nodes_version, ..LeaderHeartbeat::DEFAULT };
+            let heartbeat = LeaderHeartbeat { is_leader: true, nodes_version, ..LeaderHeartbeat::DEFAULT };
             self.receives(M1, &heartbeat.frame(MASTER, &[]));
         }
         let welcome = NodeWelcome { request: self.hello_request, nodes_version, copies, ..NodeWelcome::DEFAULT };
@@ -141,7 +141,7 @@ impl Scenario {
         self.is_welcomed(1, &[]);
         self.nodes_version += 1;
         let nodes_version = self.nodes_version;
-        let heartbeat = LeaderHeartbeat { flags: HEARTBEAT_LEADER, nodes_version, ..LeaderHeartbeat::DEFAULT };
+        let heartbeat = LeaderHeartbeat { is_leader: true, nodes_version, ..LeaderHeartbeat::DEFAULT };
         self.receives(M1, &heartbeat.frame(MASTER, &[]));
         let (request, num_keys) = (self.hello_request, keys.len() as u32);
         let welcome = NodeWelcome { request, nodes_version, num_keys, ..NodeWelcome::DEFAULT };
@@ -182,12 +182,12 @@ pub fn sealed(length: u64) -> Sealed {
 }
 
 pub fn begin(upload: u64, length: u64) -> Vec<u8> {
-    begin_with_flags(upload, length, 0)
+    begin_with_flags(upload, length, false)
 }
 
-pub fn begin_with_flags(upload: u64, file_length: u64, flags: u16) -> Vec<u8> {
+pub fn begin_with_flags(upload: u64, file_length: u64, is_checked: bool) -> Vec<u8> {
     let (request, hash) = (upload + 1_000, sealed(0).hash);
-    PutBegin { request, upload, file_length, hash, flags, ..PutBegin::DEFAULT }.frame(CLIENT, &[])
+    PutBegin { request, upload, file_length, hash, is_checked, ..PutBegin::DEFAULT }.frame(CLIENT, &[])
 }
 
 pub fn block(upload: u64, offset: u64) -> Vec<u8> {
@@ -242,7 +242,11 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
     let text = match Message::decode(frame).expect("a valid message") {
         Message::PutGrant(m, _) => format!(
             "grant {} request {} contiguous {} credit {} flags {}",
-            m.upload, m.request, m.contiguous, m.credit, m.flags
+            m.upload,
+            m.request,
+            m.contiguous,
+            m.credit,
+            u8::from(m.exists)
         ),
         Message::PutAck(m, _) => format!("ack {} contiguous {} credit {}", m.upload, m.contiguous, m.credit),
         Message::PutDone(m, body) => {
@@ -255,8 +259,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
             format!("done {} request {} length {}{others}", m.upload, m.request, m.file_length)
         }
         Message::FileResponse(m, _) => {
-            let (header, outline) =
-                (m.header.length, if m.flags & wire::RESPONSE_OUTLINE != 0 { " outline" } else { "" });
+            let (header, outline) = (m.header.length, if m.is_outline { " outline" } else { "" });
             let (request, offset, length) = (m.request, m.offset, m.file_length);
             format!("response of {header}{outline} request {request} offset {offset} file_length {length}")
         }
@@ -271,7 +274,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
             format!("record {} on {nodes:?}", m.request)
         }
         Message::DropFiles(m, _) => {
-            let lost = if m.flags & wire::DROP_LOST != 0 { " lost" } else { "" };
+            let lost = if m.are_lost { " lost" } else { "" };
             format!("drop {} request {}{lost}", m.num_files, m.request)
         }
         Message::NodeHello(m, _) => format!("hello boot {}", m.boot.0),

@@ -1,12 +1,13 @@
 //! Checks whether any worker can run a job. Clients check before they upload inputs; masters check every submit.
 
-use super::JobSpec;
+use super::ChunkLimits;
 use crate::record::NodeRecord;
 
-impl JobSpec {
-    /// Explains why none of `workers` can run a chunk of this job. `None` if one can, or if there are no workers yet.
+impl ChunkLimits {
+    /// Explains why none of `workers` can run such a chunk. `None` if one can, or if there are no workers yet.
     pub fn misfit<'a>(&self, workers: impl DoubleEndedIterator<Item = &'a NodeRecord> + Clone) -> Option<String> {
-        if workers.clone().any(|worker| worker.cpus_milli >= self.cpus_milli && worker.memory >= self.memory) {
+        let memory = self.memory.unwrap_or(0);
+        if workers.clone().any(|worker| worker.cpus_milli >= self.cpus_milli && worker.memory >= memory) {
             return None;
         }
         // Ties go to the first worker, so that the text is deterministic.
@@ -16,8 +17,8 @@ impl JobSpec {
             return Some(format!("no worker has {asked} cpus (largest: {}, {has})", largest.name));
         }
         let largest = workers.rev().max_by_key(|worker| worker.memory)?;
-        let (asked, has) = (size_text(self.memory), size_text(largest.memory));
-        if largest.memory < self.memory {
+        let (asked, has) = (size_text(memory), size_text(largest.memory));
+        if largest.memory < memory {
             return Some(format!("no worker has {asked} of memory (largest: {}, {has})", largest.name));
         }
         Some(format!("no worker has both {} cpus and {asked} of memory", cpus_text(self.cpus_milli)))
@@ -60,12 +61,14 @@ mod tests {
     #[test]
     fn the_explanation_names_the_largest_worker() {
         let workers = [a_worker("w1", 2, 4 << 30), a_worker("w2", 8, 1 << 30), a_worker("w3", 8, 1 << 30)];
-        let told = |cpus_milli, memory| JobSpec { cpus_milli, memory, ..JobSpec::default() }.misfit(workers.iter());
+        let told = |cpus_milli, memory| {
+            ChunkLimits { cpus_milli, memory: Some(memory), ..ChunkLimits::default() }.misfit(workers.iter())
+        };
         assert_eq!(told(8_000, 1 << 30), None);
         assert_eq!(told(64_000, 0).as_deref(), Some("no worker has 64 cpus (largest: w2, 8)"));
         assert_eq!(told(1_500, 1 << 40).as_deref(), Some("no worker has 1 TiB of memory (largest: w1, 4 GiB)"));
         assert_eq!(told(8_000, 2 << 30).as_deref(), Some("no worker has both 8 cpus and 2 GiB of memory"));
-        assert_eq!(JobSpec { cpus_milli: 64_000, ..JobSpec::default() }.misfit([].iter()), None);
+        assert_eq!(ChunkLimits { cpus_milli: 64_000, ..ChunkLimits::default() }.misfit([].iter()), None);
     }
 
     #[test]

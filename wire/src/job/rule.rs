@@ -22,6 +22,8 @@ pub enum SpecError {
     Nul { what: &'static str, value: String },
     #[error("{what}: {size} bytes exceed the limit of {max}")]
     TooLarge { what: &'static str, size: usize, max: usize },
+    #[error("{what} is {amount}, but must be at least {min}")]
+    TooSmall { what: &'static str, amount: u64, min: u64 },
     #[error("invalid input '{value}': {why}")]
     Name { value: String, why: &'static str },
     #[error("the path '{path}' is taken by another input")]
@@ -56,20 +58,37 @@ impl JobSpec {
         self.check_chunks(chunk_count)?;
         self.check_command(body)?;
         self.check_inputs(body)?;
-        match self.signal.map(|signal| signal.number) {
+        match self.limits.signal.map(|signal| signal.number) {
             Some(number @ (0 | 32..)) => return Err(SpecError::Signal { number }),
-            Some(_) if self.image_input.is_some() => return Err(SpecError::SignalInImage),
+            Some(_) if self.inputs.image.is_some() => return Err(SpecError::SignalInImage),
             Some(_) | None => {}
         }
-        for path in [&self.submit_dir].into_iter().chain(&self.outputs) {
+        self.check_amounts()?;
+        for path in self.command.submit_dir.iter().chain(&self.outputs.patterns) {
             no_nul("path", path)?;
         }
-        for pattern in [&self.cwd, &self.stdout, &self.stderr] {
+        for pattern in [&self.host.cwd, &self.host.stdout, &self.host.stderr].into_iter().flatten() {
             no_nul("path", pattern)?;
             check_placeholders(pattern)?;
         }
         check_size("the job's name", self.name.len(), limit::NAME_SIZE_MAX)?;
         no_nul("name", &self.name)
+    }
+
+    fn check_amounts(&self) -> Result<(), SpecError> {
+        let amounts = [
+            ("the memory", self.limits.memory, 1),
+            ("the time limit", self.limits.time_limit_ms, 1),
+            ("the interval of saves", self.outputs.save_every_ms, 1),
+            ("the crash limit", Some(self.retry.crash_limit.into()), 1),
+            ("the redundancy", self.redundancy.map(u64::from), 2),
+        ];
+        for (what, amount, min) in amounts {
+            if let Some(amount) = amount.filter(|amount| *amount < min) {
+                return Err(SpecError::TooSmall { what, amount, min });
+            }
+        }
+        Ok(())
     }
 
     fn check_chunks(&self, chunk_count: u32) -> Result<(), SpecError> {
@@ -84,28 +103,28 @@ impl JobSpec {
         if !self.entries.is_empty() && self.entries.len() as u64 != u64::from(chunk_count) {
             return Err(SpecError::EntriesDiffer { entries: self.entries.len(), chunk_count });
         }
-        if self.cpus_milli == 0 { Err(SpecError::NoCpu) } else { Ok(()) }
+        if self.limits.cpus_milli == 0 { Err(SpecError::NoCpu) } else { Ok(()) }
     }
 
     fn check_command(&self, body: &JobBody<'_>) -> Result<(), SpecError> {
         if body.program.is_empty()
-            && self.program_input.is_none()
+            && self.inputs.program.is_none()
             // An image has a default command.
-            && self.image_input.is_none()
-            && self.arguments.first().is_none_or(|name| name.is_empty())
+            && self.inputs.image.is_none()
+            && self.command.arguments.first().is_none_or(|name| name.is_empty())
         {
             return Err(SpecError::NoCommand);
         }
         check_size("the program", body.program.len(), limit::PROGRAM_SIZE_MAX)?;
         let mut size = 0usize;
-        for argument in &self.arguments {
+        for argument in &self.command.arguments {
             no_nul("argument", argument)?;
             size = size.saturating_add(argument.len() + 1);
         }
-        for (_, pattern) in &self.chunk_environment {
+        for pattern in self.command.chunk_environment.values() {
             check_placeholders(pattern)?;
         }
-        for (key, value) in self.environment.iter().chain(&self.chunk_environment) {
+        for (key, value) in self.command.environment.iter().chain(&self.command.chunk_environment) {
             if key.is_empty() || key.contains(&b'=') {
                 return Err(SpecError::EnvironmentName { value: bytes_text(key) });
             }
@@ -118,15 +137,15 @@ impl JobSpec {
     }
 
     fn check_inputs(&self, body: &JobBody<'_>) -> Result<(), SpecError> {
-        if self.inputs.len() != body.inputs.len() {
-            return Err(SpecError::InputsDiffer { inputs: self.inputs.len(), uuids: body.inputs.len() });
+        if self.inputs.files.len() != body.inputs.len() {
+            return Err(SpecError::InputsDiffer { inputs: self.inputs.files.len(), uuids: body.inputs.len() });
         }
-        let count = self.inputs.len() + self.results.len();
+        let count = self.inputs.files.len() + self.inputs.results.len();
         if count > limit::INPUTS_MAX {
             return Err(SpecError::TooManyInputs { inputs: count });
         }
         let mut paths: Vec<&[u8]> = Vec::new();
-        for input in &self.inputs {
+        for input in &self.inputs.files {
             check_path(&input.path)?;
             if let Some((offset, length)) = input.piece
                 && offset.checked_add(length).is_none_or(|end| end > input.file_length)
@@ -138,8 +157,8 @@ impl JobSpec {
             }
             paths.push(&input.path);
         }
-        for ResultInput { job, path, to, .. } in &self.results {
-            if !self.uses.contains(job) {
+        for ResultInput { job, path, to, .. } in &self.inputs.results {
+            if !self.inputs.uses.contains(job) {
                 return Err(SpecError::NotUsed { job: *job });
             }
             if !path.is_empty() {
@@ -156,14 +175,14 @@ impl JobSpec {
             }
         }
         let used = [
-            ("standard input", self.stdin_input),
-            ("the program", self.program_input),
-            ("the container image", self.image_input),
+            ("standard input", self.inputs.stdin),
+            ("the program", self.inputs.program),
+            ("the container image", self.inputs.image),
         ];
         for (what, position) in used {
             let Some(position) = position else { continue };
-            match self.inputs.get(position as usize) {
-                None => return Err(SpecError::NoSuchInput { what, position, inputs: self.inputs.len() }),
+            match self.inputs.files.get(position as usize) {
+                None => return Err(SpecError::NoSuchInput { what, position, inputs: self.inputs.files.len() }),
                 Some(input) if input.is_tree => {
                     return Err(SpecError::TreeMisused { path: bytes_text(&input.path), what });
                 }
@@ -193,10 +212,11 @@ fn check_path(path: &[u8]) -> Result<(), SpecError> {
 mod tests {
     use super::super::Input;
     use super::*;
+    use crate::job::{HostAccess, JobInputs};
     use crate::{ArraySpec, FileId};
 
     fn a_spec(words: &[&str]) -> JobSpec {
-        JobSpec { arguments: words.iter().map(|word| word.as_bytes().to_vec()).collect(), ..JobSpec::default() }
+        JobSpec::of_command(words.iter().copied())
     }
 
     fn an_input(path: &str) -> Input {
@@ -204,8 +224,8 @@ mod tests {
     }
 
     fn check(spec: &JobSpec, chunk_count: u32) -> Result<(), SpecError> {
-        let inputs = vec![FileId([1; 16]); spec.inputs.len()];
-        spec.check(&JobBody { program: b"", inputs: &inputs, spec: b"" }, chunk_count)
+        let inputs = vec![FileId([1; 16]); spec.inputs.files.len()];
+        spec.check(&JobBody { program: b"", inputs: &inputs, spec: b"", additions: b"" }, chunk_count)
     }
 
     #[test]
@@ -218,10 +238,11 @@ mod tests {
         assert_eq!(check(&a_spec(&[]), 1), Err(SpecError::NoCommand));
         assert_eq!(check(&a_spec(&["x"]), 0), Err(SpecError::NoChunks));
         assert_eq!(check(&a_spec(&["x"]), 2), Err(SpecError::CountDiffers { listed: 1, chunk_count: 2 }));
-        let array = crate::ArraySpec { parts: vec![(1, 9, 2), (4, 6, 1)], running_max: 0 };
+        let array = crate::ArraySpec { parts: vec![(1, 9, 2), (4, 6, 1)], running_max: None };
         let twice = JobSpec { array, ..a_spec(&["x"]) };
         assert_eq!(check(&twice, 8), Err(SpecError::Repetition(Repetition::Of(5))));
-        let wrong_path = JobSpec { stdout: b"/%{NO}".to_vec(), ..a_spec(&["x"]) };
+        let wrong_path =
+            JobSpec { host: HostAccess { stdout: Some(b"/%{NO}".to_vec()), ..a_spec(&["x"]).host }, ..a_spec(&["x"]) };
         assert!(matches!(check(&wrong_path, 1), Err(SpecError::Placeholder(_))));
         assert!(matches!(check(&a_spec(&["x\0"]), 1), Err(SpecError::Nul { .. })));
         let large = "x".repeat(limit::ARGUMENTS_SIZE_MAX);
@@ -232,7 +253,10 @@ mod tests {
 
     #[test]
     fn inputs_have_distinct_relative_paths() {
-        let with = |paths: &[&str]| JobSpec { inputs: paths.iter().map(|p| an_input(p)).collect(), ..a_spec(&["x"]) };
+        let with = |paths: &[&str]| JobSpec {
+            inputs: JobInputs { files: paths.iter().map(|p| an_input(p)).collect(), ..a_spec(&["x"]).inputs },
+            ..a_spec(&["x"])
+        };
         assert_eq!(check(&with(&["a b", "d/e\n", "d/f", "ä"]), 1), Ok(()));
         for path in ["", "/a", "a//b", "../a", "a/.", "a\0", "a/"] {
             assert!(matches!(check(&with(&[path]), 1), Err(SpecError::Name { .. })), "{path:?}");
@@ -244,20 +268,30 @@ mod tests {
         assert_eq!(check(&with(&many[1..]), 1), Ok(()));
         assert_eq!(check(&with(&many), 1), Err(SpecError::TooManyInputs { inputs: limit::INPUTS_MAX + 1 }));
         let mut piece = with(&["a"]);
-        piece.inputs[0].piece = Some((5, u64::MAX));
+        piece.inputs.files[0].piece = Some((5, u64::MAX));
         assert!(matches!(check(&piece, 1), Err(SpecError::PieceBeyondFile { .. })));
     }
 
     #[test]
     fn a_directory_cannot_be_used_as_a_file() {
         let tree = Input { is_tree: true, ..an_input("d") };
-        let plain = JobSpec { inputs: vec![tree.clone()], ..a_spec(&["x"]) };
+        let plain =
+            JobSpec { inputs: JobInputs { files: vec![tree.clone()], ..a_spec(&["x"]).inputs }, ..a_spec(&["x"]) };
         assert_eq!(check(&plain, 1), Ok(()));
         let wrong = [
-            JobSpec { stdin_input: Some(0), ..plain.clone() },
-            JobSpec { program_input: Some(0), ..plain.clone() },
-            JobSpec { inputs: vec![Input { piece: Some((0, 1)), ..tree.clone() }], ..a_spec(&["x"]) },
-            JobSpec { inputs: vec![Input { executable: true, ..tree }], ..a_spec(&["x"]) },
+            JobSpec { inputs: JobInputs { stdin: Some(0), ..plain.inputs.clone() }, ..plain.clone() },
+            JobSpec { inputs: JobInputs { program: Some(0), ..plain.inputs.clone() }, ..plain.clone() },
+            JobSpec {
+                inputs: JobInputs {
+                    files: vec![Input { piece: Some((0, 1)), ..tree.clone() }],
+                    ..a_spec(&["x"]).inputs
+                },
+                ..a_spec(&["x"])
+            },
+            JobSpec {
+                inputs: JobInputs { files: vec![Input { executable: true, ..tree }], ..a_spec(&["x"]).inputs },
+                ..a_spec(&["x"])
+            },
         ];
         for spec in wrong {
             assert!(matches!(check(&spec, 1), Err(SpecError::TreeMisused { .. })), "{:?}", check(&spec, 1));

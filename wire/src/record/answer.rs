@@ -1,77 +1,65 @@
 //! The records in answers to queries: nodes, jobs, chunks, files and the status.
 
-use crate::encoding::{Encoding, encode_fields, export_encoding};
 use crate::job::JobControl;
 use crate::record::{AdmittedKey, Totals};
 use crate::result::ChunkResult;
 use crate::{
-    ArraySpec, BootNonce, ChunkSet, ChunkState, ClientKey, DecodeError, DependencyKind, FileId, Hash, JobId, JobState,
-    KeyKind, NodeId, NodeState, Reader, Role, SandboxLevel, Scope, WallTime, Writer,
+    AccountId, ArraySpec, BootNonce, ChunkSet, ChunkState, ClientKey, DecodeError, DependencyKind, FileClass, FileId,
+    Hash, JobId, JobState, KeyKind, NodeId, NodeState, Reader, Record, Role, SandboxLevel, Scope, WallTime,
 };
 
-export_encoding!(NodeRecord JobRecord FileRecord StatusRecord StateRecord AccountRecord EventRecord);
-
-encode_fields! {
-    NodeRecord: node, role, state, is_leader | is_primary | is_learner, sandbox, boot, public_key, pid, cpus_milli, memory, name,
-        endpoint, bulk_endpoint, placement, account, health;
-    Placement: weight, failure_domain;
-    NodeHealth: silent_ms, entries_behind, chunks_running;
-    JobRecord: job, number, state, counts, submitted_at, started_at, finished_at, name, command, array, files_lost, owner,
-        control, blocked, waits_for, unmet, cpus_milli, memory, after, graph, num_jobs, payer, covered, copies;
-    ChunkCounts: waiting, running, finished, failed, canceled, aborted, killed;
-    FileRecord: file, hash, length, class, copies, stored_at, needed_by, pinned_until, name;
-    StatusRecord: leader, primary, term, commit_index, epoch, primary_index, jobs_live, jobs_total, chunks_running,
-        chunks_waiting, files, log_first_index, snapshot_index, files_short, files_lost, totals,
-        clocks_wrong, full;
-    StateRecord: state, chunks;
-    AccountRecord: account, created_at, user_id, user_name, keys;
-    KeyRecord: key, kind, role, scope, added_at, ends_at, uses_left, note, origins;
-    EventRecord: at, account, text;
-}
-
 /// The masters' record of a node.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct NodeRecord {
+    #[bilrost(1)]
     pub node: NodeId,
+    #[bilrost(2)]
     pub role: Role,
+    #[bilrost(3)]
     pub state: NodeState,
+    #[bilrost(4)]
     pub boot: BootNonce,
+    #[bilrost(5)]
     pub public_key: ClientKey,
+    #[bilrost(6)]
     pub pid: u32,
     /// Thousandths of a cpu.
+    #[bilrost(7)]
     pub cpus_milli: u32,
     /// Bytes.
+    #[bilrost(8)]
     pub memory: u64,
+    #[bilrost(9)]
     pub is_leader: bool,
+    #[bilrost(10)]
     pub is_primary: bool,
     /// True for a master that does not vote yet.
+    #[bilrost(11)]
     pub is_learner: bool,
     /// Workers: how programs are isolated from the machine.
+    #[bilrost(12)]
     pub sandbox: SandboxLevel,
+    #[bilrost(13)]
     pub name: String,
     /// Endpoint of the control socket.
+    #[bilrost(14)]
     pub endpoint: String,
     /// Endpoint for file transfers. For a master, the endpoint that other masters connect to. Empty = none.
+    #[bilrost(15)]
     pub bulk_endpoint: String,
+    #[bilrost(16)]
     pub placement: Placement,
-    /// Workers: the only account whose jobs the worker runs; 0 = it runs the jobs of all accounts; or
-    /// [`OPERATORS_ONLY`].
-    pub account: u64,
+    /// Workers: the only account whose jobs the worker runs; `None` = it runs the jobs of all accounts.
+    #[bilrost(17)]
+    pub account: Option<AccountId>,
+    #[bilrost(18)]
     pub health: NodeHealth,
 }
 
-/// `NodeRecord::account` of a worker that runs only the jobs of operators. No name is packed into this number.
-pub const OPERATORS_ONLY: u64 = u64::MAX;
-
-/// True if a worker with this `NodeRecord::account` runs the jobs of `owner`; 0 = the operators.
-pub fn serves(account: u64, owner: u64) -> bool {
-    account == 0 || account == owner || (account, owner) == (OPERATORS_ONLY, 0)
-}
-
 impl NodeRecord {
-    /// True if this worker runs the jobs of `owner`; 0 = the operators.
-    pub fn serves(&self, owner: u64) -> bool {
-        serves(self.account, owner)
+    /// True if this worker runs the jobs of `owner`.
+    pub fn serves(&self, owner: AccountId) -> bool {
+        self.account.is_none_or(|only| only == owner)
     }
 
     /// Creates the record of a node that is up. All other values are zero or empty.
@@ -93,30 +81,42 @@ impl NodeRecord {
             endpoint: String::new(),
             bulk_endpoint: String::new(),
             placement: Placement::default(),
-            account: 0,
+            account: None,
             health: NodeHealth::default(),
         }
     }
 }
 
 /// The settings of a storage node that decide which files it gets. Other nodes have the default.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Placement {
     /// Share of the files that the node gets, relative to the weights of the others; 0 counts as 1.
+    #[bilrost(1)]
     pub weight: u32,
     /// Name of a rack or room that can fail as a whole. Copies of a file go to different domains. Empty = none.
+    #[bilrost(2)]
     pub failure_domain: String,
 }
 
 /// Current condition of a node, as the leader sees it. It is not replicated, so all fields are zero in the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct NodeHealth {
     /// Lower bound on the time since the last heartbeat, in milliseconds.
+    #[bilrost(1)]
     pub silent_ms: u64,
     /// Masters and load balancers: log entries that the node has not received yet.
+    #[bilrost(2)]
     pub entries_behind: u64,
     /// Workers: number of running chunks.
+    #[bilrost(3)]
     pub chunks_running: u64,
+}
+
+/// The nodes in a `node_welcome`.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct NodeList {
+    #[bilrost(1)]
+    pub nodes: Vec<NodeRecord>,
 }
 
 impl NodeRecord {
@@ -125,25 +125,28 @@ impl NodeRecord {
         let keys_size = num_keys as usize * size_of::<AdmittedKey>();
         let incomplete = DecodeError::Body { what: "a list of keys is incomplete" };
         let (nodes, keys) = body.split_at(body.len().checked_sub(keys_size).ok_or(incomplete)?);
-        let mut from = Reader::new(nodes);
-        let mut records = Vec::new();
-        while !from.is_empty() {
-            records.push(Self::decode(&mut from)?);
-        }
+        let records = NodeList::from_record_lenient(nodes)?.nodes;
         Ok((records, Reader::new(keys).slice(num_keys as usize)?.to_vec()))
     }
 }
 
 /// Number of chunks of a job in each state.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct ChunkCounts {
+    #[bilrost(1)]
     pub waiting: u64,
+    #[bilrost(2)]
     pub running: u64,
+    #[bilrost(3)]
     pub finished: u64,
+    #[bilrost(4)]
     pub failed: u64,
+    #[bilrost(5)]
     pub canceled: u64,
+    #[bilrost(6)]
     pub aborted: u64,
     /// Canceled chunks that were running; also counted in `canceled`.
+    #[bilrost(7)]
     pub killed: u64,
 }
 
@@ -183,49 +186,67 @@ impl ChunkCounts {
 }
 
 /// A job in the answer to a query.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct JobRecord {
+    #[bilrost(1)]
     pub job: JobId,
+    #[bilrost(2)]
     pub number: u64,
+    #[bilrost(3)]
     pub state: JobState,
+    #[bilrost(4)]
     pub counts: ChunkCounts,
+    #[bilrost(5)]
     pub submitted_at: WallTime,
-    /// Earliest start of a chunk that has a result; zero = none yet.
-    pub started_at: WallTime,
-    /// End of the last chunk; zero = the job has not ended.
-    pub finished_at: WallTime,
+    /// Earliest start of a chunk that has a result.
+    #[bilrost(6)]
+    pub started_at: Option<WallTime>,
+    /// End of the last chunk; `None` = the job has not ended.
+    #[bilrost(7)]
+    pub finished_at: Option<WallTime>,
+    #[bilrost(tag(8), encoding(plainbytes))]
     pub name: Vec<u8>,
+    #[bilrost(9)]
     pub array: ArraySpec,
     /// The first words of the command, for lists.
+    #[bilrost(tag(10), encoding(plainbytes))]
     pub command: Vec<u8>,
     /// Files of the job, inputs or results, that no storage node has any more.
+    #[bilrost(11)]
     pub files_lost: u64,
-    /// Name of the account that submitted it; 0 = an operator.
-    pub owner: u64,
+    #[bilrost(12)]
+    pub owner: AccountId,
+    #[bilrost(13)]
     pub control: JobControl,
     /// Number of chunks that wait for other jobs.
+    #[bilrost(14)]
     pub blocked: u64,
     /// Numbers of the jobs that those chunks wait for.
+    #[bilrost(tag(15), encoding(packed))]
     pub waits_for: Vec<u64>,
     /// If chunks were aborted because an `--after` condition was not met: the number of the job that did not meet it.
-    /// Otherwise 0.
-    pub unmet: u64,
+    #[bilrost(16)]
+    pub unmet: Option<u64>,
     /// Thousandths of a CPU that each chunk needs.
+    #[bilrost(17)]
     pub cpus_milli: u32,
-    /// Bytes that each chunk needs; 0 = not specified.
-    pub memory: u64,
     /// Numbers of the jobs that this job depends on, except deleted ones.
+    #[bilrost(18)]
     pub after: Vec<(DependencyKind, u64)>,
-    /// Number of the graph that it belongs to; 0 = none.
-    pub graph: u64,
-    /// If this record describes a graph: the number of its jobs, which the other fields then summarize. 0 for a single
-    /// job.
-    pub num_jobs: u64,
-    /// Owner of the ledger protocol that pays for the job; 0 = the job is not paid for.
-    pub payer: u64,
+    /// Number of the graph that it belongs to.
+    #[bilrost(19)]
+    pub graph: Option<u64>,
+    /// If this record describes a graph: the number of its jobs, which the other fields then summarize.
+    #[bilrost(20)]
+    pub num_jobs: Option<u64>,
+    /// Owner of the ledger protocol that pays for the job; `None` = the job is not paid for.
+    #[bilrost(21)]
+    pub payer: Option<AccountId>,
     /// Number of chunks that may run because the protocol's fund covers them. `None` = there is no such limit.
+    #[bilrost(22)]
     pub covered: Option<u32>,
     /// Numbers of this job's copies. The copies run instead of the job, and their outputs are compared.
+    #[bilrost(tag(23), encoding(packed))]
     pub copies: Vec<u64>,
 }
 
@@ -238,23 +259,22 @@ impl JobRecord {
             state: counts.job_state(),
             counts,
             submitted_at: WallTime(0),
-            started_at: WallTime(0),
-            finished_at: WallTime(0),
+            started_at: None,
+            finished_at: None,
             name: Vec::new(),
             array: ArraySpec::plain(u32::try_from(counts.total()).unwrap_or(u32::MAX)),
             command: Vec::new(),
             files_lost: 0,
-            owner: 0,
+            owner: AccountId::Operators,
             control: JobControl::default(),
             blocked: 0,
             waits_for: Vec::new(),
-            unmet: 0,
+            unmet: None,
             cpus_milli: 1_000,
-            memory: 0,
             after: Vec::new(),
-            graph: 0,
-            num_jobs: 0,
-            payer: 0,
+            graph: None,
+            num_jobs: None,
+            payer: None,
             covered: None,
             copies: Vec::new(),
         }
@@ -262,149 +282,171 @@ impl JobRecord {
 }
 
 /// A person who may use the cluster.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct AccountRecord {
-    /// The account name, packed as a number.
-    pub account: u64,
-    pub created_at: WallTime,
+    #[bilrost(1)]
+    pub account: AccountId,
+    /// `None` for the operators.
+    #[bilrost(2)]
+    pub created_at: Option<WallTime>,
     /// Unix user id under which the account's programs run, on workers that run as root.
+    #[bilrost(3)]
     pub user_id: u32,
-    /// Name of this Unix user. Empty = the cluster allocated the id to the account, and no such user has to exist on
+    /// Name of this Unix user. `None` = the cluster allocated the id to the account, and no such user has to exist on
     /// the machine.
-    pub user_name: String,
+    #[bilrost(4)]
+    pub user_name: Option<String>,
     /// Its keys and open invitations.
+    #[bilrost(5)]
     pub keys: Vec<KeyRecord>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct KeyRecord {
+    #[bilrost(1)]
     pub key: ClientKey,
+    #[bilrost(2)]
     pub kind: KeyKind,
     /// Role of the key's holder, or of the processes that an invitation admits.
+    #[bilrost(3)]
     pub role: Role,
     /// Permissions of an access token.
+    #[bilrost(4)]
     pub scope: Scope,
+    #[bilrost(5)]
     pub added_at: WallTime,
-    /// When an invitation or a token expires; zero = never.
-    pub ends_at: WallTime,
+    /// When an invitation or a token expires; `None` = never.
+    #[bilrost(6)]
+    pub ends_at: Option<WallTime>,
     /// Number of keys that can still be registered with an invitation.
+    #[bilrost(7)]
     pub uses_left: u32,
     /// The owner's description of a token.
+    #[bilrost(8)]
     pub note: String,
     /// The keys through which this one was made, nearest first: its invitation, the key that made that, and so on.
+    #[bilrost(tag(9), encoding(packed))]
     pub origins: Vec<ClientKey>,
 }
 
 /// An administrative change, or a refused request.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct EventRecord {
+    #[bilrost(1)]
     pub at: WallTime,
-    /// The account that made the request; 0 = an operator.
-    pub account: u64,
+    /// The account that made the request.
+    #[bilrost(2)]
+    pub account: AccountId,
+    #[bilrost(3)]
     pub text: String,
 }
 
 /// A chunk in the answer to a query.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ChunkRecord {
     /// Index of the chunk. The job's array gives its number.
+    #[bilrost(1)]
     pub chunk: u32,
+    #[bilrost(2)]
     pub state: ChunkState,
+    #[bilrost(3)]
     pub attempt: u32,
     /// Waiting chunks: number of failed attempts that count towards the retry limit.
+    #[bilrost(4)]
     pub failures: u32,
-    /// The worker that runs the chunk, sent its result, or ran it when it was canceled; nil = none.
-    pub node: NodeId,
-    /// Zero = the chunk has not started, or its start is not known.
-    pub started_at: WallTime,
-    /// Zero = the chunk has not ended.
-    pub finished_at: WallTime,
+    /// The worker that runs the chunk, sent its result, or ran it when it was canceled.
+    #[bilrost(5)]
+    pub node: Option<NodeId>,
+    /// `None` = the chunk has not started, or its start is not known.
+    #[bilrost(6)]
+    pub started_at: Option<WallTime>,
+    /// `None` = the chunk has not ended, or ended without a start.
+    #[bilrost(7)]
+    pub finished_at: Option<WallTime>,
     /// The accepted result, if there is one. `started_at` and `finished_at` are then those of the result.
+    #[bilrost(8)]
     pub result: Option<ChunkResult>,
 }
 
-impl ChunkRecord {
-    pub fn encode(&self, to: &mut Writer) {
-        to.varint(self.chunk.into()).raw(&[self.state as u8, u8::from(self.result.is_some())]);
-        to.varint(self.attempt.into()).plain(&self.node);
-        let Some(result) = &self.result else {
-            return (self.started_at, (self.finished_at, self.failures)).put(to);
-        };
-        result.encode_alike(1, WallTime(0), to);
-        if let Some(bundle) = &result.bundle {
-            to.plain(&bundle.file);
-        }
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (chunk, state, has_result) = (from.varint32()?, ChunkState::take(from)?, from.raw(1)?[0] == 1);
-        let (attempt, node) = Encoding::take(from)?;
-        if !has_result {
-            let (started_at, (finished_at, failures)) = Encoding::take(from)?;
-            return Ok(Self { chunk, state, attempt, failures, node, started_at, finished_at, result: None });
-        }
-        let (1, mut result) = ChunkResult::decode_alike(WallTime(0), &[], from)? else {
-            return Err(DecodeError::Body { what: "expected one result, found several" });
-        };
-        if let Some(bundle) = &mut result.bundle {
-            bundle.file = *from.plain()?;
-        }
-        let (started_at, finished_at) = (result.started_at, result.finished_at());
-        Ok(Self { chunk, state, attempt, failures: 0, node, started_at, finished_at, result: Some(result) })
-    }
-}
-
 /// The masters' record of a file.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct FileRecord {
+    #[bilrost(1)]
     pub file: FileId,
+    #[bilrost(2)]
     pub hash: Hash,
+    #[bilrost(3)]
     pub length: u64,
-    /// 0 input, 1 result, 2 temp, 3 tree, 4 segment.
-    pub class: u8,
+    #[bilrost(4)]
+    pub class: FileClass,
     /// Number of durable copies.
+    #[bilrost(5)]
     pub copies: u32,
+    #[bilrost(6)]
     pub stored_at: WallTime,
     /// Number of jobs and trees that need the file.
+    #[bilrost(7)]
     pub needed_by: u64,
-    /// Zero = the file was never pinned.
-    pub pinned_until: WallTime,
+    /// `None` = the file is not pinned.
+    #[bilrost(8)]
+    pub pinned_until: Option<WallTime>,
     /// Name under which a person stored it; empty = the cluster stored it for a job.
+    #[bilrost(tag(9), encoding(plainbytes))]
     pub name: Vec<u8>,
 }
 
 /// The state of the cluster, as shown by `zg status`.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct StatusRecord {
+    #[bilrost(1)]
     pub leader: NodeId,
+    #[bilrost(2)]
     pub term: u64,
+    #[bilrost(3)]
     pub commit_index: u64,
+    #[bilrost(4)]
     pub epoch: u64,
-    /// The primary load balancer; nil = none.
-    pub primary: NodeId,
+    /// The primary load balancer.
+    #[bilrost(5)]
+    pub primary: Option<NodeId>,
     /// Index of the last log entry that the primary has processed.
+    #[bilrost(6)]
     pub primary_index: u64,
+    #[bilrost(7)]
     pub jobs_live: u64,
+    #[bilrost(8)]
     pub jobs_total: u64,
+    #[bilrost(9)]
     pub chunks_running: u64,
+    #[bilrost(10)]
     pub chunks_waiting: u64,
+    #[bilrost(11)]
     pub files: u64,
+    #[bilrost(12)]
     pub log_first_index: u64,
+    #[bilrost(13)]
     pub snapshot_index: u64,
     /// Files with fewer copies than configured, although there are enough storage nodes.
+    #[bilrost(14)]
     pub files_short: u64,
     /// Files without any copy.
+    #[bilrost(15)]
     pub files_lost: u64,
+    #[bilrost(16)]
     pub totals: Totals,
     /// Masters whose clocks are wrong, and by how many seconds they are ahead of the others.
+    #[bilrost(17)]
     pub clocks_wrong: Vec<(NodeId, i32)>,
     /// Workers and storage nodes whose disks have no room for new work or files.
+    #[bilrost(tag(18), encoding(packed))]
     pub full: Vec<NodeId>,
 }
 
 /// The chunks of a job in one state.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct StateRecord {
+    #[bilrost(1)]
     pub state: ChunkState,
+    #[bilrost(2)]
     pub chunks: ChunkSet,
 }

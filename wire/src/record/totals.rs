@@ -1,13 +1,6 @@
 //! A cluster's totals since its creation, for monitoring. They are derived from the masters' log, so they survive a
 //! change of leader.
 
-use crate::encoding::{Encoding, encode_fields, export_encoding};
-use crate::{DecodeError, Reader, Writer};
-
-export_encoding!(Totals);
-
-encode_fields! { Totals: finished, failed, canceled, aborted, waited, ran, cpu_us, output_bytes; }
-
 /// Upper bounds of the buckets of `DurationCounts`, in microseconds: from 1 ms to 100 hours.
 pub const DURATION_BOUNDS_US: [u64; 11] = [
     1_000,
@@ -24,10 +17,12 @@ pub const DURATION_BOUNDS_US: [u64; 11] = [
 ];
 
 /// A histogram of durations.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct DurationCounts {
     /// Number of durations in each bucket; the last one has no upper bound.
+    #[bilrost(tag(1), encoding(packed))]
     pub counts: [u64; DURATION_BOUNDS_US.len() + 1],
+    #[bilrost(2)]
     pub sum_us: u64,
 }
 
@@ -39,34 +34,28 @@ impl DurationCounts {
     }
 }
 
-impl Encoding<'_> for DurationCounts {
-    fn put(&self, to: &mut Writer) {
-        self.counts.iter().chain([&self.sum_us]).for_each(|number| number.put(to));
-    }
-
-    fn take(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut read = Self::default();
-        for number in read.counts.iter_mut().chain([&mut read.sum_us]) {
-            *number = from.varint()?;
-        }
-        Ok(read)
-    }
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Totals {
     /// Chunks by their final state.
+    #[bilrost(1)]
     pub finished: u64,
+    #[bilrost(2)]
     pub failed: u64,
+    #[bilrost(3)]
     pub canceled: u64,
+    #[bilrost(4)]
     pub aborted: u64,
     /// Time from the submission to the first attempt of each chunk.
+    #[bilrost(5)]
     pub waited: DurationCounts,
     /// Duration of each attempt that has a result.
+    #[bilrost(6)]
     pub ran: DurationCounts,
     /// CPU time of these attempts, in microseconds.
+    #[bilrost(7)]
     pub cpu_us: u64,
     /// Total size of the stored output files, in bytes.
+    #[bilrost(8)]
     pub output_bytes: u64,
 }
 

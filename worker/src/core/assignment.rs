@@ -12,8 +12,8 @@
 use wire::record::{ChunkItem, Seal, holding, records_bytes};
 use wire::running::encode_running;
 use wire::{
-    BootNonce, Cause, ChunkRange, ChunkSet, Duration, ErrorCode, INVENTORY_NO_CONTAINERS, Instant, Inventory, JobId,
-    Kill, Killed, Kind, PeerId, Retract, RetractAnswer, StatusState, WorkerRequest, WorkerStatus,
+    BootNonce, Cause, ChunkRange, ChunkSet, Duration, ErrorCode, Instant, Inventory, JobId, Kill, Killed, Kind, PeerId,
+    Retract, RetractAnswer, StatusState, WorkerRequest, WorkerStatus,
 };
 
 use super::Worker;
@@ -127,7 +127,7 @@ impl Worker {
             return Err((ErrorCode::Busy, format!("job {id} is still active from a request in the original protocol")));
         }
         if self.jobs.at(id).is_none() {
-            if request.flags & wire::REQUEST_KNOWN != 0 {
+            if request.is_known {
                 return Err((ErrorCode::UnknownJob, format!("job {id} is unknown to this worker")));
             }
             if !self.jobs.has_room() {
@@ -305,7 +305,7 @@ impl Worker {
             cpus_milli: self.slots.total().cpus_milli,
             memory: self.slots.total().memory,
             num_items: items.len() as u32,
-            flags: if self.settings.containers.is_none() { INVENTORY_NO_CONTAINERS } else { 0 },
+            has_no_containers: self.settings.containers.is_none(),
             ..Inventory::DEFAULT
         };
         self.send(to, inventory, records_bytes(&items), actions);

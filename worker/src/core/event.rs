@@ -1,11 +1,12 @@
 //! The events that a worker's core takes, the actions that it returns, and the data in them.
 
-use wire::job::{EarlySignal, JobBody, JobSpec};
+use wire::job::{EarlySignal, JobAdditions, JobBody, JobSpec};
+use wire::query::AnyQuestion;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
 use wire::{
-    Contacts, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead, OutputStream, PeerId, Query, ReadOutput,
-    SessionCommand, WallTime, WorkerRequest,
+    Contacts, FileId, JobId, Keep, MasterAction, MasterAddress, OutputRead, OutputStream, PeerId, SessionStep,
+    WallTime, WorkerRequest,
 };
 
 use super::settings::ServerAddress;
@@ -14,18 +15,22 @@ use super::settings::ServerAddress;
 pub type SlotIndex = u32;
 
 /// How a run's program ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
 pub enum RunEnd {
+    #[bilrost(tag(1), encoding(varint))]
     Code(u8),
+    #[bilrost(tag(2), encoding(varint))]
     Signal(u8),
     /// The kernel killed one of its processes because memory ran out.
+    // A record needs one variant without a number.
+    #[bilrost(empty)]
     OutOfMemory,
     /// It was killed because its standard output and error exceeded their limit, or could not be stored.
+    #[bilrost(tag(4), message)]
     OutputTooLarge,
     /// The program could not be started: 127 = not found, 126 = not executable.
-    NotStarted {
-        exit_code: u8,
-    },
+    #[bilrost(tag(5), encoding(varint))]
+    NotStarted { exit_code: u8 },
 }
 
 /// Why a run did not get what it needs. If both apply, the later one counts.
@@ -38,11 +43,14 @@ pub enum Disturbance {
 }
 
 /// Resources that a run used.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Usage {
+    #[bilrost(1)]
     pub duration_us: u64,
     /// User and system time of the whole process tree.
+    #[bilrost(2)]
     pub cpu_us: u64,
+    #[bilrost(3)]
     pub max_rss_kib: u64,
 }
 
@@ -69,32 +77,42 @@ pub struct JobDetails {
     /// uuid.
     pub inputs: Vec<FileId>,
     pub spec: JobSpec,
-    /// Unix user id that programs run as if this worker runs as root; 0 = the worker's own user.
-    pub user_id: u32,
-    /// Name of this Unix user. Empty if the id was assigned to the job's account and is not a user of the machine.
-    pub user_name: Vec<u8>,
+    pub additions: JobAdditions,
+    /// Unix user id that programs run as if this worker runs as root; `None` = the worker's own user.
+    pub user_id: Option<u32>,
+    /// Name of this Unix user. `None` if the id was assigned to the job's account and is not a user of the machine.
+    pub user_name: Option<Vec<u8>>,
 }
 
 impl JobDetails {
     /// A job without a program file and without inputs, which runs as the worker's user.
     pub fn of_spec(id: JobId, number: u64, spec: JobSpec) -> Self {
-        let (program, inputs, user_name) = (Vec::new(), Vec::new(), Vec::new());
-        Self { id, number, chunk_count: spec.array.count() as u32, program, inputs, spec, user_id: 0, user_name }
+        Self {
+            id,
+            number,
+            chunk_count: spec.array.count() as u32,
+            program: Vec::new(),
+            inputs: Vec::new(),
+            spec,
+            additions: JobAdditions::default(),
+            user_id: None,
+            user_name: None,
+        }
     }
 
     /// The uuid that programs see. It is the same in all copies of a job.
     pub fn shown_id(&self) -> JobId {
-        if self.spec.copy_of.is_nil() { self.id } else { self.spec.copy_of }
+        self.additions.copy.as_ref().map_or(self.id, |copy| copy.original)
     }
 
     /// True if programs get input files.
     pub fn has_inputs(&self) -> bool {
-        !self.inputs.is_empty() || !self.spec.results.is_empty()
+        !self.inputs.is_empty() || !self.spec.inputs.results.is_empty()
     }
 
     /// True if each chunk has inputs of its own.
     pub fn has_inputs_for_each(&self) -> bool {
-        self.spec.results.iter().any(|result| result.is_same_chunk)
+        self.spec.inputs.results.iter().any(|result| result.is_same_chunk)
     }
 
     /// Decodes and checks the body of a request. The masters have already checked it, but the check is repeated because
@@ -102,11 +120,12 @@ impl JobDetails {
     pub(super) fn decode(request: &WorkerRequest, body: &[u8]) -> Result<Self, String> {
         let parts = JobBody::decode(body, request.program_length, request.num_input_files)
             .map_err(|error| error.to_string())?;
-        let spec = JobSpec::decode(parts.spec).map_err(|error| error.to_string())?;
+        let (spec, additions) = parts.read().map_err(|error| error.to_string())?;
         // A peer that implements only the original protocol sends no spec.
         if !parts.spec.is_empty() {
             spec.check(&parts, request.chunk_count).map_err(|error| error.to_string())?;
         }
+        let user_name: Vec<u8> = request.user_name.iter().copied().take_while(|byte| *byte != 0).collect();
         Ok(Self {
             id: request.job_uuid,
             number: request.job_number,
@@ -114,8 +133,9 @@ impl JobDetails {
             program: parts.program.to_vec(),
             inputs: parts.inputs.to_vec(),
             spec,
-            user_id: request.user_id,
-            user_name: request.user_name.iter().copied().take_while(|byte| *byte != 0).collect(),
+            additions,
+            user_id: Some(request.user_id).filter(|id| *id != 0),
+            user_name: Some(user_name).filter(|name| !name.is_empty()),
         })
     }
 }
@@ -193,8 +213,8 @@ pub enum Event<'a> {
     },
     /// Send a query to the masters. The shell chooses the request number.
     Ask {
-        query: Query,
-        body: Vec<u8>,
+        request: u64,
+        question: AnyQuestion,
     },
     /// The worker is shutting down. It starts no more chunks, and returns those that it has.
     Stop,
@@ -233,14 +253,6 @@ impl Take {
     }
 }
 
-/// One page of the masters' answer to a query. `next` is the key of the next page.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct MasterAnswer {
-    pub next: u64,
-    pub num_records: u32,
-    pub body: Vec<u8>,
-}
-
 /// An action for the shell. Actions are performed in order.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Action {
@@ -251,7 +263,8 @@ pub enum Action {
     /// The masters have answered or refused the query with this number.
     Answered {
         request: u64,
-        answer: Result<MasterAnswer, String>,
+        /// The body of the answer, or the reason for the refusal.
+        answer: Result<Vec<u8>, String>,
     },
     /// Connect to a master. Answered by `ConnectingMaster`.
     ConnectMaster {
@@ -355,11 +368,9 @@ pub enum Action {
         to: PeerId,
         slot: SlotIndex,
         run: u64,
-        request: ReadOutput,
-        command: SessionCommand,
-        input: Vec<u8>,
-        /// The fixed part of the answer.
-        answer: OutputRead,
+        request: u64,
+        session: u64,
+        step: SessionStep,
     },
 }
 

@@ -111,24 +111,24 @@ impl Worker {
         let spec = &details.spec;
         let has_files = !details.program.is_empty() || details.has_inputs();
         let job = WorkerJob {
-            need: Need { cpus_milli: spec.cpus_milli, memory: spec.memory },
-            time_limit: (spec.time_limit_ms > 0).then(|| Duration::from_millis(spec.time_limit_ms)),
-            signal: spec.signal,
-            grace: Duration::from_millis(spec.grace_ms).min(self.settings.grace_max),
+            need: Need { cpus_milli: spec.limits.cpus_milli, memory: spec.limits.memory.unwrap_or(0) },
+            time_limit: spec.limits.time_limit_ms.map(Duration::from_millis),
+            signal: spec.limits.signal,
+            grace: Duration::from_millis(spec.limits.grace_ms).min(self.settings.grace_max),
             chunk_count: details.chunk_count,
             staging: if has_files { StagingState::Absent } else { StagingState::Ready },
             held: ChunkSet::new(),
             seed_peer,
             // On a worker without containers, chunks with an image fail before they run.
-            executor: spec.image_input.and(self.settings.containers).unwrap_or(Executor::Process),
-            sandbox: match spec.no_sandbox || spec.image_input.is_some() {
+            executor: spec.inputs.image.and(self.settings.containers).unwrap_or(Executor::Process),
+            sandbox: match spec.host.no_sandbox || spec.inputs.image.is_some() {
                 true => SandboxLevel::None,
                 false => self.settings.sandbox,
             },
-            is_noop: spec.is_noop,
-            is_service: spec.service.is_some(),
-            keep: spec.keep,
-            save_every: (spec.save_every_ms > 0).then(|| Duration::from_millis(spec.save_every_ms)),
+            is_noop: spec.command.is_noop,
+            is_service: details.additions.service.is_some(),
+            keep: spec.outputs.keep,
+            save_every: spec.outputs.save_every_ms.map(Duration::from_millis),
             idle_since: now,
         };
         self.jobs.jobs.insert(details.id, job);

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use wire::result::ChunkResult;
 use wire::{
-    Cause, ChunkRange, Duration, ErrorCode, Executor, FixedPart, Instant, JobId, Kind, OutputRead, OutputStream,
-    PeerId, READ_REQUEUE, ReadOutput, SandboxLevel, SessionCommand, StatusState, WallTime, WorkerRequest, WorkerStatus,
-    limit::OUTPUT_READ_SIZE_MAX,
+    Cause, ChunkRange, ChunkRequeued, Duration, ErrorCode, Executor, FixedPart, Instant, JobId, Kind, OutputRead,
+    OutputStream, PeerId, ReadOutput, Record, RequeueChunk, SandboxLevel, SessionReply, SessionRequest, SessionStep,
+    StatusState, WallTime, WorkerRequest, WorkerStatus, limit::OUTPUT_READ_SIZE_MAX,
 };
 
 use super::event::{Action, Disturbance, JobDetails, RunEnd, SlotIndex, Take, Usage};
@@ -64,20 +64,15 @@ impl Worker {
         actions.push(Action::Send { to, frame: status.seed_frame(self.settings.node, &[]) });
     }
 
-    /// Handles a request about a running chunk: sends its output, passes data to and from a session command (`zg job
-    /// shell`), or requeues the chunk. The answer is empty if the requested attempt is not running here.
-    pub(super) fn on_read_output(
-        &mut self,
-        from: PeerId,
-        request: &ReadOutput,
-        body: &[u8],
-        now: Instant,
-        actions: &mut Vec<Action>,
-    ) {
-        let runs = self.slots.within(request.job_uuid, ChunkRange::one(request.chunk));
-        let found = runs
-            .map(|(slot, run)| (slot, *run))
-            .find(|(_, run)| run.attempt == request.attempt && run.result.is_none());
+    /// The slot and the number of the run, if this attempt of the chunk is running here.
+    fn running_attempt(&self, job: JobId, chunk: u32, attempt: u32) -> Option<(SlotIndex, u64)> {
+        let mut runs = self.slots.within(job, ChunkRange::one(chunk));
+        runs.find(|(_, run)| run.attempt == attempt && run.result.is_none()).map(|(slot, run)| (slot, run.run))
+    }
+
+    /// Sends the output of a running chunk. The answer is empty if the requested attempt is not running here.
+    pub(super) fn on_read_output(&mut self, from: PeerId, request: &ReadOutput, actions: &mut Vec<Action>) {
+        let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
         let empty = OutputRead { request: request.request, ..OutputRead::DEFAULT };
         let Some(((slot, run), stream)) = found.zip(OutputStream::from_number(request.stream)) else {
             return self.send(from, empty, b"", actions);
@@ -87,22 +82,31 @@ impl Worker {
             worker_uuid: self.settings.node,
             // Mixing in the boot nonce makes the run id unique in the cluster. The upper half of the nonce differs
             // between boots of one worker, and the lower half between workers.
-            run: self.settings.boot.0 ^ run.run,
+            run: self.settings.boot.0 ^ run,
             ..empty
         };
-        if request.flags & READ_REQUEUE != 0 {
-            self.send(from, answer, b"", actions);
-            return self.end_run(slot, StopReason::Requeued, now, actions);
-        }
-        if request.session != 0 {
-            let Ok((command, input)) = SessionCommand::decode(body) else {
-                return self.send(from, empty, b"", actions);
-            };
-            let (run, request, input) = (run.run, *request, input.to_vec());
-            return actions.push(Action::Converse { to: from, slot, run, request, command, input, answer });
-        }
         let (offset, length) = (request.offset, request.length.min(OUTPUT_READ_SIZE_MAX as u32));
-        actions.push(Action::SendOutput { to: from, slot, run: run.run, stream, offset, length, answer });
+        actions.push(Action::SendOutput { to: from, slot, run, stream, offset, length, answer });
+    }
+
+    pub(super) fn on_requeue(&mut self, from: PeerId, request: &RequeueChunk, now: Instant, actions: &mut Vec<Action>) {
+        let found = self.running_attempt(request.job_uuid, request.chunk, request.attempt);
+        let answer = ChunkRequeued { request: request.request, was_running: found.is_some(), ..ChunkRequeued::DEFAULT };
+        self.send(from, answer, b"", actions);
+        if let Some((slot, _)) = found {
+            self.end_run(slot, StopReason::Requeued, now, actions);
+        }
+    }
+
+    /// Passes data to and from a session command (`zg job shell`).
+    pub(super) fn on_session(&mut self, from: PeerId, fixed: &SessionRequest, body: &[u8], actions: &mut Vec<Action>) {
+        let SessionRequest { request, job_uuid, chunk, attempt, session, .. } = *fixed;
+        match (self.running_attempt(job_uuid, chunk, attempt), SessionStep::from_record(body)) {
+            (Some((slot, run)), Ok(step)) => {
+                actions.push(Action::Converse { to: from, slot, run, request, session, step })
+            }
+            (None, _) | (_, Err(_)) => self.send(from, SessionReply { request, ..SessionReply::DEFAULT }, b"", actions),
+        }
     }
 
     pub(super) fn on_staged(&mut self, id: JobId) {
@@ -429,7 +433,7 @@ fn cause_of(disturbance: Disturbance) -> Cause {
 /// The result of a chunk without a program.
 fn noop_result(at: WallTime) -> ChunkResult {
     ChunkResult {
-        started_at: at,
+        started_at: Some(at),
         duration_us: 0,
         cpu_us: 0,
         max_rss_kib: 0,
@@ -468,7 +472,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         },
     };
     ChunkResult {
-        started_at: WallTime(at.0.saturating_sub(usage.duration_us)),
+        started_at: Some(WallTime(at.0.saturating_sub(usage.duration_us))),
         duration_us: usage.duration_us,
         cpu_us: usage.cpu_us,
         max_rss_kib: usage.max_rss_kib,

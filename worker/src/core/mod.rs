@@ -25,10 +25,11 @@ mod stop;
 
 use wire::record::InputCounts;
 use wire::{
-    ErrorCode, FixedPart, Instant, JobId, Kind, MasterLink, PeerId, Role, TimerTable, ToWorker, WallTime, WorkerStatus,
+    ErrorCode, FixedPart, Instant, JobId, Kind, MasterLink, NodeId, PeerId, Role, TimerTable, ToWorker, WallTime,
+    WorkerStatus,
 };
 
-pub use event::{Action, Disturbance, Event, JobDetails, MasterAnswer, Parcel, RunEnd, SlotIndex, Take, Usage};
+pub use event::{Action, Disturbance, Event, JobDetails, Parcel, RunEnd, SlotIndex, Take, Usage};
 pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, RESULT_HOLD,
     ServerAddress, UNCONFIRMED_MAX,
@@ -146,7 +147,7 @@ impl Worker {
                 self.results.on_uploaded(file, parcels, now);
                 self.on_saves_stored(file, parcels, now, actions);
             }
-            Event::Ask { query, body } => self.on_ask(query, body, actions),
+            Event::Ask { request, question } => self.on_ask(request, question, actions),
             Event::Stop => self.on_stop(now, actions),
             Event::SlotSignaled { slot } => self.return_runs(|other| other == slot, now, actions),
             Event::DiskLow { is_low } => {
@@ -184,6 +185,10 @@ impl Worker {
     /// Returns the time at which the core needs its next `Tick`. Any event may change it.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.timers.next_deadline().into_iter().chain(self.masters.next_deadline()).min()
+    }
+
+    pub fn node(&self) -> NodeId {
+        self.settings.node
     }
 
     /// CPUs offered to chunks.
@@ -269,7 +274,9 @@ impl Worker {
                 self.on_result_confirmed(confirmed.batch, confirmed.index, now, actions);
             }
             ToWorker::Answer(answer, body) => self.on_answer(&answer, body, actions),
-            ToWorker::ReadOutput(request, body) => self.on_read_output(from, &request, body, now, actions),
+            ToWorker::ReadOutput(request, _) => self.on_read_output(from, &request, actions),
+            ToWorker::RequeueChunk(request, _) => self.on_requeue(from, &request, now, actions),
+            ToWorker::SessionRequest(request, body) => self.on_session(from, &request, body, actions),
         }
     }
 
@@ -304,7 +311,7 @@ impl Worker {
             seen_sequence: self.assignment.seen,
             confirmed_index: self.assignment.confirmed_index,
             credit: self.credit(),
-            is_full: self.is_disk_low.into(),
+            is_full: self.is_disk_low,
             ..WorkerStatus::DEFAULT
         }
     }

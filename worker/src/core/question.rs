@@ -3,34 +3,34 @@
 
 use std::collections::BTreeMap;
 
-use wire::{Answer, Error, ErrorCode, Query, bytes_text};
+use wire::query::AnyQuestion;
+use wire::{Answer, Error, ErrorCode, Query, Record, bytes_text};
 
 use super::Worker;
-use super::event::{Action, MasterAnswer};
+use super::event::Action;
 
-/// Unanswered queries with their bodies, by number.
+/// Unanswered queries, by number.
 #[derive(Debug, Default)]
-pub(super) struct Questions(BTreeMap<u64, (Query, Vec<u8>)>);
+pub(super) struct Questions(BTreeMap<u64, AnyQuestion>);
 
 impl Worker {
-    pub(super) fn on_ask(&mut self, query: Query, body: Vec<u8>, actions: &mut Vec<Action>) {
-        self.questions.0.insert(query.request, (query, body));
-        self.send_questions(query.request, actions);
+    pub(super) fn on_ask(&mut self, request: u64, question: AnyQuestion, actions: &mut Vec<Action>) {
+        self.questions.0.insert(request, question);
+        self.send_questions(request, actions);
     }
 
     /// Sends the queries numbered `first` and higher.
     pub(super) fn send_questions(&self, first: u64, actions: &mut Vec<Action>) {
         let Some(leader) = self.masters.leader() else { return };
-        for (_, (query, body)) in self.questions.0.range(first..) {
-            self.send(leader, *query, body, actions);
+        for (request, question) in self.questions.0.range(first..) {
+            self.send(leader, Query { request: *request, ..Query::DEFAULT }, &question.to_record(), actions);
         }
     }
 
     pub(super) fn on_answer(&mut self, fixed: &Answer, body: &[u8], actions: &mut Vec<Action>) {
-        let Answer { request, next, num_records, .. } = *fixed;
+        let request = fixed.request;
         if self.questions.0.remove(&request).is_some() {
-            let answer = Ok(MasterAnswer { next, num_records, body: body.to_vec() });
-            actions.push(Action::Answered { request, answer });
+            actions.push(Action::Answered { request, answer: Ok(body.to_vec()) });
         }
     }
 

@@ -1,8 +1,9 @@
 //! The worker's connections to the masters and to every load balancer listed in the settings or by the masters.
 
+use wire::change::NodeStep;
 use wire::record::NodeRecord;
 use wire::{
-    ChangeNode, ClientKey, FixedPart, Instant, MasterLink, NODE_LEAVE, NodeHello, NodeNames, NodeWelcome, PeerId, Role,
+    ChangeNode, ClientKey, FixedPart, Instant, MasterLink, NodeHello, NodeNames, NodeWelcome, PeerId, Record, Role,
     StatusState, WorkerStatus,
 };
 
@@ -93,7 +94,7 @@ pub(super) fn master_link(settings: &CoreConfig, now: Instant) -> MasterLink {
         memory: settings.memory,
         subject: settings.node,
         sandbox: settings.sandbox as u8,
-        serves_one_account: settings.serves_one_account.into(),
+        serves_one_account: settings.serves_one_account,
         ..NodeHello::DEFAULT
     };
     let names = NodeNames { name: settings.name.clone(), endpoint: settings.endpoint.clone(), ..NodeNames::default() };
@@ -112,8 +113,9 @@ impl Worker {
         let node = self.settings.node;
         let mut messages = self.stopped_notices();
         if self.running_count() == 0 && self.queued_count() == 0 && self.unconfirmed_count() == 0 {
-            let leave = ChangeNode { request: 1, subject: node, change: NODE_LEAVE, ..ChangeNode::DEFAULT };
-            messages.extend(self.masters.recipients().into_iter().map(|to| (to, leave.frame(node, &[]))));
+            let leave = ChangeNode { request: 1, subject: node, ..ChangeNode::DEFAULT };
+            let leave = leave.frame(node, &NodeStep::Leave.to_record());
+            messages.extend(self.masters.recipients().into_iter().map(|to| (to, leave.clone())));
         }
         messages
     }

@@ -96,7 +96,7 @@ impl Worker {
             };
             let LeftRun { job, chunk, attempt, started_at, found_at } = save.left;
             let result = ChunkResult {
-                started_at,
+                started_at: Some(started_at),
                 duration_us: found_at.0.saturating_sub(started_at.0),
                 cpu_us: 0,
                 max_rss_kib: 0,

@@ -3,7 +3,7 @@
 //! A batch system sends SIGTERM to the programs too, perhaps first, and a program may answer it with exit code 0. So
 //! the results of the last moments are not trusted: they are held back for `RESULT_HOLD`, and returned as well.
 
-use wire::{Cause, FixedPart, INVENTORY_STOPPED, Instant, Inventory, PeerId};
+use wire::{Cause, FixedPart, Instant, Inventory, PeerId};
 
 use super::event::{Action, SlotIndex};
 use super::settings::RETURN_DELAY_MAX;
@@ -59,7 +59,7 @@ impl Worker {
 
     /// The messages that tell the load balancers that this boot holds no chunks any more.
     pub(super) fn stopped_notices(&self) -> Vec<(PeerId, Vec<u8>)> {
-        let stopped = Inventory { boot: self.settings.boot, flags: INVENTORY_STOPPED, ..Inventory::DEFAULT };
+        let stopped = Inventory { boot: self.settings.boot, has_stopped: true, ..Inventory::DEFAULT };
         let peers = self.load_balancers.peers().filter(|_| self.masters.is_registered());
         peers.map(|to| (to, stopped.frame(self.settings.node, &[]))).collect()
     }

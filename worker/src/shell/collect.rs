@@ -145,7 +145,7 @@ pub(super) fn scope_of(slot: &Path, is_untouched: bool, current: &CurrentRun, ta
     let has_error_file = || !is_untouched && !matches!(metadata(&slot.join("zg/error")), Ok(None));
     let has_files = || {
         let directories = if current.foreign_directory.is_some() { &["out"][..] } else { &["out", "work"] };
-        let is_declared = !current.run.job.spec.outputs.is_empty();
+        let is_declared = !current.run.job.spec.outputs.patterns.is_empty();
         is_declared || !is_untouched && directories.iter().any(|name| has_something(slot, name))
     };
     (scope != PackScope::ErrorFile && has_files() || has_error_file()).then_some(scope)
@@ -180,9 +180,17 @@ pub(super) fn pack_order(
         pack: path(&directory.outbox(number, "pack"))?,
         scope,
         directory: working_directory,
-        patterns: current.run.job.spec.outputs.iter().map(|pattern| c_string(&**pattern)).collect::<Result<_, _>>()?,
+        patterns: current
+            .run
+            .job
+            .spec
+            .outputs
+            .patterns
+            .iter()
+            .map(|pattern| c_string(&**pattern))
+            .collect::<Result<_, _>>()?,
         input_links: input_links.collect::<Result<_, _>>()?,
-        size_max: current.run.output_size_max(limits.size_max).saturating_sub(stdout + stderr),
+        size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
     })
 }

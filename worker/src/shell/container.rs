@@ -241,7 +241,7 @@ impl UnpackedImage {
         show(&start.previous, "", "/zg/prev")?;
         let mut volumes = Vec::new();
         for (service, volume) in
-            spec.service.iter().flat_map(|service| service.volumes.iter().map(move |it| (service, it)))
+            run.job.additions.service.iter().flat_map(|service| service.volumes.iter().map(move |it| (service, it)))
         {
             let source = mount_point(directory, service, volume);
             let path = text(OsStr::from_bytes(&volume.path))?;
@@ -303,7 +303,7 @@ impl UnpackedImage {
                 })
             }
             ContainerRuntime::Docker(_)
-                if !spec.outputs.is_empty() && !Path::new(&working_directory).starts_with(SLOT) =>
+                if !spec.outputs.patterns.is_empty() && !Path::new(&working_directory).starts_with(SLOT) =>
             {
                 Err(format!(
                     "outputs in {working_directory} are lost with the Docker Engine of this worker: write them to $ZG_OUTPUT_DIR"
@@ -311,7 +311,7 @@ impl UnpackedImage {
             }
             ContainerRuntime::Docker(engine) => {
                 let file = self.root.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
-                let has_input = spec.stdin_input.is_some();
+                let has_input = spec.inputs.stdin.is_some();
                 let request = container.request(&engine.image(&file), start.memory, TASKS_MAX, has_input);
                 remove_tree(&at).and_then(|()| fs::create_dir(&at)).map_err(in_directory)?;
                 fs::write(at.join(SETTINGS), request).map_err(in_directory)?;

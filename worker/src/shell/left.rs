@@ -14,8 +14,8 @@ use std::thread;
 
 use node::channel::Outbox;
 use node::remove::remove_tree;
-use wire::job::{JobBody, JobSpec};
-use wire::{DecodeError, JobId, Reader, SandboxLevel, WallTime, Writer};
+use wire::job::{JobOutputs, JobSpec};
+use wire::{DecodeError, JobId, Reader, Record, SandboxLevel, WallTime, Writer};
 
 use super::collect::{OutputLimits, collect_streams, pack_order, scope_of};
 use super::current_run::CurrentRun;
@@ -29,6 +29,25 @@ use crate::slot::{Credentials, PackOrder, SlotLink, SlotSettings, WORKER_EXECUTA
 #[derive(Debug)]
 pub(super) struct RunRecord(File);
 
+/// What the file says about the run.
+#[derive(Debug, bilrost::Message)]
+struct WrittenRun {
+    #[bilrost(1)]
+    job: JobId,
+    #[bilrost(2)]
+    job_number: u64,
+    #[bilrost(3)]
+    chunk: u32,
+    #[bilrost(4)]
+    attempt: u32,
+    #[bilrost(5)]
+    started_at: WallTime,
+    #[bilrost(6)]
+    outputs: JobOutputs,
+    #[bilrost(7)]
+    ids: Option<Credentials>,
+}
+
 impl RunRecord {
     pub(super) fn create(slot: &Path) -> io::Result<Self> {
         fs::create_dir_all(slot)?;
@@ -37,15 +56,22 @@ impl RunRecord {
 
     pub(super) fn set(&self, current: &CurrentRun, started_at: WallTime) -> io::Result<()> {
         let run = &current.run;
-        let JobSpec { outputs, output_size_max, keep, cwd, .. } = &run.job.spec;
+        let mut outputs = run.job.spec.outputs.clone();
         // If the job has its own working directory on the machine, its outputs stay there and need not be collected.
-        let outputs = if cwd.is_empty() { outputs.clone() } else { Vec::new() };
-        let spec = JobSpec { outputs, output_size_max: *output_size_max, keep: *keep, ..JobSpec::default() };
+        if run.job.spec.host.cwd.is_some() {
+            outputs.patterns.clear();
+        }
+        let written = WrittenRun {
+            job: run.job.id,
+            job_number: run.job.number,
+            chunk: run.chunk,
+            attempt: run.attempt,
+            started_at,
+            outputs,
+            ids: current.ids.clone(),
+        };
         let mut to = Writer::new();
-        to.raw(&[1]).plain(&run.job.id).varint(run.job.number).varint(run.chunk.into()).varint(run.attempt.into());
-        to.varint(started_at.0).string(&JobBody::encode(b"", &[], &spec));
-        let ids = current.ids.iter().flat_map(|ids| [ids.user, ids.group].into_iter().chain(ids.groups.clone()));
-        to.string(&ids.flat_map(u32::to_le_bytes).collect::<Vec<u8>>());
+        to.raw(&[1]).string(&written.to_record());
         self.0.write_all_at(&to.bytes, 0)
     }
 
@@ -62,18 +88,10 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
     if from.is_empty() || from.raw(1)? != [1] {
         return Ok(None);
     }
-    let id: JobId = *from.plain()?;
-    let (job_number, chunk, attempt) = (from.varint()?, from.varint32()?, from.varint32()?);
-    let started_at = WallTime(from.varint()?);
-    let spec = JobSpec::decode(from.string()?)?;
-    let ids: Vec<u32> = from.string()?.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
-    let ids = ids.split_first_chunk().map(|([user, group], groups)| Credentials {
-        user: *user,
-        group: *group,
-        groups: groups.to_vec(),
-        is_of_cluster: false,
-    });
-    let take = Some(Take::of_failed(spec.keep));
+    let WrittenRun { job: id, job_number, chunk, attempt, started_at, outputs, ids } =
+        Record::from_record(from.string()?)?;
+    let take = Some(Take::of_failed(outputs.keep));
+    let spec = JobSpec { outputs, ..JobSpec::default() };
     let note = Some("the worker stopped while this program was running".to_owned());
     let run = ChunkRun::new(number, Arc::new(JobDetails::of_spec(id, job_number, spec)), chunk, attempt);
     Ok(Some((CurrentRun { ids, take, note, ..CurrentRun::new(run, SandboxLevel::None) }, started_at)))

@@ -6,24 +6,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 
 use node::channel::{Inbox, Outbox};
+use wire::query::{
+    AnyQuestion, CheckShown, FileVerdicts, GetJob, ListChunks, ListRemains, ListSegments, Paging, Question,
+};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::Bundle;
 use wire::segment::SegmentRecord;
-use wire::{DecodeError, FileId, JobId, QUERY_SEAL, Query, Reader, Subject};
-
-use crate::core::MasterAnswer;
+use wire::{FileId, JobId};
 
 /// Maximum number of earlier attempts of a chunk whose files are used.
 const ATTEMPTS_MAX: u32 = 100;
 /// Number of files in one query: 512 KiB.
 const FILES_PER_QUERY: usize = 32_768;
 
-type AnswerSender = mpsc::Sender<Result<MasterAnswer, String>>;
+type AnswerSender = mpsc::Sender<Result<Vec<u8>, String>>;
 
 /// A query and the channel for its answer.
 pub(super) struct MasterQuestion {
-    pub query: Query,
-    pub body: Vec<u8>,
+    pub request: u64,
+    pub question: AnyQuestion,
     pub answer: AnswerSender,
 }
 
@@ -42,36 +43,23 @@ impl MasterQueries {
         Self { questions, last_request: Arc::default() }
     }
 
-    fn ask<T>(
-        &self,
-        query: Query,
-        body: &[u8],
-        decode: impl Fn(&mut Reader<'_>) -> Result<T, DecodeError>,
-    ) -> Result<(Vec<T>, u64), String> {
+    fn ask<Q: Question>(&self, question: Q) -> Result<Q::Answer, String> {
         let stops = |_| "the worker is stopping".to_owned();
         let (answer, answers) = mpsc::channel();
         let request = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
-        let question = MasterQuestion { query: Query { request, ..query }, body: body.to_vec(), answer };
+        let question = MasterQuestion { request, question: question.into(), answer };
         self.questions.send(question).map_err(|_| stops(mpsc::RecvError))?;
-        let MasterAnswer { next, num_records, body } = answers.recv().map_err(stops)??;
-        let from = &mut Reader::new(&body);
-        let records = (0..num_records).map(|_| decode(from)).collect::<Result<_, _>>();
-        Ok((records.map_err(|error| error.to_string())?, next))
-    }
-
-    fn about(subject: Subject, job: JobId) -> Query {
-        Query { subject: subject as u16, uuid: job.0, ..Query::DEFAULT }
+        let body = answers.recv().map_err(stops)??;
+        Q::read_answer(&body).map_err(|error| error.to_string())
     }
 
     pub(super) fn job(&self, job: JobId) -> Result<JobRecord, String> {
-        let (mut records, _) = self.ask(Self::about(Subject::Job, job), &[], JobRecord::decode)?;
-        records.pop().ok_or_else(|| format!("no job {job}"))
+        self.ask(GetJob { job })
     }
 
     /// Returns the record of a chunk, or `None` if it has been archived to a segment on storage.
     pub(super) fn chunk(&self, job: JobId, chunk: u32) -> Result<Option<ChunkRecord>, String> {
-        let query = Query { after: chunk.into(), limit: 1, ..Self::about(Subject::Chunks, job) };
-        let (mut records, _) = self.ask(query, &[], ChunkRecord::decode)?;
+        let mut records = self.ask(ListChunks { job, page: Paging::new(chunk.into(), 1) })?.items;
         Ok(records.pop().filter(|record| record.chunk == chunk))
     }
 
@@ -79,26 +67,20 @@ impl MasterQueries {
     /// query also makes the masters write any segments that are still missing.
     pub(super) fn segments(&self, job: JobId, first: u32) -> Result<Vec<SegmentRecord>, String> {
         let mut segments = Vec::new();
-        let mut query = Query { flags: QUERY_SEAL, after: first.into(), ..Self::about(Subject::Segments, job) };
+        let mut start = u64::from(first);
         loop {
-            let (page, next) = self.ask(query, &[], SegmentRecord::decode)?;
-            segments.extend(page);
-            if next <= query.after {
-                return Ok(segments);
-            }
-            query.after = next;
+            let page = self.ask(ListSegments { job, wants_all: true, page: Paging::starting_at(start) })?;
+            segments.extend(page.items);
+            let Some(next) = page.next.filter(|next| *next > start) else { return Ok(segments) };
+            start = next;
         }
     }
 
     /// Fails unless the trees among the job's inputs may show all these files.
     pub(super) fn check_shown(&self, job: JobId, files: &[FileId]) -> Result<(), String> {
         for files in files.chunks(FILES_PER_QUERY) {
-            let body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
-            let (mut records, _) =
-                self.ask(Self::about(Subject::Shown, job), &body, |from| Ok(from.string()?.to_vec()))?;
-            let bits = records.pop().filter(|bits| bits.len() == files.len().div_ceil(8));
-            let bits = bits.ok_or("the answer of the masters is malformed")?;
-            if let Some(hidden) = (0..files.len()).find(|position| !wire::bit(&bits, *position)) {
+            let FileVerdicts { are_allowed } = self.ask(CheckShown { job, files: files.to_vec() })?;
+            if let Some(hidden) = (0..files.len()).find(|position| are_allowed.get(*position) != Some(&true)) {
                 return Err(format!("it lists file {}, which the job's owner has not stored", files[hidden]));
             }
         }
@@ -107,8 +89,8 @@ impl MasterQueries {
 
     /// The bundles left by the attempts of a chunk before `attempt`, oldest first.
     pub(super) fn previous(&self, job: JobId, chunk: u32, attempt: u32) -> Result<Vec<Bundle>, String> {
-        let query = Query { after: u64::from(chunk) << 32, limit: ATTEMPTS_MAX, ..Self::about(Subject::Remains, job) };
-        let (mut records, _) = self.ask(query, &[], ChunkRecord::decode)?;
+        let page = Paging { start: None, limit: Some(ATTEMPTS_MAX) };
+        let mut records = self.ask(ListRemains { job, first_chunk: chunk, page })?.items;
         records.retain(|record| record.chunk == chunk && record.attempt < attempt);
         let bundles = records.into_iter().filter_map(|record| record.result?.bundle);
         Ok(bundles.filter(Bundle::has_outputs).collect())

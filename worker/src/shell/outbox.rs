@@ -126,7 +126,7 @@ impl RunOutputs {
 
     /// Turns all outputs into a bundle. The files stay in place.
     pub(super) fn bundle(&self, output_size_max: u64) -> PackedOutputs {
-        let size_max = self.run.output_size_max(output_size_max);
+        let size_max = output_size_max;
         let read = || {
             let manifest =
                 self.pack.as_ref().map(|pack| PackManifest::read(&File::open(pack)?, size_max)).transpose()?;
@@ -140,7 +140,7 @@ impl RunOutputs {
 
     /// A bundle with only the streams. `why` is added as a note that explains the missing files.
     pub(super) fn bundle_streams(&self, why: String, output_size_max: u64) -> PackedOutputs {
-        self.without_files(why, self.run.output_size_max(output_size_max))
+        self.without_files(why, output_size_max)
     }
 
     /// A bundle with only the beginning of each stream. `why` is added as a note that explains the truncation.
@@ -185,7 +185,7 @@ impl RunOutputs {
         let outputs_length = outputs.iter().map(OutputEntry::stored_length).sum();
         let is_needed = stdout.is_some() && (stdout_length > 0 || !outputs.is_empty());
         let index = OutputIndex { outputs, stdout };
-        let is_compared = is_needed && !self.run.job.spec.copy_of.is_nil();
+        let is_compared = is_needed && self.run.job.additions.copy.is_some();
         let digest = if is_compared { content::hash_bytes(&index.comparable()) } else { Hash::NIL };
         let index = if is_needed { index.encode() } else { Vec::new() };
         let bundle = Bundle {

@@ -59,7 +59,7 @@ pub(super) struct ChunkRun {
 impl ChunkRun {
     /// A run with the job's memory limit and inputs, as the worker's user.
     pub(super) fn new(id: u64, job: Arc<JobDetails>, chunk: u32, attempt: u32) -> Self {
-        let (memory, inputs) = (job.spec.memory, job.id);
+        let (memory, inputs) = (job.spec.limits.memory.unwrap_or(0), job.id);
         Self { id, job, chunk, attempt, memory, inputs, has_previous: false, user: None, node: "".into() }
     }
 
@@ -71,10 +71,10 @@ impl ChunkRun {
     /// Returns the first component of an input's path in the working directory, or `None` if it does not appear there.
     fn input_name(&self, position: usize) -> Option<Vec<u8>> {
         let JobDetails { spec, inputs, .. } = &*self.job;
-        if [spec.program_input, spec.image_input].contains(&Some(position as u32)) {
+        if [spec.inputs.program, spec.inputs.image].contains(&Some(position as u32)) {
             return None;
         }
-        let place = match spec.inputs.get(position) {
+        let place = match spec.inputs.files.get(position) {
             Some(input) => place_of(&input.path),
             None => place_of(inputs[position].to_string().as_bytes()),
         };
@@ -82,21 +82,15 @@ impl ChunkRun {
     }
 
     pub(super) fn input_names(&self) -> BTreeSet<Vec<u8>> {
-        let results = self.job.spec.results.iter().map(|result| &result.to);
+        let results = self.job.spec.inputs.results.iter().map(|result| &result.to);
         let first = |path: &Vec<u8>| path.split(|byte| *byte == b'/').next().unwrap_or_default().to_vec();
         (0..self.job.inputs.len()).filter_map(|position| self.input_name(position)).chain(results.map(first)).collect()
     }
 
     /// True if programs find input files in their working directory.
     pub(super) fn has_inputs(&self) -> bool {
-        !self.job.spec.results.is_empty()
+        !self.job.spec.inputs.results.is_empty()
             || (0..self.job.inputs.len()).any(|position| self.input_name(position).is_some())
-    }
-
-    /// Limit for the run's outputs in bytes, given the limit of the worker.
-    pub(super) fn output_size_max(&self, of_worker: u64) -> u64 {
-        let of_job = self.job.spec.output_size_max;
-        if of_job > 0 { of_job } else { of_worker }
     }
 
     /// Replaces the placeholders in a path or variable of the job.
@@ -110,7 +104,8 @@ impl ChunkRun {
     fn path_on_machine(&self, pattern: &[u8]) -> Result<PathBuf, String> {
         let path = self.expand(pattern)?;
         // A relative path is relative to the directory that the job was submitted from.
-        Ok(Path::new(OsStr::from_bytes(&self.job.spec.submit_dir)).join(OsStr::from_bytes(&path)))
+        let submit_dir = self.job.spec.command.submit_dir.as_deref().unwrap_or_default();
+        Ok(Path::new(OsStr::from_bytes(submit_dir)).join(OsStr::from_bytes(&path)))
     }
 }
 
@@ -156,11 +151,11 @@ impl BaseEnvironment {
         let (job, spec) = (&run.job, &run.job.spec);
         let zg = if slot.has_sandbox || image.is_some() { PathBuf::from(SLOT) } else { slot.path.join("zg") };
         let files = directory.files(run.inputs);
-        let stdin = match spec.stdin_input.and_then(|position| spec.inputs.get(position as usize)) {
+        let stdin = match spec.inputs.stdin.and_then(|position| spec.inputs.files.get(position as usize)) {
             Some(input) => files.join(OsStr::from_bytes(&place_of(&input.path))),
             None => "/dev/null".into(),
         };
-        let has_program_file = !job.program.is_empty() || spec.program_input.is_some();
+        let has_program_file = !job.program.is_empty() || spec.inputs.program.is_some();
         let program = match has_program_file {
             true if zg == Path::new(SLOT) => zg.join("bin").join(OsStr::from_bytes(program_name(spec))),
             true => directory.program(job.id).join(OsStr::from_bytes(program_name(spec))),
@@ -168,11 +163,12 @@ impl BaseEnvironment {
         };
         let number = run.chunk_number().to_string();
         let entry = spec.entries.get(run.chunk as usize).map_or(number.as_bytes(), |entry| entry);
-        let arguments = spec.arguments.iter().map(|argument| c_string(replace(argument, &spec.replace, entry)));
+        let pattern = spec.command.replace.as_deref().unwrap_or_default();
+        let arguments = spec.command.arguments.iter().map(|argument| c_string(replace(argument, pattern, entry)));
         let path = |path: PathBuf| c_string(path.into_os_string().into_vec());
-        let file_of = |pattern: &[u8]| match pattern.is_empty() {
-            true => Ok(Default::default()),
-            false => path(run.path_on_machine(pattern)?),
+        let file_of = |pattern: &Option<Vec<u8>>| match pattern {
+            None => Ok(Default::default()),
+            Some(pattern) => path(run.path_on_machine(pattern)?),
         };
         let mut start = StartProgram {
             run: run.id,
@@ -183,18 +179,18 @@ impl BaseEnvironment {
             stdin: path(stdin)?,
             stdout: path(slot.path.join("spool/stdout"))?,
             stderr: path(slot.path.join("spool/stderr"))?,
-            stdout_file: file_of(&spec.stdout)?,
-            stderr_file: file_of(&spec.stderr)?,
+            stdout_file: file_of(&spec.host.stdout)?,
+            stderr_file: file_of(&spec.host.stderr)?,
             inputs: if run.has_inputs() { path(files.join("zg"))? } else { Default::default() },
             program_directory: if has_program_file { path(directory.program(job.id))? } else { Default::default() },
             previous: if run.has_previous { path(directory.previous(run.id))? } else { Default::default() },
-            host_tmp: spec.host_tmp,
+            host_tmp: spec.host.host_tmp,
             changes: slot.changes,
             user: run.user.as_ref().map(|user| user.ids.clone()),
             memory: run.memory,
-            output_size_max: run.output_size_max(slot.output_size_max),
+            output_size_max: slot.output_size_max,
             cpus: slot.cpus.to_vec(),
-            cpus_milli: spec.cpus_milli,
+            cpus_milli: spec.limits.cpus_milli,
             ..StartProgram::default()
         };
         if run.has_inputs() && links_inputs(slot.has_sandbox, image) {
@@ -261,7 +257,7 @@ impl BaseEnvironment {
         image: Option<&UnpackedImage>,
     ) -> Result<Vec<CString>, String> {
         let spec = &run.job.spec;
-        let mut variables = Variables::default();
+        let mut variables = Environment::default();
         // Containers do not inherit variables of this machine.
         let inherited = image.map_or(&self.inherited, |image| &image.variables);
         inherited.iter().for_each(|(name, value)| variables.set(name, value));
@@ -272,14 +268,14 @@ impl BaseEnvironment {
                 variables.set(name, &user.name);
             }
         }
-        spec.environment.iter().for_each(|(name, value)| variables.set(name, value));
+        spec.command.environment.iter().for_each(|(name, value)| variables.set(name, value));
         let path = |path: &Path| path.as_os_str().as_bytes().to_vec();
         let in_sandbox = zg == Path::new(SLOT);
         let inputs =
             if in_sandbox || !run.has_inputs() { zg.join("in") } else { directory.files(run.inputs).join("zg/work") };
         let previous = if in_sandbox || !run.has_previous { zg.join("prev") } else { directory.previous(run.id) };
         let tmp = if in_sandbox { "/tmp".into() } else { zg.join("tmp") };
-        let cpus = u64::from(spec.cpus_milli);
+        let cpus = u64::from(spec.limits.cpus_milli);
         let own: [(&str, Vec<u8>); 17] = [
             ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
             ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
@@ -294,26 +290,26 @@ impl BaseEnvironment {
             ("ZG_CPUS", thousandths(cpus).into()),
             ("ZG_MEM", run.memory.to_string().into()),
             ("ZG_NODE_ID", self.node.clone().into()),
-            ("ZG_SUBMIT_DIR", spec.submit_dir.clone()),
+            ("ZG_SUBMIT_DIR", spec.command.submit_dir.clone().unwrap_or_default()),
             ("OMP_NUM_THREADS", (cpus / 1000).max(1).to_string().into()),
             ("TMPDIR", path(&tmp)),
             // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
             ("PWD", path(&working_directory(run, zg, image)?)),
         ];
-        let is_set_by_job = |name: &str| spec.environment.iter().any(|(key, _)| key == name.as_bytes());
+        let is_set_by_job = |name: &str| spec.command.environment.contains_key(name.as_bytes());
         for (name, value) in own {
             // A job can override these two, but not the others.
             if !matches!(name, "OMP_NUM_THREADS" | "TMPDIR") || !is_set_by_job(name) {
                 variables.set(name.as_bytes(), &value);
             }
         }
-        for (name, pattern) in &spec.chunk_environment {
+        for (name, pattern) in &spec.command.chunk_environment {
             variables.set(name, &run.expand(pattern)?);
         }
         if let Some(entry) = spec.entries.get(run.chunk as usize) {
             variables.set(b"ZG_ENTRY", entry);
         }
-        if let Some(service) = &spec.service {
+        if let Some(service) = &run.job.additions.service {
             variables.set(b"PORT", service.port.to_string().as_bytes());
         }
         variables.0.into_iter().map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat())).collect()
@@ -328,8 +324,8 @@ pub(super) fn links_inputs(has_sandbox: bool, image: Option<&UnpackedImage>) -> 
 
 /// Returns the working directory, as the program sees it. `zg` is the slot's directory.
 pub(super) fn working_directory(run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Result<PathBuf, String> {
-    if !run.job.spec.cwd.is_empty() {
-        return run.path_on_machine(&run.job.spec.cwd);
+    if let Some(cwd) = &run.job.spec.host.cwd {
+        return run.path_on_machine(cwd);
     }
     let of_image = image.and_then(|image| image.image.as_ref().ok()).map(|image| &image.working_directory);
     let of_image = of_image.filter(|path| path.starts_with('/') && *path != "/");
@@ -338,9 +334,9 @@ pub(super) fn working_directory(run: &ChunkRun, zg: &Path, image: Option<&Unpack
 
 /// Environment variables in the order in which they were first set. Later values override earlier ones.
 #[derive(Default)]
-struct Variables(Vec<(Vec<u8>, Vec<u8>)>);
+struct Environment(Vec<(Vec<u8>, Vec<u8>)>);
 
-impl Variables {
+impl Environment {
     fn set(&mut self, name: &[u8], value: &[u8]) {
         match self.0.iter_mut().find(|(known, _)| known == name) {
             Some((_, known)) => *known = value.to_vec(),
@@ -357,16 +353,17 @@ fn thousandths(count: u64) -> String {
 
 /// The file name of a program that comes with its job.
 pub(super) fn program_name(spec: &JobSpec) -> &[u8] {
-    let name = spec.arguments.first().and_then(|word| word.rsplit(|byte| *byte == b'/').next());
+    let name = spec.command.arguments.first().and_then(|word| word.rsplit(|byte| *byte == b'/').next());
     name.filter(|name| !matches!(*name, b"" | b"." | b"..") && name.len() <= NAME_SIZE_MAX)
         .unwrap_or(NAMELESS.to_bytes())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use wire::job::JobSpec;
+    use wire::job::{ChunkLimits, HostAccess, Invocation, JobSpec};
     use wire::{ArraySpec, JobId};
+
+    use super::*;
 
     #[test]
     fn thousandths_of_cpus_are_formatted_for_people() {
@@ -375,16 +372,7 @@ mod tests {
     }
 
     fn a_job(spec: JobSpec) -> JobDetails {
-        JobDetails {
-            id: JobId([1; 16]),
-            number: 7,
-            chunk_count: 3,
-            program: Vec::new(),
-            inputs: Vec::new(),
-            spec,
-            user_id: 0,
-            user_name: Vec::new(),
-        }
+        JobDetails { chunk_count: 3, ..JobDetails::of_spec(JobId([1; 16]), 7, spec) }
     }
 
     fn start_of(job: JobDetails, has_sandbox: bool) -> StartProgram {
@@ -405,13 +393,16 @@ mod tests {
     #[test]
     fn a_program_sees_the_array_index_of_its_chunk() {
         let spec = JobSpec {
-            arguments: vec![b"echo".to_vec(), b"{} %{CHUNK} _".to_vec()],
             array: ArraySpec::parse("5-9:2").expect("an array"),
             entries: vec![b"a".to_vec(), b"b c".to_vec(), b"d".to_vec()],
-            environment: vec![(b"LANG".to_vec(), b"de".to_vec()), (b"ZG_CHUNK".to_vec(), b"no".to_vec())],
-            chunk_environment: vec![(b"TASK".to_vec(), b"%{JOB}_%{CHUNK}@%{NODE}".to_vec())],
-            cpus_milli: 1500,
-            replace: b"_".to_vec(),
+            command: Invocation {
+                arguments: vec![b"echo".to_vec(), b"{} %{CHUNK} _".to_vec()],
+                environment: [(b"LANG".to_vec(), b"de".to_vec()), (b"ZG_CHUNK".to_vec(), b"no".to_vec())].into(),
+                chunk_environment: [(b"TASK".to_vec(), b"%{JOB}_%{CHUNK}@%{NODE}".to_vec())].into(),
+                replace: Some(b"_".to_vec()),
+                ..Invocation::default()
+            },
+            limits: ChunkLimits { cpus_milli: 1500, ..ChunkLimits::default() },
             ..JobSpec::default()
         };
         let start = start_of(a_job(spec.clone()), true);
@@ -430,18 +421,22 @@ mod tests {
 
     #[test]
     fn a_program_sent_with_the_job_runs_under_its_own_name() {
-        let mut job = a_job(JobSpec { arguments: vec![b"./count".to_vec()], ..JobSpec::default() });
+        let mut job = a_job(JobSpec::of_command(["./count"]));
         job.program = b"#!/bin/sh".to_vec();
         let start = start_of(job.clone(), true);
         assert_eq!(start.program.as_c_str(), c"/zg/bin/count");
         assert_eq!(start.arguments[0].as_c_str(), c"./count");
-        job.spec.arguments.clear();
+        job.spec.command.arguments.clear();
         assert_eq!(start_of(job, true).arguments[0].as_c_str(), c"program");
     }
 
     #[test]
     fn a_relative_directory_starts_at_the_submit_directory() {
-        let spec = JobSpec { cwd: b"a/%{CHUNK}".to_vec(), submit_dir: b"/home/u".to_vec(), ..JobSpec::default() };
+        let spec = JobSpec {
+            host: HostAccess { cwd: Some(b"a/%{CHUNK}".to_vec()), ..HostAccess::default() },
+            command: Invocation { submit_dir: Some(b"/home/u".to_vec()), ..Invocation::default() },
+            ..JobSpec::default()
+        };
         let array = ArraySpec::parse("1-3").expect("an array");
         let start = start_of(a_job(JobSpec { array, ..spec }), true);
         assert_eq!(start.directory.as_c_str(), c"/home/u/a/2");

@@ -31,7 +31,7 @@ impl Stager {
             self.result_file(masters, &other, wanted, number)
                 .map_err(|error| error.about(format_args!("{} of job {}", bytes_text(&wanted.to), other.number)))
         };
-        job.spec.results.iter().map(file).collect()
+        job.spec.inputs.results.iter().map(file).collect()
     }
 
     fn result_file(

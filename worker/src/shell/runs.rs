@@ -47,17 +47,17 @@ impl Shell {
             return self.give_up(index, format!("cannot fetch the inputs: {why}"));
         }
         // Never start a run without its image: the command would run directly on this machine.
-        let image = run.job.spec.image_input.map(|position| {
+        let image = run.job.spec.inputs.image.map(|position| {
             self.images.at(run.job.inputs[position as usize]).expect("the image of a staged job is unpacked")
         });
-        let level = if run.job.spec.no_sandbox || image.is_some() { SandboxLevel::None } else { self.level };
+        let level = if run.job.spec.host.no_sandbox || image.is_some() { SandboxLevel::None } else { self.level };
         let has_sandbox = level != SandboxLevel::None || image.is_some();
         let zg = if has_sandbox { PathBuf::from(SLOT) } else { slot.path.join("zg") };
         // A wrong path is reported when the program starts.
         let directory = working_directory(&run, &zg, image.as_deref()).unwrap_or_else(|_| zg.join("work"));
         let foreign_directory = (directory != zg.join("work")).then_some(directory);
-        let cpus = self.slots.cpus.take(run.job.spec.cpus_milli);
-        let needs_files = run.job.has_inputs_for_each() || run.job.spec.service.is_some();
+        let cpus = self.slots.cpus.take(run.job.spec.limits.cpus_milli);
+        let needs_files = run.job.has_inputs_for_each() || run.job.additions.service.is_some();
         let may_have_previous = run.attempt > 1 && self.has_masters;
         let order = (needs_files || may_have_previous).then(|| StageOrder::Run(run.clone()));
         let current = CurrentRun { image, foreign_directory, cpus, ..CurrentRun::new(run, level) };
@@ -106,7 +106,11 @@ impl Shell {
             }
         }
         current.not_started = None;
-        let needs = SlotNeeds { level, mount: current.mount, account: Some(current.run.job.user_id) };
+        let needs = SlotNeeds {
+            level,
+            mount: current.mount,
+            account: Some(current.run.job.user_id.unwrap_or_else(|| rustix::process::geteuid().as_raw())),
+        };
         match self.slots.make_ready(index, needs, &mut self.sweeper) {
             Ok(true) => {}
             Ok(false) => {
@@ -355,7 +359,7 @@ impl Shell {
     /// Releases what a run has used, once its outputs are collected, and cleans its slot.
     pub(super) fn free_slot(&mut self, index: SlotIndex, current: &CurrentRun, is_kept: bool) {
         let run = &current.run;
-        self.slots.cpus.give_back(&current.cpus, run.job.spec.cpus_milli);
+        self.slots.cpus.give_back(&current.cpus, run.job.spec.limits.cpus_milli);
         let slot = self.slots.at(index);
         if current.is_recorded
             && let Some(Err(error)) = slot.record.as_ref().map(RunRecord::clear)

@@ -17,10 +17,7 @@ use rustix::io::ioctl_fionbio;
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use wire::limit::OUTPUT_READ_SIZE_MAX;
-use wire::{
-    Duration, FixedPart, Instant, OutputRead, OutputStream, ReadOutput, SESSION_ENDS, SESSION_INPUT_ENDS,
-    SESSION_STARTS, SandboxLevel, SessionCommand,
-};
+use wire::{Duration, Instant, OutputStream, SandboxLevel, SessionCommand, SessionReply, SessionStep, TerminalSize};
 
 use super::Shell;
 use super::program::SessionStreams;
@@ -54,7 +51,8 @@ struct ShellSession {
     /// Named pipes that the program has not opened yet.
     pipes: NamedPipes,
     has_started: bool,
-    size: (u16, u16),
+    /// `None` = the command has no terminal.
+    size: Option<TerminalSize>,
     /// Number of input bytes passed to the command.
     taken: u64,
     exit_code: Option<u8>,
@@ -72,36 +70,39 @@ struct SessionOutput {
 }
 
 impl Shell {
-    /// Answers a session request, and starts the command if the session is new.
+    /// Takes a step of a session, and starts the command if the session is new. Returns the reply and its body.
     pub(super) fn converse(
         &mut self,
-        (slot, run): (SlotIndex, u64),
-        request: &ReadOutput,
-        command: &SessionCommand,
-        input: &[u8],
-        answer: OutputRead,
-    ) -> Vec<u8> {
-        let node = answer.worker_uuid;
-        let is_new = !self.sessions.by_number.contains_key(&request.session);
-        // Only a session's first request has this flag. Any other request for an unknown session means that the worker
-        // has restarted or the session has timed out.
-        let may_start = request.flags & SESSION_STARTS != 0;
-        if !self.slots.is_running(slot, run) || (is_new && !may_start) {
-            return OutputRead { request: answer.request, ..OutputRead::DEFAULT }.frame(node, b"");
+        slot: SlotIndex,
+        run: u64,
+        session: u64,
+        step: &SessionStep,
+    ) -> (SessionReply, Vec<u8>) {
+        let not_found = (SessionReply::DEFAULT, Vec::new());
+        if !self.slots.is_running(slot, run) {
+            return not_found;
         }
-        if is_new && let Err(why) = self.open_session(slot, run, request, command) {
-            self.sessions.by_number.remove(&request.session);
-            // A terminal has only one stream.
-            let is_error = request.stream == OutputStream::Error as u8 || request.rows != 0;
-            let text = if is_error { format!("zg-worker: {why}\n").into_bytes() } else { Vec::new() };
-            return OutputRead { length: text.len() as u64, ended: 126 + 1, ..answer }.frame(node, &text);
+        if !self.sessions.by_number.contains_key(&session) {
+            // Only a session's first request has the command. Any other request for an unknown session means that the
+            // worker has restarted or the session has timed out.
+            let Some(command) = &step.start else { return not_found };
+            if let Err(why) = self.open_session(slot, run, session, command, step.terminal.is_some()) {
+                self.sessions.by_number.remove(&session);
+                // A terminal has only one stream.
+                let is_error = step.stream == OutputStream::Error || step.terminal.is_some();
+                let text = if is_error { format!("zg-worker: {why}\n").into_bytes() } else { Vec::new() };
+                return (
+                    SessionReply { is_found: true, has_ended: true, exit_code: 126, ..SessionReply::DEFAULT },
+                    text,
+                );
+            }
         }
-        let (answer, output) = self.sessions.converse(request, input, self.now, answer);
-        if request.flags & SESSION_ENDS != 0 {
-            self.sessions.by_number.remove(&request.session);
-            self.slots.at(slot).leave(run, request.session);
+        let answer = self.sessions.by_number.get_mut(&session).expect("it is open").converse(step, self.now);
+        if step.is_last {
+            self.sessions.by_number.remove(&session);
+            self.slots.at(slot).leave(run, session);
         }
-        answer.frame(node, &output)
+        answer
     }
 
     /// Ends sessions whose client is gone or whose run has ended.
@@ -121,11 +122,12 @@ impl Shell {
         &mut self,
         slot: SlotIndex,
         run: u64,
-        request: &ReadOutput,
+        session: u64,
         command: &SessionCommand,
+        has_terminal: bool,
     ) -> Result<(), String> {
         let at = self.slots.at(slot);
-        let streams = self.sessions.open(request, (slot, run), &at.path.join("spool"), self.now)?;
+        let streams = self.sessions.open(session, has_terminal, (slot, run), &at.path.join("spool"), self.now)?;
         let current = at.current.as_ref().expect("the slot has a run");
         let has_sandbox = current.level != SandboxLevel::None;
         let start = self.environment.join(
@@ -133,10 +135,10 @@ impl Shell {
             &self.directory,
             (&at.path, has_sandbox),
             current.image.as_deref(),
-            (request.session, command),
+            (session, command),
             streams,
         )?;
-        match self.slots.join(slot, request.session, start) {
+        match self.slots.join(slot, session, start) {
             Ok(true) => Ok(()),
             Ok(false) => Err("the command is too long".to_owned()),
             Err(error) => Err(error.to_string()),
@@ -148,7 +150,8 @@ impl Sessions {
     /// Creates the standard streams of a new session, with named pipes in this directory.
     fn open(
         &mut self,
-        request: &ReadOutput,
+        number: u64,
+        has_terminal: bool,
         (slot, run): (SlotIndex, u64),
         directory: &Path,
         now: Instant,
@@ -160,38 +163,13 @@ impl Sessions {
         if self.by_number.len() >= SESSIONS_MAX {
             return Err(format!("too many sessions on this worker: the limit is {SESSIONS_MAX}"));
         }
-        let (session, streams) = match request.rows {
-            0 => ShellSession::with_pipes(&directory.join(format!("session-{}", request.session)), (slot, run), now),
-            _ => ShellSession::with_terminal((slot, run), now),
+        let (session, streams) = match has_terminal {
+            false => ShellSession::with_pipes(&directory.join(format!("session-{number}")), (slot, run), now),
+            true => ShellSession::with_terminal((slot, run), now),
         }
         .map_err(|error| format!("cannot open the standard streams of the command: {error}"))?;
-        self.by_number.insert(request.session, session);
+        self.by_number.insert(number, session);
         Ok(streams)
-    }
-
-    /// Passes input to the command, returns its output, and fills in `answer`.
-    fn converse(
-        &mut self,
-        request: &ReadOutput,
-        input: &[u8],
-        now: Instant,
-        answer: OutputRead,
-    ) -> (OutputRead, Vec<u8>) {
-        let Some(session) = self.by_number.get_mut(&request.session) else { return (answer, Vec::new()) };
-        session.used_at = now;
-        session.set_size((request.rows, request.columns));
-        session.take(input, request.input_offset, request.flags & SESSION_INPUT_ENDS != 0);
-        let position = usize::from(request.stream == OutputStream::Error as u8).min(session.outputs.len() - 1);
-        let output = &mut session.outputs[position];
-        let is_closed = output.read(request.offset);
-        let ended_at = session.exit_code.map(|_| *session.ended_at.get_or_insert(now));
-        // Background processes of the command may keep its output open.
-        let is_complete = is_closed || ended_at.is_some_and(|at| now.since(at) >= REST_TIME);
-        let length = output.position + output.unread.len() as u64;
-        let asked = output.unread.len().min(request.length as usize);
-        let is_last = is_complete && asked == output.unread.len();
-        let ended = session.exit_code.filter(|_| is_last).map_or(0, |code| u32::from(code) + 1);
-        (OutputRead { length, taken: session.taken, ended, ..answer }, output.unread[..asked].to_vec())
     }
 
     /// Records that the command has started or, if there is an exit code, ended.
@@ -247,7 +225,7 @@ impl ShellSession {
             other: None,
             pipes: NamedPipes::default(),
             has_started: false,
-            size: (0, 0),
+            size: None,
             taken: 0,
             exit_code: None,
             ended_at: None,
@@ -255,10 +233,33 @@ impl ShellSession {
         })
     }
 
-    fn set_size(&mut self, size: (u16, u16)) {
-        if self.size != size {
-            self.size = size;
-            let (ws_row, ws_col) = size;
+    /// Passes input to the command, and returns its output.
+    fn converse(&mut self, step: &SessionStep, now: Instant) -> (SessionReply, Vec<u8>) {
+        self.used_at = now;
+        if let Some(size) = step.terminal {
+            self.set_size(size);
+        }
+        self.take(&step.input, step.input_offset, step.is_input_complete);
+        let position = usize::from(step.stream == OutputStream::Error).min(self.outputs.len() - 1);
+        let output = &mut self.outputs[position];
+        let is_closed = output.read(step.offset);
+        let ended_at = self.exit_code.map(|_| *self.ended_at.get_or_insert(now));
+        // Background processes of the command may keep its output open.
+        let is_complete = is_closed || ended_at.is_some_and(|at| now.since(at) >= REST_TIME);
+        let asked = output.unread.len().min(step.length as usize);
+        let reply = SessionReply {
+            is_found: true,
+            taken: self.taken,
+            has_ended: self.exit_code.is_some() && is_complete && asked == output.unread.len(),
+            exit_code: self.exit_code.unwrap_or(0),
+            ..SessionReply::DEFAULT
+        };
+        (reply, output.unread[..asked].to_vec())
+    }
+
+    fn set_size(&mut self, size: TerminalSize) {
+        if self.size.replace(size) != Some(size) {
+            let TerminalSize { rows: ws_row, columns: ws_col } = size;
             // If this fails, the program assumes a default size.
             let _ = tcsetwinsize(&self.outputs[0].file, Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 });
         }
@@ -284,7 +285,7 @@ impl ShellSession {
         }
         // Close the pipe only after the command has opened it, or its content would be lost. A terminal (which has a
         // size) is not closed here: its input ends when it is hung up.
-        if is_end && self.has_started && self.size == (0, 0) {
+        if is_end && self.has_started && self.size.is_none() {
             self.input = None;
         }
     }
@@ -329,10 +330,9 @@ mod tests {
 
     /// Runs `cat` in a session with this input, and returns its output.
     fn copy(input: &[u8]) -> Vec<u8> {
-        let first = ReadOutput { session: 1, ..ReadOutput::DEFAULT };
         let (mut sessions, now) = (Sessions::default(), Instant(0));
         let directory = tempfile::tempdir().expect("a directory");
-        let streams = sessions.open(&first, (0, 1), directory.path(), now).expect("two pipes");
+        let streams = sessions.open(1, false, (0, 1), directory.path(), now).expect("two pipes");
         let open = |path: &CString, reads: bool| {
             File::options().read(reads).write(!reads).open(path.to_str().expect("text")).expect("it is there")
         };
@@ -346,18 +346,28 @@ mod tests {
         sessions.on_joined(1, None);
         let (mut taken, mut output) = (0, Vec::new());
         loop {
-            let (offset, flags) = (output.len() as u64, SESSION_INPUT_ENDS);
-            let request = ReadOutput { input_offset: taken, offset, flags, ..first };
+            let step = SessionStep {
+                start: None,
+                terminal: None,
+                input: input[taken as usize..].to_vec(),
+                input_offset: taken,
+                is_input_complete: true,
+                stream: OutputStream::Output,
+                offset: output.len() as u64,
+                length: 65_536,
+                is_last: false,
+            };
+            let session = sessions.by_number.get_mut(&1).expect("it is open");
             // Twice, as if the answer had been lost.
-            sessions.converse(&request, &input[taken as usize..], now, OutputRead::DEFAULT);
-            let (answer, bytes) = sessions.converse(&request, &input[taken as usize..], now, OutputRead::DEFAULT);
+            session.converse(&step, now);
+            let (answer, bytes) = session.converse(&step, now);
             output.extend(bytes);
             taken = answer.taken;
             if let Some(status) = running.try_wait().expect("it runs") {
                 sessions.on_joined(1, Some(status.code().expect("a code") as u8));
             }
-            if answer.ended > 0 {
-                assert_eq!((answer.ended, answer.length), (1, output.len() as u64));
+            if answer.has_ended {
+                assert_eq!(answer.exit_code, 0);
                 assert_eq!(fs::read_dir(directory.path()).expect("it reads").count(), 0);
                 return output;
             }

@@ -391,7 +391,7 @@ impl Slot {
     /// Opens the port of a reserved container on this address of the machine.
     pub(super) fn open_port(&mut self, host: IpAddr) -> Result<(), String> {
         let current = self.current.as_mut().expect("the slot has a run");
-        let service = current.run.job.spec.service.as_ref().filter(|_| current.port.is_none());
+        let service = current.run.job.additions.service.as_ref().filter(|_| current.port.is_none());
         let Some((service, image)) = service.zip(current.image.as_ref()) else { return Ok(()) };
         let address = SocketAddr::from((host, service.port as u16));
         let port = Port::open(address, image.process_finder(&self.path));

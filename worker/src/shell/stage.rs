@@ -161,7 +161,7 @@ impl Stager {
         if run.job.has_inputs_for_each() {
             self.show_inputs(&run.job, Some(run.chunk))?;
         }
-        if let Some(service) = &run.job.spec.service {
+        if let Some(service) = &run.job.additions.service {
             volumes::provide(&self.context.directory, run.job.id, service)?;
         }
         self.job = run.job.id;
@@ -202,12 +202,13 @@ impl Stager {
     /// the cache holds the files of all accounts.
     fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
         // Operators may read every file.
-        let is_of_account = job.user_id != 0 && job.user_id != USER_ID_FIRST;
+        let is_of_account = job.user_id.is_some_and(|id| id != USER_ID_FIRST);
         let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else { return Ok(()) };
         let bytes = self.read_tree(input)?;
         if let Some(results) = ArrayResults::decode(&bytes) {
             let results = results.map_err(|error| error.to_string())?;
-            let is_real = job.spec.uses.contains(&results.job) && masters.segments(results.job, 0)? == results.segments;
+            let is_real =
+                job.spec.inputs.uses.contains(&results.job) && masters.segments(results.job, 0)? == results.segments;
             return if is_real {
                 Ok(())
             } else {
@@ -221,7 +222,7 @@ impl Stager {
 
     /// The user that owns the inputs.
     pub(super) fn owner(&self, job: &JobDetails) -> u32 {
-        let is_separated = self.context.has_sandbox && !job.spec.no_sandbox;
+        let is_separated = self.context.has_sandbox && !job.spec.host.no_sandbox;
         owner_of_inputs(job, if is_separated { SandboxLevel::Full } else { SandboxLevel::None })
     }
 
@@ -240,7 +241,7 @@ impl Stager {
             cache.need_for(self.job, file);
             // A tree that was composed here is not stored, and a piece may be a small part of its file.
             let is_whole = input.tree.is_none() && (input.file_length.is_some() || input.address.piece.is_none());
-            if is_whole && (length <= AWAITED_SIZE_MAX || job.spec.prefetch) && spend(&mut budget, length) {
+            if is_whole && (length <= AWAITED_SIZE_MAX || job.spec.inputs.prefetch) && spend(&mut budget, length) {
                 // Request all of them first, so that they are fetched in parallel.
                 let wanted = Wanted { file, hash: input.hash, length: input.file_length };
                 self.context.supplier.want(wanted, Fetching::Whole);
@@ -252,7 +253,7 @@ impl Stager {
             if let InputKind::Tree(tree) = &kind {
                 for (file, hash, length) in tree.files() {
                     cache.need_for(self.job, file);
-                    if job.spec.prefetch && spend(&mut budget, length) {
+                    if job.spec.inputs.prefetch && spend(&mut budget, length) {
                         let wanted = Wanted { file, hash: Some(hash), length: Some(length) };
                         self.context.supplier.want(wanted, Fetching::Whole);
                     }
@@ -291,9 +292,9 @@ impl Stager {
         let spec = &job.spec;
         let is_seen = |(position, _): &(usize, &FileId)| {
             let position = Some(*position as u32);
-            position != spec.program_input && position != spec.image_input
+            position != spec.inputs.program && position != spec.inputs.image
         };
-        let input_file = |(position, file): (usize, &FileId)| match spec.inputs.get(position) {
+        let input_file = |(position, file): (usize, &FileId)| match spec.inputs.files.get(position) {
             Some(input) => InputFile {
                 address: FileAddress { file: *file, piece: input.piece },
                 hash: (!input.hash.is_nil()).then_some(input.hash),
@@ -491,8 +492,8 @@ impl Stager {
 
     /// Unpacks the job's container image, if it uses one.
     fn unpack_image(&self, job: &JobDetails) -> Result<(), InputError> {
-        let position = job.spec.image_input.map(|position| position as usize);
-        let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.get(at)?)));
+        let position = job.spec.inputs.image.map(|position| position as usize);
+        let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.files.get(at)?)));
         let Some((file, input)) = input else { return Ok(()) };
         if input.piece.is_some() {
             return Err("the image is a piece of a file, not an archive".into());
@@ -503,8 +504,8 @@ impl Stager {
 
     /// Writes the job's program file under its original name. Its bytes come from the request or from an input.
     fn write_program(&self, job: &JobDetails) -> Result<(), InputError> {
-        let position = job.spec.program_input.map(|position| position as usize);
-        let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.get(at)?)));
+        let position = job.spec.inputs.program.map(|position| position as usize);
+        let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.files.get(at)?)));
         if input.is_none() && job.program.is_empty() {
             return Ok(());
         }
@@ -525,7 +526,9 @@ impl Stager {
 
 /// Makes the copy of a job's standard input read-only. All chunks share it, and could open it again for writing.
 fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
-    let Some(input) = job.spec.stdin_input.and_then(|at| job.spec.inputs.get(at as usize)) else { return Ok(()) };
+    let Some(input) = job.spec.inputs.stdin.and_then(|at| job.spec.inputs.files.get(at as usize)) else {
+        return Ok(());
+    };
     // The path has no link in it: a job's standard input is a file, and is not below another input.
     let path = staged.join(OsStr::from_bytes(&place_of(&input.path)));
     // A file among the visible inputs belongs to the user, who may change it in the working directory.

@@ -20,7 +20,7 @@ use node::channel::{self, Outbox, RecvTimeoutError};
 use node::disk::free_bytes;
 use wire::record::StoredFile;
 use wire::result::Bundle;
-use wire::{Duration, ErrorCode, FileId, Hash, Instant, JobId};
+use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
 
 use super::outbox::{PackedOutputs, RunOutputs};
 use super::storage::{Connections, StorageList};
@@ -30,8 +30,6 @@ use crate::core::Parcel;
 const ORDERS_MAX: usize = 1024;
 /// No more chunks are added to a file once it has this size, in bytes.
 const FILE_SIZE_MIN: u64 = 64 << 20;
-/// Storage class of results.
-const CLASS_RESULT: u8 = 1;
 /// Time without progress after which an upload is restarted, if there is only one storage node.
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like `PUT_TIMEOUT`, if there are other storage nodes to try.
@@ -252,7 +250,7 @@ impl Uploader {
             order.sort_by_key(|at| (nodes[*at].is_drained, self.slow.contains_key(&nodes[*at].endpoint)));
             for at in order {
                 let put = match self.connections.to(&nodes[at]) {
-                    Ok(holder) => holder.put_hashed(&mut source, hash, CLASS_RESULT, timeout),
+                    Ok(holder) => holder.put_hashed(&mut source, hash, FileClass::Result, timeout),
                     Err(error) => {
                         why = error.to_string();
                         continue;

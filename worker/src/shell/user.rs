@@ -30,9 +30,9 @@ impl UnixUser {
     /// The user that runs this job's programs. `None` = the worker's user or, for operators, the container image's
     /// user.
     pub(super) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, String> {
-        let id = job.user_id;
-        let (has_image, is_operator) = (job.spec.image_input.is_some(), id == USER_ID_FIRST);
-        if id == 0 || !geteuid().is_root() || has_image && is_operator {
+        let Some(id) = job.user_id else { return Ok(None) };
+        let (has_image, is_operator) = (job.spec.inputs.image.is_some(), id == USER_ID_FIRST);
+        if !geteuid().is_root() || has_image && is_operator {
             return Ok(None);
         }
         if level == SandboxLevel::None && !has_image {
@@ -40,12 +40,12 @@ impl UnixUser {
             let why = "this worker runs as root without a sandbox, so it runs only programs of operators";
             return if is_operator { Ok(None) } else { Err(why.into()) };
         }
-        if job.user_name.is_empty() {
+        let Some(user_name) = &job.user_name else {
             let ids = Credentials { user: id, group: id, groups: Vec::new(), is_of_cluster: true };
             return Ok(Some(Self { ids, name: CLUSTER_USER_NAME.into(), home: CLUSTER_USER_HOME.into() }));
-        }
-        let name = bytes_text(&job.user_name);
-        match find(&job.user_name) {
+        };
+        let name = bytes_text(user_name);
+        match find(user_name) {
             Ok(Some(found)) if found.ids.user == id => Ok(Some(found)),
             Ok(Some(found)) => Err(format!("user {name} has id {} on this worker, not {id}", found.ids.user)),
             Ok(None) => Err(format!("there is no user {name} on this worker")),

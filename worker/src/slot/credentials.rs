@@ -5,13 +5,17 @@ use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 /// The Unix user of a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct Credentials {
+    #[bilrost(1)]
     pub user: u32,
+    #[bilrost(2)]
     pub group: u32,
     /// Supplementary groups.
+    #[bilrost(tag(3), encoding(packed))]
     pub groups: Vec<u32>,
     /// True if the user exists only in the cluster. The sandbox then adds it to `/etc/passwd` and `/etc/group`.
+    #[bilrost(4)]
     pub is_of_cluster: bool,
 }
 

@@ -13,6 +13,7 @@
 //! control group of its own (`group.rs`), which limits memory and finds the processes even after the slot process was
 //! killed. The group belongs to the slot, because creating one per run would reduce the run rate by 25 to 35 %.
 
+mod c_text;
 mod clock;
 mod container;
 mod credentials;

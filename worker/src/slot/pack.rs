@@ -21,6 +21,7 @@ use libc::pid_t;
 use rustix::process::{DumpableBehavior, Signal, geteuid, set_dumpable_behavior, set_parent_process_death_signal};
 use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities, set_no_new_privs};
 
+use super::c_text::CText;
 use super::credentials::Credentials;
 use super::group::GroupExit;
 pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
@@ -30,47 +31,58 @@ pub use manifest::{OUTPUTS_MAX, PackManifest, PackedFile};
 pub(super) const STOP: Signal = Signal::XCPU;
 
 /// Which files of a run are packed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, bilrost::Enumeration)]
 pub enum PackScope {
     /// Only `$ZG_ERROR_FILE`.
-    ErrorFile,
+    ErrorFile = 0,
     /// The output directory of a program that is still running.
-    Save,
+    Save = 1,
     /// All files of a run that has failed. Declared outputs may be missing.
-    Remains,
+    Remains = 2,
     /// All files of a run that has succeeded.
-    Results,
+    Results = 3,
 }
 
 /// Where the working directory of a run is.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Oneof)]
 pub enum WorkingDirectory {
     /// `/zg/work`.
     Slot,
     /// This directory of the machine. Other programs may share it, so only declared outputs are taken from it.
+    #[bilrost(tag(10), encoding(CText))]
     Machine(CString),
     /// This directory of the run's container. Only declared outputs are taken from it.
+    #[bilrost(tag(11), encoding(CText))]
     Container(CString),
 }
 
 /// The command to pack the files of a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
 pub struct PackOrder {
     /// Number of the run, or of the save.
+    #[bilrost(1)]
     pub number: u64,
     /// `None` = the user of the slot process.
+    #[bilrost(2)]
     pub user: Option<Credentials>,
     /// The pack to create, as a path on the machine.
+    #[bilrost(tag(3), encoding(CText))]
     pub pack: CString,
+    #[bilrost(4)]
     pub scope: PackScope,
+    #[bilrost(oneof(10, 11))]
     pub directory: WorkingDirectory,
     /// The patterns of `--output`.
+    #[bilrost(tag(6), encoding(unpacked<CText>))]
     pub patterns: Vec<CString>,
     /// Names of the links to inputs that the worker has put into the working directory.
+    #[bilrost(tag(7), encoding(unpacked<CText>))]
     pub input_links: Vec<CString>,
     /// Limit for the stored bytes of all files together.
+    #[bilrost(8)]
     pub size_max: u64,
     /// The pack stops growing if its disk has fewer free bytes.
+    #[bilrost(9)]
     pub free_bytes_min: u64,
 }
 

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use wire::job::{JobBody, JobSpec};
-use wire::record::{ChunkItem, NodeRecord, Receipt, StoredFile, holding, records, records_bytes, records_of};
+use wire::job::{JobAdditions, JobBody, JobSpec};
+use wire::record::{ChunkItem, NodeList, NodeRecord, Receipt, StoredFile, holding, records, records_bytes, records_of};
 use wire::result::Bundle;
 use wire::run::{ResultBody, decode_batch};
 use wire::running::decode_running;
 use wire::{
-    Answer, ArraySpec, BootNonce, ClientKey, Duration, ErrorCode, FileId, FixedPart, Hash, Instant, InventoryRequest,
-    JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message, NodeId, NodeWelcome, PeerId, ResultConfirmed, Retract,
-    Role, StatusState, WallTime, WorkerRequest, Writer,
+    Answer, ArraySpec, BootNonce, ClientKey, Duration, ErrorCode, FileClass, FileId, FixedPart, Hash, Instant,
+    InventoryRequest, JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message, NodeId, NodeWelcome, PeerId, Record,
+    ResultConfirmed, Retract, Role, StatusState, WallTime, WorkerRequest,
 };
 use worker::core::{Action, CoreConfig, Event, LeftRun, Parcel, RunEnd, ServerAddress, Usage, Worker};
 
@@ -90,7 +90,8 @@ impl Builder {
             worker,
             now: Instant(0),
             chunk_count: self.chunk_count,
-            spec: JobSpec { arguments: vec![b"true".to_vec()], ..JobSpec::default() },
+            spec: JobSpec::of_command(["true"]),
+            additions: JobAdditions::default(),
             frames: Vec::new(),
             runs: BTreeMap::new(),
         };
@@ -111,6 +112,7 @@ pub struct Scenario {
     pub chunk_count: u32,
     /// The spec of the jobs that are assigned next.
     pub spec: JobSpec,
+    pub additions: JobAdditions,
     /// The messages sent by the last step.
     pub frames: Vec<(PeerId, Vec<u8>)>,
     /// The slot and the run of each started chunk.
@@ -178,15 +180,15 @@ impl Scenario {
     }
 
     pub fn body(&self) -> Vec<u8> {
-        let inputs = vec![FileId([9; 16]); self.spec.inputs.len()];
+        let inputs = vec![FileId([9; 16]); self.spec.inputs.files.len()];
         let spec = JobSpec { array: ArraySpec::plain(self.chunk_count), ..self.spec.clone() };
-        JobBody::encode(b"", &inputs, &spec)
+        [JobBody::encode(b"", &inputs, &spec), self.additions.to_record()].concat()
     }
 
     pub fn request(&self, job: JobId, first: u32, count: u32) -> WorkerRequest {
         WorkerRequest {
             job_uuid: job,
-            num_input_files: self.spec.inputs.len() as u64,
+            num_input_files: self.spec.inputs.files.len() as u64,
             first,
             count,
             chunk_count: self.chunk_count,
@@ -258,9 +260,7 @@ impl Scenario {
     ) -> Vec<String> {
         let request = FIRST_HELLO + request - 1;
         let welcome = NodeWelcome { request, index, term, nodes_version: 1, ..NodeWelcome::DEFAULT };
-        let mut body = Writer::new();
-        nodes.iter().for_each(|node| node.encode(&mut body));
-        self.receives(master, welcome.frame(THEM, &body.bytes))
+        self.receives(master, welcome.frame(THEM, &NodeList { nodes: nodes.to_vec() }.to_record()))
     }
 
     pub fn leads(&mut self, master: PeerId, term: u64) -> Vec<String> {
@@ -269,8 +269,7 @@ impl Scenario {
 
     /// Delivers a leader heartbeat that announces this version of the node list.
     pub fn leads_with_list(&mut self, master: PeerId, term: u64, nodes_version: u64) -> Vec<String> {
-        let heartbeat =
-            LeaderHeartbeat { term, flags: wire::HEARTBEAT_LEADER, nodes_version, ..LeaderHeartbeat::DEFAULT };
+        let heartbeat = LeaderHeartbeat { term, is_leader: true, nodes_version, ..LeaderHeartbeat::DEFAULT };
         self.receives(master, heartbeat.frame(THEM, &[]))
     }
 
@@ -321,7 +320,7 @@ impl Scenario {
             Action::Disconnect { peer } => format!("disconnect {}", who(*peer)),
             Action::Remember { .. } => unreachable!("not shown"),
             Action::Answered { request, answer } => {
-                let answer = answer.as_ref().map(|answer| format!("{} records", answer.num_records));
+                let answer = answer.as_ref().map(|answer| format!("{} bytes", answer.len()));
                 format!("answer {request}: {}", answer.unwrap_or_else(String::clone))
             }
             Action::UseStorage { nodes } => format!("{} storage nodes", nodes.len()),
@@ -341,7 +340,7 @@ impl Scenario {
             Action::Collect { slot, take, .. } => format!("collect {slot} {take:?}"),
             Action::Upload { run, .. } => format!("upload {}", self.chunk_of(*run)),
             Action::Release { run } => format!("release {}", self.chunk_of(*run)),
-            Action::Converse { run, command, .. } => format!("converse {command:?} in {}", self.chunk_of(*run)),
+            Action::Converse { run, step, .. } => format!("converse {:?} in {}", step.start, self.chunk_of(*run)),
             Action::SendOutput { slot, run, stream, offset, length, .. } => {
                 format!("send {stream:?} of {} in {slot} at {offset}+{length}", self.chunk_of(*run))
             }
@@ -359,7 +358,7 @@ pub fn a_file() -> StoredFile {
         file: FileId([5; 16]),
         hash: Hash([6; 32]),
         length: 100,
-        class: 1,
+        class: FileClass::Result,
         receipts: vec![Receipt { node: THEM, mac: [8; 32] }],
     }
 }
@@ -448,6 +447,7 @@ fn message_text(frame: &[u8]) -> String {
         ),
         Message::Killed(killed, _) => format!("killed {}", killed.request),
         Message::NodeHello(hello, _) => format!("hello {}", hello.request - FIRST_HELLO + 1),
+        Message::ChunkRequeued(m, _) => format!("requeued {}: {}", m.request, m.was_running),
         Message::OutputRead(read, _) => format!("output {} of attempt {}", read.request, read.attempt),
         other => format!("{other:?}"),
     }

@@ -13,13 +13,13 @@ use std::time::Duration;
 use content::{Ask, Expected, Store, hash_bytes};
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, PeerClass};
 use rustix::process::{Pid, Signal, kill_process};
-use wire::job::{JobBody, JobSpec};
-use wire::record::{NodeRecord, Receipt, StoredFile};
+use wire::job::{Invocation, JobBody, JobSpec};
+use wire::record::{NodeList, NodeRecord, Receipt, StoredFile};
 use wire::result::{Bundle, OutputIndex};
 use wire::run::{ResultBody, decode_batch};
 use wire::{
     BootNonce, FileId, FixedPart, InventoryRequest, JobId, Message, NodeId, NodeWelcome, PeerId, PutAck, PutDone,
-    PutGrant, ResultConfirmed, Role, WorkerRequest, Writer,
+    PutGrant, Record, ResultConfirmed, Role, WorkerRequest, Writer,
 };
 
 /// Longer than any step of a test takes on a slow machine.
@@ -232,10 +232,8 @@ impl Site {
             Message::NodeHello(hello, _) => {
                 let welcome =
                     NodeWelcome { request: hello.request, index: 1, term: 1, nodes_version: 1, ..NodeWelcome::DEFAULT };
-                let mut body = Writer::new();
-                record(&self.load_balancer, Role::LoadBalancer).encode(&mut body);
-                record(&self.storage, Role::Storage).encode(&mut body);
-                let frame = welcome.frame(self.master.node, &body.bytes);
+                let nodes = vec![record(&self.load_balancer, Role::LoadBalancer), record(&self.storage, Role::Storage)];
+                let frame = welcome.frame(self.master.node, &NodeList { nodes }.to_record());
                 self.master.send(came.from, frame);
             }
             Message::WorkerStatus(status, body) if status.num_runs > 0 => {
@@ -260,7 +258,7 @@ impl Site {
                 let heartbeat = wire::LeaderHeartbeat {
                     term: 1,
                     nodes_version: 1,
-                    flags: wire::HEARTBEAT_LEADER,
+                    is_leader: true,
                     ..wire::LeaderHeartbeat::DEFAULT
                 };
                 let frame = heartbeat.frame(self.master.node, &[]);
@@ -366,7 +364,11 @@ impl Site {
 
     /// Runs a shell script, and returns its result and output.
     pub fn shell(&mut self, script: &str, spec: JobSpec) -> (wire::result::ChunkResult, Streams) {
-        let job = self.run(b"", &[], &JobSpec { arguments: words(&["sh", "-c", script]), ..spec });
+        let job = self.run(
+            b"",
+            &[],
+            &JobSpec { command: Invocation { arguments: words(&["sh", "-c", script]), ..spec.command }, ..spec },
+        );
         let result = self.results[&(job, 0)];
         (result, self.streams(result.bundle))
     }

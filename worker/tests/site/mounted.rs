@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
-use wire::job::{Input, JobSpec};
+use wire::job::{Input, JobInputs, JobSpec};
 use wire::{Cause, FileId, JobId};
 
 use super::{Site, words};
@@ -70,9 +70,8 @@ impl Mounted {
 /// A job that runs a shell script.
 pub fn script_over(inputs: &[(FileId, Input)], script: &str) -> JobSpec {
     JobSpec {
-        arguments: words(&["sh", "-c", script]),
-        inputs: inputs.iter().map(|(_, input)| input.clone()).collect(),
-        ..JobSpec::default()
+        inputs: JobInputs { files: inputs.iter().map(|(_, input)| input.clone()).collect(), ..JobInputs::default() },
+        ..JobSpec::of_command(words(&["sh", "-c", script]))
     }
 }
 

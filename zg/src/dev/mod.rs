@@ -11,19 +11,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ::ledger::Name;
 use clap::Args;
 use client::{ClientError, Cluster, Connection, account, cluster};
 use node::disk::free_bytes;
 use node::{Certificate, Endpoint, EndpointConfig};
-use wire::{BootNonce, ClientKey, NodeId, NodeState, Role, Scope};
+use wire::{AccountId, BootNonce, ClientKey, NodeId, NodeState, Role, Scope};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::layout::{self, Layout, Pretence, WorkerOptions};
 use super::ledger;
 use super::output::{eprint, print, quoted};
-use super::user::parse_name;
 use process::Processes;
 use signals::Signals;
 
@@ -69,8 +67,8 @@ pub struct DevCommand {
     /// Add a user account, to try the cluster without operator rights
     ///
     /// `zg dev` prints a cluster directory for the account; pass it to `zg --cluster`. The option can be repeated.
-    #[arg(long = "user", value_name = "NAME", value_parser = parse_name)]
-    users: Vec<Name>,
+    #[arg(long = "user", value_name = "NAME")]
+    users: Vec<AccountId>,
 }
 
 /// Interval between checks that the cluster is ready for jobs.
@@ -146,7 +144,7 @@ fn check_libzmq() -> Result<(), Failure> {
 }
 
 /// Starts all processes and keeps them running until a signal asks to stop.
-fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[Name]) -> Result<(), Failure> {
+fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[AccountId]) -> Result<(), Failure> {
     processes.start_all()?;
     let cluster = Cluster::load(&layout.dir)?;
     let mut connection = Connection::open(cluster)?;
@@ -202,13 +200,13 @@ fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[N
 }
 
 /// Returns the cluster directory of an account, and creates it on first use.
-fn add_user(connection: &mut Connection, layout: &Layout, user: Name) -> Result<PathBuf, Failure> {
+fn add_user(connection: &mut Connection, layout: &Layout, user: AccountId) -> Result<PathBuf, Failure> {
     let dir = layout.dir.join("users").join(user.to_string());
     if Cluster::load(&dir).is_err() {
         connection.timeout = READY_TIMEOUT;
         let valid = wire::Duration::from_secs(READY_TIMEOUT.as_secs());
-        let cluster = account::accept(&connection.invite(Role::Client, Some(user), 1, valid)?, &dir)?;
-        ledger::register_person(&mut Connection::open(cluster)?, user);
+        let cluster = account::accept(&connection.invite(Role::Client, user, 1, valid)?, &dir)?;
+        ledger::register_person(&mut Connection::open(cluster)?, ::ledger::Name::of(user));
     }
     Ok(dir)
 }
@@ -221,7 +219,7 @@ fn page_address(connection: &mut Connection, layout: &Layout) -> Result<Option<S
         Ok(token) => token,
         Err(_) => {
             connection.timeout = READY_TIMEOUT;
-            let token = connection.create_token(None, Scope::Admin, None, "zg dev")?;
+            let token = connection.create_token(AccountId::Operators, Scope::Admin, None, "zg dev")?;
             layout::write(&path, &token, 0o600)?;
             token
         }

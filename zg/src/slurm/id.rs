@@ -42,7 +42,7 @@ impl std::str::FromStr for SlurmId {
             }
             None if number >= ELEMENTS => {
                 let element = number % ELEMENTS;
-                let elements = ArraySpec { parts: vec![(element, element, 1)], running_max: 0 };
+                let elements = ArraySpec { parts: vec![(element, element, 1)], running_max: None };
                 return Ok(Self { job: number / ELEMENTS, elements: Some(elements) });
             }
             None => None,
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     fn element(job: u64, element: u64) -> SlurmId {
-        SlurmId { job, elements: Some(ArraySpec { parts: vec![(element, element, 1)], running_max: 0 }) }
+        SlurmId { job, elements: Some(ArraySpec { parts: vec![(element, element, 1)], running_max: None }) }
     }
 
     #[test]

@@ -193,8 +193,7 @@ pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
             format!("slurm_load_jobs error: Invalid job id specified: {}", id.job),
         ));
     }
-    let is_listed =
-        |job: &JobRecord| job.finished_at == WallTime(0) || now.0.saturating_sub(job.finished_at.0) < ENDED_AGE_MAX_US;
+    let is_listed = |job: &JobRecord| job.finished_at.is_none_or(|end| now.0.saturating_sub(end.0) < ENDED_AGE_MAX_US);
     let jobs = jobs.into_iter().filter(is_listed).collect();
     let rows = read(&mut connection, jobs, &RowFilter { ids, states, each: command.array })?;
     if !command.noheader {
@@ -327,7 +326,7 @@ pub fn sacct(context: &Context, words: Vec<OsString>) -> CommandResult {
     let until = command.endtime.as_deref().map(time).transpose()?;
     let mut jobs = command.choice.jobs(&mut connection, &ids, true)?;
     jobs.retain(|job| {
-        let is_late = job.finished_at == WallTime(0) || since.is_none_or(|since| job.finished_at >= since);
+        let is_late = job.finished_at.zip(since).is_none_or(|(end, since)| end >= since);
         is_late && until.is_none_or(|until| job.submitted_at <= until)
     });
     let mut rows = Vec::new();

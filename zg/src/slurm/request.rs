@@ -41,9 +41,9 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Resu
     let usage = |option: &str, error: String| Failure::usage(format!("--{option}: {error}"));
     let array = text(matches, "array").map(ArraySpec::parse).transpose();
     let mut array = array.map_err(|error| usage("array", error.to_string()))?;
-    if let Some(array) = array.as_mut().filter(|array| array.count() == 1 && array.running_max == 0) {
+    if let Some(array) = array.as_mut().filter(|array| array.count() == 1 && array.running_max.is_none()) {
         // This distinguishes an array of one element from a job without an array.
-        array.running_max = 1;
+        array.running_max = Some(1);
     }
     let (cpus_per_task, tasks) = (count(matches, "cpus-per-task")?, tasks(matches)?.unwrap_or(1));
     let cpus = cpus_per_task.unwrap_or(1).saturating_mul(tasks);
@@ -358,6 +358,6 @@ mod tests {
         let id = |line: &str| flags_of(line).unwrap().chunk_env[0].to_string_lossy().into_owned();
         assert_eq!(id("run.sh"), "SLURM_JOB_ID=%{JOB}");
         assert_eq!(id("--array 0 run.sh"), "SLURM_JOB_ID=%{JOB}%{CHUNK:10}");
-        assert_eq!(flags_of("--array 0").unwrap().array.unwrap().running_max, 1);
+        assert_eq!(flags_of("--array 0").unwrap().array.unwrap().running_max, Some(1));
     }
 }

@@ -103,7 +103,7 @@ fn is_array(job: &JobRecord) -> bool {
 pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &RowFilter) -> Result<Vec<Row>, Failure> {
     let names: BTreeMap<NodeId, String> = connection.nodes()?.into_iter().map(|node| (node.node, node.name)).collect();
     let mut rows = Vec::new();
-    for job in jobs.into_iter().filter(|job| job.num_jobs == 0).map(Rc::new) {
+    for job in jobs.into_iter().filter(|job| job.num_jobs.is_none()).map(Rc::new) {
         if !wanted.ids.is_empty() && wanted.ids.iter().all(|id| id.job != job.number) {
             continue;
         }
@@ -136,7 +136,7 @@ fn read_job(
         job: job.clone(),
         part: if is_array(job) { RowPart::Element(job.array.number(chunk.chunk)) } else { RowPart::Whole },
         state: state_of(&chunk),
-        node: names.get(&chunk.node).cloned().unwrap_or_default(),
+        node: chunk.node.and_then(|node| names.get(&node)).cloned().unwrap_or_default(),
         chunk: Some(chunk),
         is_step: false,
     };
@@ -226,7 +226,9 @@ impl Row {
 
     /// The start and end times; zero = not yet.
     fn times(&self) -> (WallTime, WallTime) {
-        self.chunk.as_ref().map_or((WallTime(0), WallTime(0)), |chunk| (chunk.started_at, chunk.finished_at))
+        self.chunk.as_ref().map_or((WallTime(0), WallTime(0)), |chunk| {
+            (chunk.started_at.unwrap_or_default(), chunk.finished_at.unwrap_or_default())
+        })
     }
 
     fn elapsed_s(&self, now: WallTime) -> u64 {
@@ -267,10 +269,10 @@ impl Row {
         let job = &self.job;
         match self.state {
             PENDING if job.control.is_held => "JobHeldUser",
-            PENDING if job.unmet != 0 => "DependencyNeverSatisfied",
+            PENDING if job.unmet.is_some() => "DependencyNeverSatisfied",
             PENDING if !job.waits_for.is_empty() || job.blocked > 0 => "Dependency",
-            PENDING if job.control.begin_at > now => "BeginTime",
-            PENDING if job.control.running_max != 0 && job.counts.running >= job.control.running_max.into() => {
+            PENDING if job.control.begin_at.is_some_and(|at| at > now) => "BeginTime",
+            PENDING if job.control.running_max.is_some_and(|max| job.counts.running >= max.into()) => {
                 "JobArrayTaskLimit"
             }
             PENDING => "Resources",
@@ -294,7 +296,7 @@ impl Row {
         let (start, end) = self.times();
         let result = chunk.and_then(|chunk| chunk.result.as_ref());
         let cpus = job.cpus_milli.div_ceil(1_000);
-        let memory = format!("{}M", job.memory >> 20);
+        let memory = format!("{}M", job.control.memory.unwrap_or(0) >> 20);
         let batch = |id: String| if self.is_step { format!("{id}.batch") } else { id };
         let of_job = |value: String| if self.is_step { String::new() } else { value };
         let nodes = || {
@@ -328,10 +330,12 @@ impl Row {
             "cputimeraw" => (self.elapsed_s(now) * u64::from(cpus)).to_string(),
             "cputime" => duration(self.elapsed_s(now) * u64::from(cpus), style),
             "totalcpu" | "usercpu" => duration(result.map_or(0, |result| result.cpu_us / 1_000_000), style),
-            "timelimit" | "timeleft" if job.control.time_limit_ms == 0 => of_job("UNLIMITED".into()),
-            "timelimit" => of_job(duration(job.control.time_limit_ms / 1_000, style)),
-            "timelimitraw" => of_job((job.control.time_limit_ms / 60_000).to_string()),
-            "timeleft" => duration((job.control.time_limit_ms / 1_000).saturating_sub(self.elapsed_s(now)), style),
+            "timelimit" | "timeleft" if job.control.time_limit_ms.is_none() => of_job("UNLIMITED".into()),
+            "timelimit" => of_job(duration(job.control.time_limit_ms.unwrap_or(0) / 1_000, style)),
+            "timelimitraw" => of_job((job.control.time_limit_ms.unwrap_or(0) / 60_000).to_string()),
+            "timeleft" => {
+                duration((job.control.time_limit_ms.unwrap_or(0) / 1_000).saturating_sub(self.elapsed_s(now)), style)
+            }
             "submit" | "submittime" | "eligible" | "eligibletime" => time(job.submitted_at),
             "start" | "starttime" => time(start),
             "end" | "endtime" => time(end),
@@ -351,7 +355,7 @@ impl Row {
             "numnodes" | "nnodes" | "numtasks" | "ntasks" => "1".into(),
             "numcpus" | "ncpus" | "alloccpus" | "reqcpus" | "mincpus" => cpus.to_string(),
             "minmemory" | "reqmem" => {
-                if job.memory == 0 {
+                if job.control.memory.is_none() {
                     "0".into()
                 } else {
                     memory
@@ -379,9 +383,10 @@ impl Row {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use wire::JobId;
     use wire::record::ChunkCounts;
+
+    use super::*;
 
     fn a_row(array: &str, part: RowPart) -> Row {
         let mut job = JobRecord::new(JobId([1; 16]), 12, ChunkCounts { waiting: 9, ..ChunkCounts::default() });

@@ -5,8 +5,9 @@ use std::ffi::OsString;
 use clap::Parser;
 use client::{ChunkSelector, ClientError, Connection};
 use serde_json::Value;
+use wire::change::JobStep;
 use wire::job::{PlaceholderValues, expand};
-use wire::{ChunkRange, ErrorCode, JOB_HOLD, JOB_RELEASE, JobId, Role, WallTime, bytes_text};
+use wire::{ChunkRange, ErrorCode, JobId, Role, WallTime, bytes_text};
 
 use super::super::context::{CommandResult, Context};
 use super::super::failure::Failure;
@@ -164,7 +165,7 @@ pub fn scontrol(context: &Context, words: Vec<OsString>) -> CommandResult {
                     return Err(Failure::usage(message));
                 }
                 let job = connection.job(&id.job.to_string())?;
-                connection.change_job(job.job, if *change == "release" { JOB_RELEASE } else { JOB_HOLD }, 0)?;
+                connection.change_job(job.job, if *change == "release" { JobStep::Release } else { JobStep::Hold })?;
             }
         }
         ["write", "batch_script", id, rest @ ..] => {

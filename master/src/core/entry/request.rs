@@ -2,14 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use wire::change::{AccessChange, JobStep, MasterStep, NodeStep, PinStep, Sharing};
 use wire::graph::GraphBody;
-use wire::job::{JobBody, JobControl, JobSpec};
+use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Seal, StoredFile};
 use wire::run::Run;
-use wire::{
-    BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, JobId, Lost, NodeId, PinFile, Role, Scope,
-    StatusState, WallTime,
-};
+use wire::{BootNonce, ChunkRange, DecodeError, DropFiles, FileId, JobId, Lost, NodeId, StatusState, WallTime};
 
 /// A request in a log entry.
 #[derive(Clone, PartialEq, Debug)]
@@ -29,8 +27,7 @@ pub enum LogRequest<'a> {
     ChangeMaster(MasterChange),
     /// Copies that a storage node wants to delete, or has lost.
     DropFiles(DropFiles, &'a [FileId]),
-    /// A file to keep, and its new name.
-    Pin(PinFile, &'a [u8]),
+    Pin(FileId, PinStep),
     Forget(JobId),
     Expire(Expiry),
     /// Runs that go on although their worker was declared lost; one chunk in each item.
@@ -61,7 +58,9 @@ pub struct Submit<'a> {
     pub job: JobId,
     pub chunk_count: u32,
     pub body: JobBody<'a>,
+    /// With the values that `additions` override.
     pub spec: JobSpec,
+    pub additions: JobAdditions,
     /// The whole `submit_job` message.
     pub frame: &'a [u8],
 }
@@ -76,22 +75,29 @@ pub struct SubmittedGraph<'a> {
 }
 
 /// Chunks to cancel.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Cancel {
+    #[bilrost(1)]
     pub job: JobId,
+    #[bilrost(2)]
     pub range: ChunkRange,
     /// The chunks that were running according to the leader, sorted and without repetitions.
+    #[bilrost(3)]
     pub running: Vec<RunningRange>,
 }
 
 /// Chunks of a job that run on a worker.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct RunningRange {
+    #[bilrost(1)]
     pub range: ChunkRange,
+    #[bilrost(2)]
     pub attempt: u32,
+    #[bilrost(3)]
     pub worker: NodeId,
-    /// Zero if unknown.
-    pub started_at: WallTime,
+    /// `None` if unknown.
+    #[bilrost(4)]
+    pub started_at: Option<WallTime>,
 }
 
 /// Results of one job with the same attempt and state.
@@ -113,32 +119,42 @@ pub struct ResultBatch {
 }
 
 /// Starts a new epoch, in which this boot of a load balancer is the primary.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct EpochGrant {
+    #[bilrost(1)]
     pub load_balancer: NodeId,
+    #[bilrost(2)]
     pub boot: BootNonce,
+    #[bilrost(3)]
     pub epoch: u64,
 }
 
 /// A segment of a job that has been written to a file on storage.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ArchivedSegment {
+    #[bilrost(1)]
     pub job: JobId,
+    #[bilrost(2)]
     pub range: ChunkRange,
+    #[bilrost(3)]
     pub file: StoredFile,
 }
 
 /// An ended job's `submit_job` message that has been written to a file on storage.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ArchivedDefinition {
+    #[bilrost(1)]
     pub job: JobId,
+    #[bilrost(2)]
     pub file: StoredFile,
 }
 
 /// A stored shard of the ledger's table of recorded work, with all rows that were in memory.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ArchivedShard {
+    #[bilrost(1)]
     pub shard: u16,
+    #[bilrost(2)]
     pub file: StoredFile,
 }
 
@@ -149,15 +165,6 @@ pub struct MasterChange {
     pub step: MasterStep,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum MasterStep {
-    /// Adds a learner. The record is used until the master registers itself.
-    Add(Box<NodeRecord>),
-    /// Promotes a learner that has caught up to a voter.
-    Promote,
-    Remove,
-}
-
 /// A change of a node that is not a master.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NodeChange {
@@ -165,65 +172,11 @@ pub struct NodeChange {
     pub step: NodeStep,
 }
 
-/// An invitation to create.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct NewInvitation {
-    /// The account to join; 0 = the operators, which also covers nodes that serve all accounts.
-    pub account: u64,
-    pub key: ClientKey,
-    pub role: Role,
-    pub uses: u32,
-    pub seconds: u64,
-}
-
-/// An access token to create.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct NewToken {
-    /// 0 = the operators.
-    pub account: u64,
-    pub key: ClientKey,
-    pub scope: Scope,
-    /// 0 = it never expires.
-    pub seconds: u64,
-    pub note: String,
-}
-
-/// A change of who may use the cluster.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum AccessChange {
-    /// Creates an invitation, and the account if there is none.
-    Invite(NewInvitation),
-    /// Registers a key of the invited person or node.
-    Join {
-        key: ClientKey,
-        node: NodeId,
-    },
-    /// Removes an account and cancels its jobs. Its files go to `heir`; if that is 0, only operators can use them.
-    Remove {
-        account: u64,
-        heir: u64,
-    },
-    Revoke {
-        key: ClientKey,
-        /// Also revokes the keys that joined through it, except those of masters.
-        with_joined: bool,
-    },
-    AddToken(NewToken),
-    /// Sets the Unix user that runs the programs of an account. An empty name removes it.
-    SetUnixUser {
-        account: u64,
-        id: u32,
-        name: String,
-    },
-}
-
 /// Grants or withdraws an account's read access to the command, logs and files of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JobShare {
     pub job: JobId,
-    /// 0 = all accounts.
-    pub account: u64,
-    pub is_shared: bool,
+    pub sharing: Sharing,
 }
 
 /// A change of how the chunks of a job are started.
@@ -231,47 +184,6 @@ pub struct JobShare {
 pub struct JobChange {
     pub job: JobId,
     pub step: JobStep,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum JobStep {
-    Hold,
-    Release,
-    SetPriority(i32),
-    /// 0 = no limit.
-    SetRunningMax(u32),
-    /// Zero = now.
-    BeginAt(WallTime),
-    /// In milliseconds; 0 = no limit.
-    SetTimeLimit(u64),
-    /// In bytes.
-    SetMemory(u64),
-}
-
-impl JobStep {
-    pub fn apply(self, control: &mut JobControl) {
-        match self {
-            Self::Hold => control.is_held = true,
-            Self::Release => control.is_held = false,
-            Self::SetPriority(priority) => control.priority = priority,
-            Self::SetRunningMax(running_max) => control.running_max = running_max,
-            Self::BeginAt(at) => control.begin_at = at,
-            Self::SetTimeLimit(limit_ms) => control.time_limit_ms = limit_ms,
-            Self::SetMemory(memory) => control.memory = memory,
-        }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NodeStep {
-    /// The node gets no new work or files.
-    Drain,
-    /// The node gets work and files again.
-    Undrain,
-    /// Removes the node. Refused if it has the only copy of a file, unless `are_lost` accepts the loss of such files.
-    Forget { are_lost: bool },
-    /// A worker has shut down and holds no chunks. It may come back.
-    Leave,
 }
 
 /// A file that was uploaded or copied.
@@ -285,13 +197,16 @@ pub struct RecordedFile<'a> {
 }
 
 /// Deletes old jobs, their remains (outputs of failed and canceled attempts), and unused files.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Expiry {
     /// Deletes jobs that ended before this time.
+    #[bilrost(1)]
     pub jobs_before: WallTime,
     /// Deletes the remains of jobs that ended before this time.
+    #[bilrost(2)]
     pub remains_before: WallTime,
     /// Deletes files that have been unused since before this time.
+    #[bilrost(3)]
     pub files_before: WallTime,
 }
 

@@ -5,12 +5,16 @@
 //! nonexistent.
 
 use ledger::{Kind, Name, SignedCommand};
+use wire::job::JobPayment;
+use wire::query::AnyQuestion;
 use wire::record::NodeRecord;
-use wire::{JobId, NODE_LEAVE, PIN_DELETE, READ_REQUEUE, Role, Scope, Subject, ToMaster, WatchSubject};
+use wire::{AccountId, JobId, Record, Role, Scope, ToMaster};
 
-use super::super::entry::{AccessChange, Cancel, JobChange, JobStep, LogRequest, NodeStep, Submit};
+use wire::change::{AccessChange, JobStep, NodeStep, PinStep};
+
+use super::super::entry::{Cancel, JobChange, LogRequest, Submit};
 use super::admin_events::{EVENT_DAYS, RECENT_EVENTS_MAX};
-use super::{AcceptedJob, Caller, RequestOutcome, State, gateway_account, name_of};
+use super::{AcceptedJob, Caller, RequestOutcome, State, gateway_account};
 
 /// The sender of a message.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +28,7 @@ pub struct MessageSender {
 
 /// Refuses a message that its sender may not send. Those that change the log must also pass `check`.
 pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Result<(), String> {
-    let MessageSender { by, role, scope } = sender;
+    let MessageSender { by, role, .. } = sender;
     // The holder of an invitation joins with this message, and `check` refuses its other uses.
     if let Some(why) = refusal(by).filter(|_| !matches!(message, ToMaster::ChangeAccess(..))) {
         return Err(why.into());
@@ -33,31 +37,27 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
     let has_role = |roles: &[Role]| role.is_none_or(|role| roles.contains(&role));
     let node = message.header().sender();
     match message {
-        ToMaster::Query(query, _) => {
-            Subject::from_number(query.subject).map_or(Ok(()), |subject| admit_query(sender, subject))
+        // A malformed query is refused when it is answered.
+        ToMaster::Query(_, body) => {
+            AnyQuestion::from_record(body).map_or(Ok(()), |question| admit_query(sender, &question))
         }
-        ToMaster::Watch(watch, _) if watch.subject == WatchSubject::Dispatch as u16 => {
+        ToMaster::Watch(watch, _) if watch.job_uuid.is_nil() => {
             require(by == Caller::Operator, "only load balancers may watch all jobs")
         }
         ToMaster::Watch(..) => require(!matches!(by, Caller::Worker(_)), "a worker may not watch jobs"),
-        ToMaster::ReadOutput(read, _) => {
-            require(!matches!(by, Caller::Worker(_)), "a worker may not read the output of others")?;
-            let what = match (read.flags & READ_REQUEUE != 0, read.session != 0) {
-                (true, _) => "requeue",
-                (false, true) => "run commands beside",
-                (false, false) => return Ok(()),
-            };
-            require(scope >= Scope::Write, "this access token allows only reading")?;
-            // A job that the sender may not see is reported as nonexistent later.
-            match state.jobs.get(&read.job_uuid).filter(|job| may_see(by, job) && !owns(by, job)) {
-                Some(job) => Err(format!("only {} may {what} job {}", name_of(job.owner), job.number)),
-                None => Ok(()),
-            }
+        ToMaster::ReadOutput(..) => {
+            require(!matches!(by, Caller::Worker(_)), "a worker may not read the output of others")
         }
+        ToMaster::RequeueChunk(requeue, _) => admit_to_chunk(state, sender, requeue.job_uuid, "requeue"),
+        ToMaster::SessionRequest(session, _) => admit_to_chunk(state, sender, session.job_uuid, "run commands beside"),
         ToMaster::WorkerStatus(status, _) if status.num_runs > 0 => {
             require(has_role(&[Role::Worker]), "only workers may send results")
         }
-        ToMaster::WorkerStatus(..) | ToMaster::OutputRead(..) | ToMaster::LoadBalancerHeartbeat(..) => {
+        ToMaster::WorkerStatus(..)
+        | ToMaster::OutputRead(..)
+        | ToMaster::ChunkRequeued(..)
+        | ToMaster::SessionReply(..)
+        | ToMaster::LoadBalancerHeartbeat(..) => {
             require(!matches!(by, Caller::Account(_)), "only nodes send this message")
         }
         ToMaster::NodeHello(hello, _) => {
@@ -73,8 +73,9 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ToMaster::ChangeMaster(..) => {
             require(has_role(&[Role::Gateway, Role::Client]), "this role may not change the masters")
         }
-        ToMaster::ChangeNode(change, _) if role == Some(Role::Worker) => {
-            require(change.change == NODE_LEAVE && change.subject == node, "a worker may only end its own registration")
+        ToMaster::ChangeNode(change, body) if role == Some(Role::Worker) => {
+            let is_leave = NodeStep::from_record(body) == Ok(NodeStep::Leave);
+            require(is_leave && change.subject == node, "a worker may only end its own registration")
         }
         ToMaster::ChangeNode(..) => require(has_role(&[Role::Gateway, Role::Client]), "this role may not change nodes"),
         ToMaster::DropFiles(..) => require(has_role(&[Role::Storage]), "only storage nodes may drop files"),
@@ -94,34 +95,57 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
     }
 }
 
-/// Refuses a query about this subject. Each answer then contains only what the caller may see.
-fn admit_query(sender: MessageSender, subject: Subject) -> Result<(), String> {
+/// Refuses a request that acts on a running chunk, unless the sender may change the job.
+fn admit_to_chunk(state: &State, sender: MessageSender, job: JobId, verb: &str) -> Result<(), String> {
+    let MessageSender { by, scope, .. } = sender;
+    if matches!(by, Caller::Worker(_)) {
+        return Err(format!("a worker may not {verb} the chunks of others"));
+    }
+    if scope < Scope::Write {
+        return Err("this access token allows only reading".into());
+    }
+    // A job that the sender may not see is reported as nonexistent later.
+    match state.jobs.get(&job).filter(|job| may_see(by, job) && !owns(by, job)) {
+        Some(job) => Err(format!("only {} may {verb} job {}", job.owner, job.number)),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a query of this kind. Each answer then contains only what the caller may see.
+fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), String> {
     let MessageSender { by, role, .. } = sender;
     let (is_operator, is_worker) = (by == Caller::Operator, matches!(by, Caller::Worker(_)));
-    let (is_allowed, who) = match subject {
-        Subject::Nodes | Subject::Job | Subject::Chunks | Subject::Segments | Subject::Remains => return Ok(()),
-        Subject::Jobs
-        | Subject::Files
-        | Subject::File
-        | Subject::Status
-        | Subject::Inputs
-        | Subject::Ledger
-        | Subject::States
-        | Subject::Running
-        | Subject::JobInputs
-        | Subject::FileUsers
-        | Subject::Accounts
-        | Subject::OwnAccount
-        | Subject::Events
-        | Subject::Definition => (!is_worker, "clients"),
-        Subject::Shown => (is_worker || is_operator, "workers"),
-        Subject::Readable => (is_operator, "nodes"),
+    let (is_allowed, who) = match question {
+        AnyQuestion::ListNodes(_)
+        | AnyQuestion::GetJob(_)
+        | AnyQuestion::ListChunks(_)
+        | AnyQuestion::ListSegments(_)
+        | AnyQuestion::ListRemains(_) => return Ok(()),
+        AnyQuestion::ListJobs(_)
+        | AnyQuestion::FindJob(_)
+        | AnyQuestion::ListFiles(_)
+        | AnyQuestion::GetFile(_)
+        | AnyQuestion::GetStatus(_)
+        | AnyQuestion::ListInputCounts(_)
+        | AnyQuestion::ViewLedger(_)
+        | AnyQuestion::ListStates(_)
+        | AnyQuestion::ListRunning(_)
+        | AnyQuestion::ListJobInputs(_)
+        | AnyQuestion::ListFileUsers(_)
+        | AnyQuestion::ListAccounts(_)
+        | AnyQuestion::GetOwnAccount(_)
+        | AnyQuestion::ListEvents(_)
+        | AnyQuestion::GetDefinition(_) => (!is_worker, "clients"),
+        AnyQuestion::CheckShown(_) => (is_worker || is_operator, "workers"),
+        AnyQuestion::CheckReadable(_) => (is_operator, "nodes"),
         // It contains the signed commands of all accounts, with the parameters of their task runs.
-        Subject::Journal => (is_operator, "operators"),
-        Subject::TokenOwner => (is_operator || by == Caller::Account(gateway_account()), "gateways"),
-        Subject::ReceiptKey => (matches!(role, Some(Role::Master | Role::Storage)), "masters and storage nodes"),
+        AnyQuestion::ReadJournal(_) => (is_operator, "operators"),
+        AnyQuestion::FindTokenOwner(_) => (is_operator || by == Caller::Account(gateway_account()), "gateways"),
+        AnyQuestion::GetReceiptKey(_) => {
+            (matches!(role, Some(Role::Master | Role::Storage)), "masters and storage nodes")
+        }
     };
-    if is_allowed { Ok(()) } else { Err(format!("only {who} may send the query '{}'", subject.word())) }
+    if is_allowed { Ok(()) } else { Err(format!("only {who} may send the query '{}'", question.word())) }
 }
 
 /// Refuses a request that the caller may not make.
@@ -149,7 +173,7 @@ pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) 
     if let LogRequest::Cancel(Cancel { job, .. })
     | LogRequest::ChangeJob(JobChange { job, .. })
     | LogRequest::Forget(job) = request
-        && state.jobs.get(job).is_some_and(|job| job.settings.port != 0)
+        && state.jobs.get(job).is_some_and(|job| job.settings.port.is_some())
     {
         return Err(RequestOutcome::not_allowed(
             "to stop a reserved container, delete its reservation: zg reservation sign-delete",
@@ -173,9 +197,9 @@ pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) 
             Some(part) => Err(RequestOutcome::UnknownFile { file: *part }),
             None => Ok(()),
         },
-        LogRequest::Pin(pin, _) if state.files.is_held(pin.file_uuid, account) => Ok(()),
-        LogRequest::Pin(pin, _) if pin.flags & PIN_DELETE == 0 && state.brings_image(account, pin.file_uuid) => Ok(()),
-        LogRequest::Pin(pin, _) => Err(RequestOutcome::UnknownFile { file: pin.file_uuid }),
+        LogRequest::Pin(file, _) if state.files.is_held(*file, account) => Ok(()),
+        LogRequest::Pin(file, step) if *step != PinStep::Delete && state.brings_image(account, *file) => Ok(()),
+        LogRequest::Pin(file, _) => Err(RequestOutcome::UnknownFile { file: *file }),
         LogRequest::Command(command) if takes_name(command, account) => {
             Err(needs_operator(account, "register other names in the ledger"))
         }
@@ -236,10 +260,11 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
 }
 
 /// A worker may register, leave, and report results of the jobs that it serves.
-fn check_worker(state: &State, account: u64, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
+fn check_worker(state: &State, account: AccountId, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     let is_own = |job: &JobId| state.jobs.get(job).is_none_or(|job| state.serves(account, job));
     // The key in the worker's record determines which account it serves.
-    let has_own_key = |record: &NodeRecord| state.directory.account_of(record.public_key).unwrap_or(0) == account;
+    let has_own_key =
+        |record: &NodeRecord| state.directory.account_of(record.public_key).unwrap_or_default() == account;
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
         || matches!(request, LogRequest::Results(results) if is_own(&results.job))
         || matches!(request, LogRequest::ChangeNode(change) if matches!(change.step, NodeStep::Leave));
@@ -247,8 +272,8 @@ fn check_worker(state: &State, account: u64, request: &LogRequest<'_>) -> Result
         return Ok(());
     }
     Err(RequestOutcome::not_allowed(match account {
-        0 => "a worker may not make this request".into(),
-        account => format!("this worker serves only account {}", Name(account)),
+        AccountId::Operators => "a worker may not make this request".into(),
+        AccountId::User(_) => format!("this worker serves only account {account}"),
     }))
 }
 
@@ -277,22 +302,23 @@ pub fn owns(by: Caller, job: &AcceptedJob) -> bool {
 }
 
 /// True if the command registers a name other than the account's own.
-fn takes_name(command: &[u8], account: u64) -> bool {
-    let takes =
-        |command: &SignedCommand<'_>| command.kind == Kind::RegisterAccount as u16 && command.account.0 != account;
+fn takes_name(command: &[u8], account: AccountId) -> bool {
+    let takes = |command: &SignedCommand<'_>| {
+        command.kind == Kind::RegisterAccount as u16 && command.account != Name::of(account)
+    };
     SignedCommand::decode(command).is_ok_and(|command| takes(&command))
 }
 
-fn needs_operator(account: u64, what: &str) -> RequestOutcome {
-    RequestOutcome::not_allowed(format!("account {} may not {what}: ask an operator", Name(account)))
+fn needs_operator(account: AccountId, what: &str) -> RequestOutcome {
+    RequestOutcome::not_allowed(format!("account {account} may not {what}: ask an operator"))
 }
 
-fn check_owner(state: &State, account: u64, job: JobId) -> Result<(), RequestOutcome> {
+fn check_owner(state: &State, account: AccountId, job: JobId) -> Result<(), RequestOutcome> {
     match state.jobs.get(&job) {
         // If the account can see the job but not change it, the error explains why.
         Some(known) if known.owner != account && known.is_shared_with(account) => {
-            let (own, owner) = (Name(account), name_of(known.owner));
-            let detail = format!("account {own} may read job {}, but only {owner} may change it", known.number);
+            let detail =
+                format!("account {account} may read job {}, but only {} may change it", known.number, known.owner);
             Err(RequestOutcome::not_allowed(detail))
         }
         Some(known) if known.owner != account => Err(RequestOutcome::UnknownJob { job }),
@@ -301,45 +327,45 @@ fn check_owner(state: &State, account: u64, job: JobId) -> Result<(), RequestOut
     }
 }
 
-fn check_id(state: &State, account: u64, id: JobId) -> Result<(), RequestOutcome> {
+fn check_id(state: &State, account: AccountId, id: JobId) -> Result<(), RequestOutcome> {
     if id.is_free_for(account) && state.jobs.get(&id).is_none_or(|job| job.owner == account) {
         return Ok(());
     }
     Err(RequestOutcome::ExistsDifferent { detail: format!("the uuid {id} belongs to another job: choose another one") })
 }
 
-fn check_submit(state: &State, account: u64, submit: &Submit<'_>) -> Result<(), RequestOutcome> {
+fn check_submit(state: &State, account: AccountId, submit: &Submit<'_>) -> Result<(), RequestOutcome> {
     check_id(state, account, submit.job)?;
     let spec = &submit.spec;
-    let has_unix_user = !state.directory.owner(account).user_name.is_empty();
+    let has_unix_user = state.directory.owner(account).user_name.is_some();
     let for_operators = [
-        ("--no-sandbox", spec.no_sandbox),
-        ("--priority above 0", spec.priority > 0),
+        ("--no-sandbox", spec.host.no_sandbox),
+        ("--priority above 0", spec.start.priority > 0),
         // Only an account with a Unix user can have files on the host.
-        ("--host-tmp", spec.host_tmp && !has_unix_user),
-        ("--cwd", !spec.cwd.is_empty() && !has_unix_user),
-        ("--stdout", !spec.stdout.is_empty() && !has_unix_user),
-        ("--stderr", !spec.stderr.is_empty() && !has_unix_user),
+        ("--host-tmp", spec.host.host_tmp && !has_unix_user),
+        ("--cwd", spec.host.cwd.is_some() && !has_unix_user),
+        ("--stdout", spec.host.stdout.is_some() && !has_unix_user),
+        ("--stderr", spec.host.stderr.is_some() && !has_unix_user),
     ];
     if let Some((option, _)) = for_operators.iter().find(|(_, is_used)| *is_used) {
-        let own = Name(account);
-        let remedy = match spec.no_sandbox || spec.priority > 0 {
+        let remedy = match spec.host.no_sandbox || spec.start.priority > 0 {
             true => "ask an operator".into(),
-            false => format!("an operator can set a Unix user for {own}: zg user set-unix-user"),
+            false => format!("an operator can set a Unix user for {account}: zg user set-unix-user"),
         };
-        return Err(RequestOutcome::not_allowed(format!("account {own} may not use {option}: {remedy}")));
+        return Err(RequestOutcome::not_allowed(format!("account {account} may not use {option}: {remedy}")));
     }
-    let researcher = spec.researcher;
-    if researcher != 0 && researcher != account {
-        let (own, other) = (Name(account), Name(researcher));
-        let detail = format!("account {own} may not submit jobs that {other} pays for: leave out --researcher {other}");
+    if let Some(JobPayment { researcher: other, .. }) = spec.payment
+        && Name::of(other) != Name::of(account)
+    {
+        let detail =
+            format!("account {account} may not submit jobs that {other} pays for: leave out --researcher {other}");
         return Err(RequestOutcome::not_allowed(detail));
     }
     // Input files are not checked here but where missing files are detected, so that forbidden and missing files give
     // the same error.
     let may_use = |job: &JobId| state.jobs.get(job).is_none_or(|known| may_see(Caller::Account(account), known));
-    let after = submit.spec.after.iter().map(|dependency| &dependency.job);
-    match submit.spec.uses.iter().chain(after).find(|job| !may_use(job)) {
+    let after = submit.spec.start.after.iter().map(|dependency| &dependency.job);
+    match submit.spec.inputs.uses.iter().chain(after).find(|job| !may_use(job)) {
         Some(job) => Err(RequestOutcome::UnknownJob { job: *job }),
         None => Ok(()),
     }

@@ -4,14 +4,15 @@
 //! causing others. Refused requests never enter the log, so each leader keeps its own list of the requests that it
 //! refused.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use wire::record::EventRecord;
-use wire::{DecodeError, JobId, Reader, WallTime, Writer};
+use wire::{AccountId, JobId, WallTime};
 
-use super::super::entry::{AccessChange, LogRequest, MasterStep, NodeStep};
+use wire::change::{AccessChange, MasterStep, NamedUser, NodeStep};
+
+use super::super::entry::LogRequest;
 use super::State;
-use super::directory::name_of;
 
 /// Number of events of each account that are kept whatever their age.
 const EVENTS_KEPT: usize = 1_000;
@@ -21,8 +22,8 @@ pub const EVENT_DAYS: u64 = 30;
 pub const RECENT_EVENTS_MAX: usize = 10_000;
 
 /// The events of each account, oldest first.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct AdminEvents(BTreeMap<u64, VecDeque<EventRecord>>);
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct AdminEvents(#[bilrost(1)] BTreeMap<AccountId, Vec<EventRecord>>);
 
 fn is_recent(event: &EventRecord, now: WallTime) -> bool {
     now.0.saturating_sub(event.at.0) < EVENT_DAYS * 86_400_000_000
@@ -31,47 +32,33 @@ fn is_recent(event: &EventRecord, now: WallTime) -> bool {
 impl AdminEvents {
     /// Adds an event. One that cannot be prevented, such as a refusal, is left out if its account is far beyond the
     /// limit.
-    pub fn push(&mut self, at: WallTime, account: u64, text: String) {
+    pub fn push(&mut self, at: WallTime, account: AccountId, text: String) {
         let events = self.0.entry(account).or_default();
-        while events.len() >= EVENTS_KEPT && events.front().is_some_and(|oldest| !is_recent(oldest, at)) {
-            events.pop_front();
-        }
-        if account == 0 || events.len() < 2 * RECENT_EVENTS_MAX {
-            events.push_back(EventRecord { at, account, text });
+        let surplus = (events.len() + 1).saturating_sub(EVENTS_KEPT);
+        let old = events[..surplus].iter().take_while(|event| !is_recent(event, at)).count();
+        events.drain(..old);
+        if account.is_operators() || events.len() < 2 * RECENT_EVENTS_MAX {
+            events.push(EventRecord { at, account, text });
         }
     }
 
     /// True if the account has reached `RECENT_EVENTS_MAX`.
-    pub fn is_full(&self, account: u64, now: WallTime) -> bool {
+    pub fn is_full(&self, account: AccountId, now: WallTime) -> bool {
         let event = self.0.get(&account).and_then(|events| events.iter().nth_back(RECENT_EVENTS_MAX - 1));
-        account != 0 && event.is_some_and(|event| is_recent(event, now))
+        !account.is_operators() && event.is_some_and(|event| is_recent(event, now))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &EventRecord> {
         self.0.values().flatten()
     }
-
-    pub fn encode(&self, to: &mut Writer) {
-        to.varint(self.iter().count() as u64);
-        self.iter().for_each(|event| event.encode(to));
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut events = Self::default();
-        for _ in 0..from.varint()? {
-            let event = EventRecord::decode(from)?;
-            events.0.entry(event.account).or_default().push_back(event);
-        }
-        Ok(events)
-    }
 }
 
 /// Describes a request of an operator or account, if it is an administrative one.
-pub fn describe(state: &State, account: u64, request: &LogRequest<'_>) -> Option<String> {
+pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> Option<String> {
     let node = |id| state.nodes.get(id).map_or_else(|| id.to_string(), |known| known.name.clone());
     let of_other = |job: &JobId| {
         let known = state.jobs.get(job).filter(|known| known.owner != account)?;
-        Some(format!("job {} of {}", known.number, name_of(known.owner)))
+        Some(format!("job {} of {}", known.number, known.owner))
     };
     match request {
         LogRequest::ChangeMaster(change) => match &change.step {
@@ -90,26 +77,26 @@ pub fn describe(state: &State, account: u64, request: &LogRequest<'_>) -> Option
         }
         LogRequest::ChangeAccess(change) => Some(match change {
             AccessChange::Invite(invited) if invited.role == wire::Role::Client => {
-                format!("invite {}", name_of(invited.account))
+                format!("invite {}", invited.account)
             }
             AccessChange::Invite(invited) => format!("invite {} nodes with role {}", invited.uses, invited.role),
             AccessChange::Join { node, .. } => format!("register a key for {node}"),
-            AccessChange::Remove { account, heir: 0 } => format!("remove account {}", name_of(*account)),
-            AccessChange::Remove { account, heir } => {
-                format!("remove account {}, and give its files to {}", name_of(*account), name_of(*heir))
+            AccessChange::Remove { account, heir: None } => format!("remove account {account}"),
+            AccessChange::Remove { account, heir: Some(heir) } => {
+                format!("remove account {account}, and give its files to {heir}")
             }
             AccessChange::Revoke { key, with_joined } => {
                 let others = if *with_joined { ", and those that joined through it" } else { "" };
                 format!("revoke key {}{others}", wire::z85(&key.0))
             }
             AccessChange::AddToken(token) => {
-                format!("create an access token ({}) for {}", token.scope, name_of(token.account))
+                format!("create an access token ({}) for {}", token.scope, token.account)
             }
-            AccessChange::SetUnixUser { account, name, .. } if name.is_empty() => {
-                format!("remove the Unix user of {}", name_of(*account))
+            AccessChange::SetUnixUser { account, user: None } => {
+                format!("remove the Unix user of {account}")
             }
-            AccessChange::SetUnixUser { account, id, name } => {
-                format!("set the Unix user of {} to {name} ({id})", name_of(*account))
+            AccessChange::SetUnixUser { account, user: Some(NamedUser { id, name }) } => {
+                format!("set the Unix user of {account} to {name} ({id})")
             }
         }),
         LogRequest::Cancel(cancel) => of_other(&cancel.job).map(|job| format!("cancel {job}")),
@@ -145,16 +132,17 @@ mod tests {
     #[test]
     fn nobody_can_push_events_out() {
         let (mut events, now) = (AdminEvents::default(), WallTime(1));
-        events.push(now, 0, "add a master".into());
-        events.push(now, 7, "invite the thief".into());
-        (0..3 * RECENT_EVENTS_MAX).for_each(|_| events.push(now, 7, "noise".into()));
+        let [ann, bob] = ["ann", "bob"].map(|name| name.parse().unwrap());
+        events.push(now, AccountId::Operators, "add a master".into());
+        events.push(now, ann, "invite the thief".into());
+        (0..3 * RECENT_EVENTS_MAX).for_each(|_| events.push(now, ann, "noise".into()));
         let texts: Vec<&str> = events.iter().map(|event| &*event.text).collect();
         assert_eq!((&texts[..2], texts.len()), (&["add a master", "invite the thief"][..], 1 + 2 * RECENT_EVENTS_MAX));
-        assert!(events.is_full(7, now) && !events.is_full(8, now));
+        assert!(events.is_full(ann, now) && !events.is_full(bob, now));
 
         let later = WallTime(now.0 + EVENT_DAYS * 86_400_000_000);
-        assert!(!events.is_full(7, later));
-        events.push(later, 7, "more".into());
+        assert!(!events.is_full(ann, later));
+        events.push(later, ann, "more".into());
         assert_eq!(events.iter().count(), 1 + EVENTS_KEPT);
     }
 }

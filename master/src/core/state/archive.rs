@@ -8,7 +8,7 @@ use wire::limit::SEGMENT_CHUNKS_MAX;
 use wire::record::ChunkRecord;
 use wire::result::{Bundle, ChunkResult};
 use wire::segment::Segment;
-use wire::{Cause, ChunkRange, ChunkState, Executor, FileId, NodeId, SandboxLevel, WallTime};
+use wire::{Cause, ChunkRange, ChunkState, Executor, FileId, SandboxLevel};
 
 use super::canceled::CanceledRun;
 use super::job::AcceptedJob;
@@ -41,7 +41,7 @@ impl AcceptedJob {
         if let Some(AcceptedResult { attempt, worker, result, .. }) = accepted {
             // The file's number is internal to `ResultRuns`.
             let bundle = result.bundle.map(|bundle| Bundle { file_index: 0, ..bundle });
-            let (attempt, node, result) = (*attempt, *worker, ChunkResult { bundle, ..*result });
+            let (attempt, node, result) = (*attempt, Some(*worker), ChunkResult { bundle, ..*result });
             let (started_at, finished_at) = (result.started_at, result.finished_at());
             return ChunkRecord {
                 chunk,
@@ -56,8 +56,8 @@ impl AcceptedJob {
         }
         let attempt = self.tries.of(chunk).attempt;
         let (node, started_at, finished_at) = match self.canceled.of(chunk) {
-            Some(CanceledRun { worker, started_at, canceled_at }) => (worker, started_at, canceled_at),
-            None => (NodeId::NIL, WallTime(0), WallTime(0)),
+            Some(CanceledRun { worker, started_at, canceled_at }) => (Some(worker), started_at, Some(canceled_at)),
+            None => (None, None, None),
         };
         let is_lost = state == ChunkState::Failed && self.lost.contains(chunk);
         let result = is_lost.then_some(WORKER_LOST);
@@ -99,7 +99,7 @@ impl AcceptedJob {
 /// The result of a chunk that failed because its workers were lost. It is made up here, because no attempt reported a
 /// result.
 const WORKER_LOST: ChunkResult = ChunkResult {
-    started_at: WallTime(0),
+    started_at: None,
     duration_us: 0,
     cpu_us: 0,
     max_rss_kib: 0,

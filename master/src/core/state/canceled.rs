@@ -3,23 +3,27 @@
 //! Canceled runs have no results, so the leader's view at the time of the cancel is kept instead, as ranges of chunks.
 
 use wire::range_map::RangeMap;
-use wire::{ChunkRange, DecodeError, NodeId, Reader, WallTime, Writer};
+use wire::{ChunkRange, NodeId, WallTime};
 
-use super::ranges::{decode_ranges, encode_ranges};
 use super::results::{RUN_COST, position};
 
 /// The canceled runs of one job.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct CanceledRuns {
+    #[bilrost(1)]
     runs: RangeMap<PackedCanceledRun>,
     /// The workers that ran the chunks. Runs refer to them by position.
+    #[bilrost(tag(2), encoding(packed))]
     workers: Vec<NodeId>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 struct PackedCanceledRun {
+    #[bilrost(1)]
     worker: u32,
-    started_at: WallTime,
+    #[bilrost(2)]
+    started_at: Option<WallTime>,
+    #[bilrost(3)]
     canceled_at: WallTime,
 }
 
@@ -27,8 +31,8 @@ struct PackedCanceledRun {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CanceledRun {
     pub worker: NodeId,
-    /// Zero if unknown.
-    pub started_at: WallTime,
+    /// `None` if unknown.
+    pub started_at: Option<WallTime>,
     pub canceled_at: WallTime,
 }
 
@@ -64,22 +68,8 @@ impl CanceledRuns {
         self.runs.iter().map(|(range, _)| range)
     }
 
-    pub fn encode(&self, to: &mut Writer) {
-        to.list(&self.workers);
-        encode_ranges(&self.runs, to, |run, to| {
-            to.varint(run.worker.into()).varint(run.started_at.0).varint(run.canceled_at.0)
-        });
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let workers: Vec<NodeId> = from.list()?.to_vec();
-        let decode = |from: &mut Reader<'_>| {
-            let (worker, started_at) = (from.varint32()?, WallTime(from.varint()?));
-            let run = PackedCanceledRun { worker, started_at, canceled_at: WallTime(from.varint()?) };
-            let is_listed = (worker as usize) < workers.len();
-            is_listed.then_some(run).ok_or(DecodeError::Body { what: "the worker of a canceled run is not listed" })
-        };
-        let runs = decode_ranges(from, decode)?;
-        Ok(Self { runs, workers })
+    /// True if the runs are valid and their workers are listed.
+    pub fn is_valid(&self) -> bool {
+        self.runs.is_valid() && self.runs.iter().all(|(_, run)| (run.worker as usize) < self.workers.len())
     }
 }

@@ -10,14 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::{ComparedChunks, Ledger, Name};
 use wire::event::LogEvent;
-use wire::job::{JobBody, JobControl, JobSpec};
+use wire::job::{Dependency, JobAdditions, JobControl, JobCopy, JobSpec};
 use wire::range_map::complement;
-use wire::record::{NodeRecord, OPERATORS_ONLY};
+use wire::record::NodeRecord;
 use wire::result::ChunkResult;
 use wire::run::Run;
-use wire::{
-    Cause, ChunkRange, ChunkSet, ChunkState, FileId, FixedPart, Hash, JobId, NodeId, Role, SubmitJob, WallTime,
-};
+use wire::{AccountId, Cause, ChunkRange, ChunkSet, ChunkState, FileId, Hash, JobId, NodeId, Role, WallTime};
 
 use super::super::entry::submit_of;
 use super::job::BillingClock;
@@ -58,26 +56,31 @@ enum Verdict {
     Canceled(u32),
 }
 
-/// The owner of workers: an account, or the node itself if it belongs to no account. Owners may not see each other's
-/// copies.
-type NodeOwner = (u64, NodeId);
+/// The owner of workers. Owners may not see each other's copies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum NodeOwner {
+    /// A node that belongs to no account.
+    Itself(NodeId),
+    Account(Name),
+}
 
 impl AcceptedJob {
-    /// The `submit_job` message of a copy.
-    fn frame_of_copy(&self, copy: JobId, holder: u64) -> Vec<u8> {
-        let (fixed, body) = self.message();
-        let mut spec = JobSpec::decode(body.spec).expect("the message was decoded when the job was accepted");
-        // A job that the original no longer waits for may have been deleted.
-        spec.after.retain(|after| self.dependencies.jobs().any(|open| open == after.job));
-        let name = match holder {
-            1..=0xffff => format!("copy {holder} of job {}", self.number),
-            account => format!("copy of job {} for {}", self.number, Name(account)),
+    /// The `submit_job` message of the next copy.
+    fn frame_of_copy(&self, copy: JobId, seller: Option<Name>) -> Vec<u8> {
+        let is_open = |after: &&Dependency| self.dependencies.jobs().any(|open| open == after.job);
+        let added = JobCopy {
+            original: self.job,
+            original_number: self.number,
+            number: self.copies.len() as u32 + 1,
+            seller: seller.map(Name::account),
+            after: self.settings.after.iter().filter(is_open).copied().collect(),
         };
-        let name = name.into_bytes();
-        let limits = JobSpec { is_held: false, max_fails: None, redundancy: 0, ..spec };
-        let spec = JobSpec { name, copy_of: self.job, copy_for: holder, ..limits };
-        let body = JobBody::encode(body.program, body.inputs, &spec);
-        SubmitJob { job_uuid: copy, ..fixed }.frame(fixed.header.sender(), &body)
+        self.frame_with(copy, &JobAdditions { copy: Some(added), service: None })
+    }
+
+    /// The seller who runs this copy under an agreement.
+    fn seller(&self) -> Option<Name> {
+        self.settings.copy.as_ref()?.seller.map(Name::of)
     }
 
     /// Keeps the digests of new results until they are compared.
@@ -123,32 +126,29 @@ impl AcceptedJob {
 impl State {
     /// The original job of a copy, as long as their outputs are being compared.
     fn original(&self, copy: JobId) -> Option<&AcceptedJob> {
-        let original = self.jobs.get(&self.jobs[&copy].settings.copy_of)?;
+        let original = self.jobs.get(&self.jobs[&copy].settings.copy.as_ref()?.original)?;
         original.copies.contains(&copy).then_some(original)
     }
 
-    /// The copy of a job that `holder` runs, as long as it is being compared.
-    fn copy_for(&self, job: JobId, holder: u64) -> Option<JobId> {
-        self.jobs[&job].copies.iter().copied().find(|copy| self.jobs[copy].settings.copy_for == holder)
+    /// The copy of a job that a seller runs, as long as it is being compared.
+    fn copy_for(&self, job: JobId, seller: Name) -> Option<JobId> {
+        self.jobs[&job].copies.iter().copied().find(|copy| self.jobs[copy].seller() == Some(seller))
     }
 
     /// The job number that the job's programs see. For a copy, this is the number of the original.
     pub fn number_for_programs(&self, job: &AcceptedJob) -> u64 {
-        self.jobs.get(&job.settings.copy_of).unwrap_or(job).number
+        job.settings.copy.as_ref().map_or(job.number, |copy| copy.original_number)
     }
 
     /// Refuses a job that has too many chunks to compare, or needs more copies than there are owners of workers.
-    pub(super) fn check_redundancy(&self, spec: &JobSpec, owner: u64) -> Result<(), RequestOutcome> {
-        if !spec.copy_of.is_nil() || spec.service.is_some() {
-            return Err(RequestOutcome::refused("only masters may create job copies and reserved containers"));
-        }
-        if spec.redundancy > 1 && spec.array.count() > COMPARED_MAX {
+    pub(super) fn check_redundancy(&self, spec: &JobSpec, owner: AccountId) -> Result<(), RequestOutcome> {
+        let Some(copies) = spec.redundancy else { return Ok(()) };
+        if spec.array.count() > COMPARED_MAX {
             let detail = format!("with --redundancy, a job is limited to {COMPARED_MAX} chunks: submit several jobs");
             return Err(RequestOutcome::refused(detail));
         }
-        let owners = if spec.redundancy > 1 { self.worker_owners(owner).len() } else { usize::MAX };
-        if spec.redundancy > REDUNDANCY_MAX || spec.redundancy as usize > owners {
-            let (copies, most) = (spec.redundancy, owners.min(REDUNDANCY_MAX as usize));
+        let most = self.worker_owners(owner).len().min(REDUNDANCY_MAX as usize);
+        if copies as usize > most {
             let detail = format!(
                 "--redundancy {copies} needs workers of {copies} different owners, but the maximum here is {most}"
             );
@@ -158,7 +158,7 @@ impl State {
     }
 
     /// The owners of the workers that may run jobs of `account`, each with its nodes.
-    fn worker_owners(&self, account: u64) -> BTreeMap<NodeOwner, BTreeSet<NodeId>> {
+    fn worker_owners(&self, account: AccountId) -> BTreeMap<NodeOwner, BTreeSet<NodeId>> {
         let mut owners = BTreeMap::<NodeOwner, BTreeSet<NodeId>>::new();
         let serves = |node: &&NodeRecord| node.role == Role::Worker && node.serves(account);
         for node in self.nodes.values().filter(serves) {
@@ -169,26 +169,22 @@ impl State {
 
     fn node_owner(&self, node: &NodeRecord) -> NodeOwner {
         let bound = self.ledger.as_ref().and_then(|ledger| ledger.account_of_node(node.node.0));
-        match bound.map_or(node.account, |account| account.0) {
-            0 | OPERATORS_ONLY => (0, node.node),
-            account => (account, NodeId::NIL),
-        }
+        let inviter = node.account.filter(|account| !account.is_operators()).map(Name::of);
+        bound.or(inviter).map_or(NodeOwner::Itself(node.node), NodeOwner::Account)
     }
 
     /// Creates the copies of a new job that requests redundancy. No two copies run on workers of the same owner.
     pub(super) fn add_redundant_copies(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         let known = &self.jobs[&job];
-        let (count, owner) = (known.settings.redundancy as usize, known.owner);
         // Its dependencies may have failed already.
-        if count < 2 || !known.is_live() {
-            return;
-        }
+        let Some(count) = known.settings.redundancy.filter(|_| known.is_live()) else { return };
+        let (count, owner) = (count as usize, known.owner);
         let mut placements = vec![JobPlacement::default(); count];
         for (position, nodes) in self.worker_owners(owner).into_values().enumerate() {
             placements[position % count].nodes.extend(nodes);
         }
-        for (number, placement) in (1..).zip(placements) {
-            self.add_copy(job, number, placement, None, applied);
+        for placement in placements {
+            self.add_copy(job, None, placement, None, applied);
         }
         self.report_control(job, applied);
     }
@@ -196,7 +192,7 @@ impl State {
     /// Adds a new worker to the placement of one copy of each redundant job.
     pub(super) fn share_new_worker(&mut self, node: &NodeRecord, applied: &mut AppliedEntry<'_>) {
         let owner = self.node_owner(node);
-        let originals = self.jobs_live.iter().map(|id| &self.jobs[id]).filter(|job| job.settings.redundancy > 1);
+        let originals = self.jobs_live.iter().map(|id| &self.jobs[id]).filter(|job| job.settings.redundancy.is_some());
         let mut placed = Vec::new();
         for job in originals.filter(|job| node.serves(job.owner)) {
             let copies: Vec<(JobId, &BTreeSet<NodeId>)> =
@@ -227,7 +223,7 @@ impl State {
         }
         let is_over = |job: &&JobId| {
             let known = &self.jobs[job];
-            known.settings.redundancy < 2 && !known.copies.is_empty() && !served.contains_key(job)
+            known.settings.redundancy.is_none() && !known.copies.is_empty() && !served.contains_key(job)
         };
         let over: Vec<JobId> = self.jobs_live.iter().filter(is_over).copied().collect();
         for job in over {
@@ -247,7 +243,7 @@ impl State {
             for (account, is_tester) in accounts {
                 let Some(node) = self.node_of(account) else { continue };
                 let placement = JobPlacement { nodes: BTreeSet::from([node]), is_exclusive: !is_tester };
-                self.add_copy(job, account.0, placement, is_tester.then_some(&sample), applied);
+                self.add_copy(job, Some(account), placement, is_tester.then_some(&sample), applied);
             }
             if !had_copies {
                 self.report_control(job, applied);
@@ -267,7 +263,7 @@ impl State {
     /// so that these chunks can be decided. Otherwise the work of the other workers would be lost when the agreement
     /// ends.
     fn decide_without(&mut self, job: JobId, account: Name, applied: &mut AppliedEntry<'_>) {
-        let Some(silent) = self.copy_for(job, account.0) else { return };
+        let Some(silent) = self.copy_for(job, account) else { return };
         let copies: Vec<&AcceptedJob> = self.jobs[&job].copies.iter().map(|copy| &self.jobs[copy]).collect();
         let is_decided = |chunk: &u32| {
             let has_run = |copy: &&&AcceptedJob| {
@@ -287,7 +283,8 @@ impl State {
     /// The worker that provides the capacity which an account has sold.
     fn node_of(&self, account: Name) -> Option<NodeId> {
         let bound = self.ledger.as_ref()?.account(account)?.node.map(NodeId);
-        let mut own = self.nodes.values().filter(|node| node.role == Role::Worker && node.account == account.0);
+        let mut own =
+            self.nodes.values().filter(|node| node.role == Role::Worker && node.account.map(Name::of) == Some(account));
         bound.filter(|node| self.nodes.contains_key(node)).or_else(|| own.next().map(|node| node.node))
     }
 
@@ -314,14 +311,15 @@ impl State {
     fn add_copy(
         &mut self,
         job: JobId,
-        holder: u64,
+        seller: Option<Name>,
         placement: JobPlacement,
         sample: Option<&ChunkSet>,
         applied: &mut AppliedEntry<'_>,
     ) {
-        if self.copy_for(job, holder).is_some() {
+        if seller.is_some_and(|seller| self.copy_for(job, seller).is_some()) {
             return;
         }
+        let holder = seller.map_or(self.jobs[&job].copies.len() as u64 + 1, |seller| seller.0);
         // The first choice can be taken: anybody can predict it, and an earlier copy may have been kept.
         let mut copy = JobId(ledger::copy_id(job.0, holder));
         while self.jobs.contains_key(&copy) || self.graphs.contains_key(&copy) || self.forgotten.names(copy) {
@@ -329,7 +327,7 @@ impl State {
         }
         let original = &self.jobs[&job];
         let (owner, control, open) = (original.owner, original.control, original.open.clone());
-        let frame = original.frame_of_copy(copy, holder);
+        let frame = original.frame_of_copy(copy, seller);
         let submit = submit_of(&frame).expect("the original was valid");
         self.add_job(&submit, owner);
         let known = self.jobs.get_mut(&copy).expect("it was just added");
@@ -424,7 +422,7 @@ impl State {
         }
         let mut tally: Vec<ComparedChunks> = copies
             .iter()
-            .map(|copy| ComparedChunks { account: Name(copy.settings.copy_for), ..Default::default() })
+            .map(|copy| ComparedChunks { account: copy.seller().unwrap_or_default(), ..Default::default() })
             .collect();
         let mut used = BTreeMap::new();
         let verdicts: Vec<Verdict> = decided
@@ -437,7 +435,7 @@ impl State {
         };
         let files: BTreeSet<FileId> = verdicts.iter().filter_map(is_file).collect();
         let ids: Vec<JobId> = job.copies.iter().copied().collect();
-        let (number, is_paid) = (job.number, job.payer != 0);
+        let (number, is_paid) = (job.number, job.payer.is_some());
         let stamp = self.stamp;
         let changes = self.change(original, |job| job.conclude(&verdicts, stamp)).expect("the job exists");
         files.into_iter().for_each(|file| self.keep_for(original, file));

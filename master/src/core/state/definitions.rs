@@ -23,7 +23,7 @@ pub struct Definitions {
 
 fn entry(job: &AcceptedJob) -> Option<(WallTime, JobId, usize)> {
     let definition = job.definition().filter(|_| !job.is_live())?;
-    Some((job.finished_at, job.job, definition.len()))
+    Some((job.finished_at?, job.job, definition.len()))
 }
 
 impl Definitions {

@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use ledger::Name;
 use wire::event::{JobOwner, USER_ID_FIRST};
 use wire::record::{AccountRecord, AdmittedKey, KeyRecord};
-use wire::{ClientKey, DecodeError, KeyKind, NodeId, Reader, Role, Scope, WallTime, Writer};
+use wire::{AccountId, ClientKey, KeyKind, NodeId, Role, Scope, WallTime};
 
-use super::super::entry::{NewInvitation, NewToken};
+use wire::change::{NamedUser, NewInvitation, NewToken};
+
 use super::outcome::{Changed, RequestOutcome};
 
 const ACCOUNTS_MAX: u32 = 29_999;
@@ -31,10 +32,10 @@ const RESERVED: [&str; 2] = [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT];
 pub enum Caller {
     /// An operator, or a node other than a worker. The rights of a node depend on its role.
     Operator,
-    /// An account, identified by its name encoded as a number.
-    Account(u64),
-    /// A worker that this account has invited; 0 = it was invited for all accounts.
-    Worker(u64),
+    /// The key of a user.
+    Account(AccountId),
+    /// A worker that this account has invited. Those of the operators may serve all accounts.
+    Worker(AccountId),
     /// The holder of this invitation.
     Invited(ClientKey),
     /// The key belonged to an account, and was revoked.
@@ -42,77 +43,88 @@ pub enum Caller {
 }
 
 impl Caller {
-    /// The account that owns the jobs and files which this caller creates; 0 = the operators.
-    pub fn account(self) -> u64 {
+    /// The account that owns the jobs and files which this caller creates.
+    pub fn account(self) -> AccountId {
         match self {
             Self::Account(account) | Self::Worker(account) => account,
-            Self::Operator | Self::Invited(_) | Self::Revoked => 0,
+            Self::Operator | Self::Invited(_) | Self::Revoked => AccountId::Operators,
         }
     }
 }
 
 /// The purpose of a key.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
 enum KeyUse {
     /// The key belongs to this node, or to a person if its role is `Client`.
+    #[bilrost(tag(1), message)]
     Holder {
         node: NodeId,
     },
+    #[bilrost(tag(2), message)]
     Invitation {
         ends_at: WallTime,
         uses_left: u32,
     },
     /// The public key of an access token; the token is the secret key. Connections with it act for the account.
+    #[bilrost(tag(3), message)]
     Token {
         scope: Scope,
-        /// Expiry time; zero = never.
-        ends_at: WallTime,
+        /// Expiry time; `None` = never.
+        ends_at: Option<WallTime>,
         note: String,
     },
     Revoked,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 struct ListedKey {
-    /// The account that the key acts for; 0 = the operators, or a node that serves all accounts.
-    account: u64,
+    /// The account that the key acts for. Nodes of the operators serve all accounts.
+    #[bilrost(1)]
+    account: AccountId,
     /// The role of the key's holder, or of the nodes or people that an invitation admits.
+    #[bilrost(2)]
     role: Role,
+    #[bilrost(3)]
     usage: KeyUse,
-    /// The invitation with which the key was registered, or zero.
-    invitation: ClientKey,
+    /// The invitation with which the key was registered.
+    #[bilrost(4)]
+    invitation: Option<ClientKey>,
     /// The key that made this token or invitation, or the invitation that this key used. If that one is no longer
-    /// listed, its maker. Zero = none.
-    made_by: ClientKey,
+    /// listed, its maker.
+    #[bilrost(5)]
+    made_by: Option<ClientKey>,
+    #[bilrost(6)]
     added_at: WallTime,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 struct DirectoryAccount {
     /// Position of the account in the order of creation, from 1.
+    #[bilrost(1)]
     number: u32,
+    #[bilrost(2)]
     created_at: WallTime,
-    /// Id and name of the Unix user that an operator has set.
-    unix_user: Option<(u32, String)>,
-}
-
-/// The name of an account in messages.
-pub fn name_of(account: u64) -> String {
-    if account == 0 { "an operator".into() } else { Name(account).to_string() }
+    /// The Unix user that an operator has set.
+    #[bilrost(3)]
+    unix_user: Option<NamedUser>,
 }
 
 /// The account of the gateways. Outside the ledger, its only extra right is to look up the owner of a token.
-pub fn gateway_account() -> u64 {
-    ledger::GATEWAY_ACCOUNT.parse::<Name>().expect("it is a valid name").0
+pub fn gateway_account() -> AccountId {
+    ledger::GATEWAY_ACCOUNT.parse().expect("it is a valid name")
 }
 
 /// All accounts and keys. Names of accounts are never used again.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct AccountDirectory {
     /// Incremented with each change.
+    #[bilrost(1)]
     pub version: u64,
-    accounts: BTreeMap<u64, DirectoryAccount>,
-    removed: BTreeSet<u64>,
+    #[bilrost(2)]
+    accounts: BTreeMap<AccountId, DirectoryAccount>,
+    #[bilrost(tag(3), encoding(packed))]
+    removed: BTreeSet<AccountId>,
+    #[bilrost(4)]
     keys: BTreeMap<ClientKey, ListedKey>,
 }
 
@@ -131,14 +143,14 @@ impl AccountDirectory {
             Some(ListedKey { usage: KeyUse::Invitation { .. }, .. }) => Caller::Invited(key),
             Some(ListedKey { usage: KeyUse::Revoked, .. }) => Caller::Revoked,
             Some(ListedKey { account, role: Role::Worker, .. }) => Caller::Worker(*account),
-            Some(ListedKey { account: 0, .. }) => Caller::Operator,
+            Some(ListedKey { account: AccountId::Operators, .. }) => Caller::Operator,
             Some(ListedKey { account, .. }) => Caller::Account(*account),
         }
     }
 
     /// The account to which the events of a caller belong.
-    pub fn acting_account(&self, by: Caller) -> u64 {
-        if let Caller::Invited(key) = by { self.account_of(key).unwrap_or(0) } else { by.account() }
+    pub fn acting_account(&self, by: Caller) -> AccountId {
+        if let Caller::Invited(key) = by { self.account_of(key).unwrap_or_default() } else { by.account() }
     }
 
     /// The scope of a key. The rights of its account still apply.
@@ -154,11 +166,12 @@ impl AccountDirectory {
         let listed = |(key, listed): (&ClientKey, &ListedKey)| {
             let of_person = listed.role == Role::Client;
             // A nonzero account makes the receiving node ask the masters for the key's rights.
-            let marked = if listed.account == 0 { u64::MAX } else { listed.account };
+            let packed = Name::of(listed.account).0;
+            let marked = if listed.account.is_operators() { u64::MAX } else { packed };
             let (node, role, account) = match listed.usage {
                 // Masters record which operator's key has made a token or an invitation.
                 KeyUse::Holder { node } if to == Role::Master && of_person => (node, listed.role as u8, marked),
-                KeyUse::Holder { node } => (node, listed.role as u8, listed.account),
+                KeyUse::Holder { node } => (node, listed.role as u8, packed),
                 KeyUse::Token { .. } => (NodeId::NIL, Role::Client as u8, marked),
                 // Masters admit invitations, so that their holders can join, and people's revoked keys, so that their
                 // holders get an error message.
@@ -172,13 +185,13 @@ impl AccountDirectory {
                 Role::LoadBalancer => !of_person,
                 Role::Worker | Role::Gateway | Role::Client => false,
             };
-            let node = if listed.account != 0 && of_person { NodeId::NIL } else { node };
+            let node = if !listed.account.is_operators() && of_person { NodeId::NIL } else { node };
             is_needed.then_some(AdmittedKey { key: *key, node, account: account.into(), role })
         };
         self.keys.iter().filter_map(listed).collect()
     }
 
-    pub fn has(&self, account: u64) -> bool {
+    pub fn has(&self, account: AccountId) -> bool {
         self.accounts.contains_key(&account)
     }
 
@@ -192,14 +205,13 @@ impl AccountDirectory {
         let before = self.keys.len();
         for seed in seeds {
             let Some(role) = Role::from_number(seed.role).filter(|_| self.keys.len() < KEYS_MAX) else { continue };
-            let account = if role == Role::Gateway { gateway_account() } else { 0 };
-            if account != 0 {
+            let account = if role == Role::Gateway { gateway_account() } else { AccountId::Operators };
+            if !account.is_operators() {
                 let number = self.next_number();
                 self.accounts.entry(account).or_insert(DirectoryAccount { number, created_at: stamp, unix_user: None });
             }
             let usage = KeyUse::Holder { node: seed.node };
-            let (invitation, made_by) = (ClientKey::default(), ClientKey::default());
-            let key = ListedKey { account, role, usage, invitation, made_by, added_at: stamp };
+            let key = ListedKey { account, role, usage, invitation: None, made_by: None, added_at: stamp };
             self.keys.entry(seed.key).or_insert(key);
         }
         self.changed((self.keys.len() - before) as u64)
@@ -211,7 +223,7 @@ impl AccountDirectory {
     }
 
     /// Creates an invitation, and the account if it is new.
-    pub(super) fn invite(&mut self, invited: &NewInvitation, made_by: ClientKey, stamp: WallTime) -> Changed {
+    pub(super) fn invite(&mut self, invited: &NewInvitation, made_by: Option<ClientKey>, stamp: WallTime) -> Changed {
         let NewInvitation { account, key, role, uses, seconds } = *invited;
         if let Some(known) = self.keys.get(&key) {
             let is_same = (known.account, known.role) == (account, role);
@@ -221,13 +233,12 @@ impl AccountDirectory {
         self.make_room(account, stamp)?;
         self.open(account, stamp)?;
         let usage = KeyUse::Invitation { ends_at: after(stamp, seconds), uses_left: uses };
-        let invitation = ClientKey::default();
-        self.keys.insert(key, ListedKey { account, role, usage, invitation, made_by, added_at: stamp });
+        self.keys.insert(key, ListedKey { account, role, usage, invitation: None, made_by, added_at: stamp });
         Ok(self.changed(1))
     }
 
     /// Creates an access token, and the account if it is new.
-    pub(super) fn add_token(&mut self, token: NewToken, made_by: ClientKey, stamp: WallTime) -> Changed {
+    pub(super) fn add_token(&mut self, token: NewToken, made_by: Option<ClientKey>, stamp: WallTime) -> Changed {
         let NewToken { account, key, scope, seconds, note } = token;
         if let Some(known) = self.keys.get(&key) {
             let is_repeated = known.account == account && matches!(known.usage, KeyUse::Token { .. });
@@ -235,9 +246,10 @@ impl AccountDirectory {
         }
         self.make_room(account, stamp)?;
         self.open(account, stamp)?;
-        let ends_at = if seconds == 0 { WallTime(0) } else { after(stamp, seconds) };
-        let (usage, invitation) = (KeyUse::Token { scope, ends_at, note }, ClientKey::default());
-        self.keys.insert(key, ListedKey { account, role: Role::Client, usage, invitation, made_by, added_at: stamp });
+        let ends_at = seconds.map(|seconds| after(stamp, seconds));
+        let usage = KeyUse::Token { scope, ends_at, note };
+        self.keys
+            .insert(key, ListedKey { account, role: Role::Client, usage, invitation: None, made_by, added_at: stamp });
         Ok(self.changed(1))
     }
 
@@ -246,14 +258,18 @@ impl AccountDirectory {
     }
 
     /// Creates an account if none has this name.
-    fn open(&mut self, account: u64, stamp: WallTime) -> Changed<()> {
-        if RESERVED.iter().any(|name| name.parse() == Ok(Name(account))) {
-            return refuse(format!("'{}' is reserved for the cluster: choose another name", Name(account)));
+    fn open(&mut self, account: AccountId, stamp: WallTime) -> Changed<()> {
+        if RESERVED.iter().any(|name| account.name() == Some(name)) {
+            return refuse(format!("'{account}' is reserved for the cluster: choose another name"));
         }
         if self.removed.contains(&account) {
             return refuse("this name belonged to a removed account: choose another name");
         }
-        if account != 0 && !self.has(account) {
+        if !account.is_operators() && !self.has(account) {
+            let id = Name::of(account);
+            if let Some(other) = self.accounts.keys().chain(&self.removed).find(|other| Name::of(**other) == id) {
+                return refuse(format!("'{account}' has the same id in the ledger as '{other}': choose another name"));
+            }
             let number = self.next_number();
             if number > ACCOUNTS_MAX {
                 return refuse(format!("the limit of {ACCOUNTS_MAX} accounts, including removed ones, is reached"));
@@ -264,21 +280,22 @@ impl AccountDirectory {
     }
 
     /// Fails if the account cannot have another key. Drops keys that are no longer usable.
-    fn make_room(&mut self, account: u64, stamp: WallTime) -> Changed<()> {
+    fn make_room(&mut self, account: AccountId, stamp: WallTime) -> Changed<()> {
         self.drop_keys(|_, key| match key.usage {
-            KeyUse::Token { ends_at, .. } | KeyUse::Invitation { ends_at, .. } => has_ended(ends_at, stamp),
+            KeyUse::Token { ends_at, .. } => has_ended(ends_at, stamp),
+            KeyUse::Invitation { ends_at, .. } => ends_at <= stamp,
             KeyUse::Holder { .. } | KeyUse::Revoked => false,
         });
         if self.keys.len() >= KEYS_MAX {
             // Revoked keys of the first nodes and operators stay listed, or their certificates would admit them again.
-            let is_seed = |key: &ListedKey| key.usage == KeyUse::Revoked && key.invitation == ClientKey::default();
+            let is_seed = |key: &ListedKey| key.usage == KeyUse::Revoked && key.invitation.is_none();
             self.drop_keys(|_, key| !is_seed(key) && !key.is_usable());
         }
         if self.keys.len() >= KEYS_MAX {
             return refuse(format!("the cluster has {KEYS_MAX} keys, which is the limit: revoke some"));
         }
         let used = self.keys.values().filter(|key| key.account == account && key.is_usable()).count();
-        if account == 0 || used < KEYS_PER_ACCOUNT_MAX {
+        if account.is_operators() || used < KEYS_PER_ACCOUNT_MAX {
             return Ok(());
         }
         refuse(format!("this account has {KEYS_PER_ACCOUNT_MAX} keys and tokens, which is the limit: revoke some"))
@@ -291,7 +308,7 @@ impl AccountDirectory {
             return refuse("this key is not an invitation");
         };
         if let Some(other) = self.keys.get(&key) {
-            let is_repeated = other.invitation == invitation && matches!(other.usage, KeyUse::Holder { .. });
+            let is_repeated = other.invitation == Some(invitation) && matches!(other.usage, KeyUse::Holder { .. });
             return if is_repeated { Ok(0) } else { refuse("this key is in use") };
         }
         if ends_at <= stamp {
@@ -305,7 +322,16 @@ impl AccountDirectory {
         }
         self.make_room(known.account, stamp)?;
         let usage = KeyUse::Holder { node };
-        self.keys.insert(key, ListedKey { usage, invitation, made_by: invitation, added_at: stamp, ..known.clone() });
+        self.keys.insert(
+            key,
+            ListedKey {
+                usage,
+                invitation: Some(invitation),
+                made_by: Some(invitation),
+                added_at: stamp,
+                ..known.clone()
+            },
+        );
         let usage = KeyUse::Invitation { ends_at, uses_left };
         self.keys.insert(invitation, ListedKey { usage, ..known });
         Ok(self.changed(1))
@@ -316,7 +342,7 @@ impl AccountDirectory {
     }
 
     /// Removes an account and revokes its keys, and those of its workers.
-    pub(super) fn remove(&mut self, account: u64) -> Changed {
+    pub(super) fn remove(&mut self, account: AccountId) -> Changed {
         if self.accounts.remove(&account).is_none() {
             return if self.removed.contains(&account) { Ok(0) } else { refuse("no such account") };
         }
@@ -330,7 +356,7 @@ impl AccountDirectory {
         let dropped: BTreeMap<ClientKey, ListedKey> = self.keys.extract_if(.., |id, key| is_dropped(id, key)).collect();
         for key in self.keys.values_mut() {
             for _ in 0..dropped.len() {
-                let Some(maker) = dropped.get(&key.made_by) else { break };
+                let Some(maker) = key.made_by.and_then(|maker| dropped.get(&maker)) else { break };
                 key.made_by = maker.made_by;
             }
         }
@@ -350,7 +376,7 @@ impl AccountDirectory {
         if !self.keys.contains_key(&key) {
             return refuse("unknown key: see zg key list and zg token list");
         }
-        let mut made = BTreeMap::<ClientKey, Vec<ClientKey>>::new();
+        let mut made = BTreeMap::<Option<ClientKey>, Vec<ClientKey>>::new();
         let follows = |listed: &ListedKey| !listed.has_holder() || with_joined && listed.role != Role::Master;
         for (id, listed) in self.keys.iter().filter(|(_, listed)| follows(listed)) {
             made.entry(listed.made_by).or_default().push(*id);
@@ -358,10 +384,10 @@ impl AccountDirectory {
         let (mut revoked, mut open) = (BTreeSet::new(), vec![key]);
         while let Some(next) = open.pop() {
             revoked.insert(next);
-            open.extend(made.remove(&next).unwrap_or_default());
+            open.extend(made.remove(&Some(next)).unwrap_or_default());
         }
         let is_operator = |key: &ListedKey| {
-            key.account == 0 && key.role == Role::Client && matches!(key.usage, KeyUse::Holder { .. })
+            key.account.is_operators() && key.role == Role::Client && matches!(key.usage, KeyUse::Holder { .. })
         };
         let operators = || self.keys.iter().filter(|(_, key)| is_operator(key)).map(|(id, _)| id);
         if operators().next().is_some() && operators().all(|id| revoked.contains(id)) {
@@ -377,7 +403,7 @@ impl AccountDirectory {
 
     /// The keys through which a key was made, nearest first.
     fn origins(&self, key: &ListedKey) -> Vec<ClientKey> {
-        let maker = |key: &ListedKey| self.keys.get_key_value(&key.made_by);
+        let maker = |key: &ListedKey| self.keys.get_key_value(&key.made_by?);
         let makers = std::iter::successors(maker(key), |(_, key)| maker(key));
         makers.take(ORIGINS_MAX).map(|(id, _)| *id).collect()
     }
@@ -390,39 +416,39 @@ impl AccountDirectory {
         self.changed(revoked as u64);
     }
 
-    /// Sets the Unix user that runs the programs of an account. An empty name restores the account's default user id.
-    pub(super) fn set_unix_user(&mut self, account: u64, id: u32, name: &str) -> Changed {
+    /// Sets the Unix user that runs the programs of an account. `None` restores the account's default user id.
+    pub(super) fn set_unix_user(&mut self, account: AccountId, unix_user: Option<NamedUser>) -> Changed {
         let Some(known) = self.accounts.get_mut(&account) else { return refuse("no such account") };
-        let unix_user = (!name.is_empty()).then(|| (id, name.to_owned()));
         let has_changed = known.unix_user != unix_user;
         known.unix_user = unix_user;
         Ok(u64::from(has_changed))
     }
 
     /// The account that a key belongs or belonged to.
-    pub fn account_of(&self, key: ClientKey) -> Option<u64> {
+    pub fn account_of(&self, key: ClientKey) -> Option<AccountId> {
         self.keys.get(&key).map(|key| key.account)
     }
 
     /// An account as the owner of jobs, with its Unix user.
-    pub fn owner(&self, account: u64) -> JobOwner {
+    pub fn owner(&self, account: AccountId) -> JobOwner {
         let known = self.accounts.get(&account);
         let own_id = USER_ID_FIRST + known.map_or(0, |known| known.number);
-        let (user_id, user_name) = known.and_then(|known| known.unix_user.clone()).unwrap_or((own_id, String::new()));
-        JobOwner { account, user_id, user_name }
+        let user = known.and_then(|known| known.unix_user.as_ref());
+        let user_id = user.map_or(own_id, |user| user.id);
+        JobOwner { account, user_id: Some(user_id), user_name: user.map(|user| user.name.clone()) }
     }
 
     /// The record of an account, or of the operators.
-    pub fn record(&self, account: u64) -> Option<AccountRecord> {
+    pub fn record(&self, account: AccountId) -> Option<AccountRecord> {
         let created_at = match self.accounts.get(&account) {
-            Some(known) => known.created_at,
-            None if account == 0 => WallTime(0),
+            Some(known) => Some(known.created_at),
+            None if account.is_operators() => None,
             None => return None,
         };
         let keys = self.keys.iter().filter(|(_, key)| key.account == account);
         let keys = keys.filter_map(|(key, known)| known.record(*key, self.origins(known))).collect();
         let JobOwner { user_id, user_name, .. } = self.owner(account);
-        Some(AccountRecord { account, created_at, user_id, user_name, keys })
+        Some(AccountRecord { account, created_at, user_id: user_id?, user_name, keys })
     }
 
     /// The record of the account that owns a valid access token. It lists no key other than the token's.
@@ -437,62 +463,9 @@ impl AccountDirectory {
         self.accounts.keys().filter_map(|account| self.record(*account))
     }
 
-    pub fn encode(&self, to: &mut Writer) {
-        to.varint(self.version).varint(self.accounts.len() as u64);
-        for (account, DirectoryAccount { number, created_at, unix_user }) in &self.accounts {
-            to.varint(*account).varint((*number).into()).varint(created_at.0);
-            let (id, name) = unix_user.as_ref().map_or((0, ""), |(id, name)| (*id, name));
-            to.varint(id.into()).string(name.as_bytes());
-        }
-        to.varint(self.removed.len() as u64);
-        for account in &self.removed {
-            to.varint(*account);
-        }
-        to.varint(self.keys.len() as u64);
-        for (key, ListedKey { account, role, usage, invitation, made_by, added_at }) in &self.keys {
-            to.plain(key).varint(*account).raw(&[*role as u8]).plain(invitation).plain(made_by).varint(added_at.0);
-            match usage {
-                KeyUse::Holder { node } => to.raw(&[0]).plain(node),
-                KeyUse::Invitation { ends_at, uses_left } => to.raw(&[1]).varint(ends_at.0).varint((*uses_left).into()),
-                KeyUse::Revoked => to.raw(&[2]),
-                KeyUse::Token { scope, ends_at, note } => {
-                    to.raw(&[3, *scope as u8]).varint(ends_at.0).string(note.as_bytes())
-                }
-            };
-        }
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let invalid = |what| DecodeError::Body { what };
-        let mut directory = Self { version: from.varint()?, ..Self::default() };
-        for _ in 0..from.varint()? {
-            let (account, number, created_at) = (from.varint()?, from.varint32()?, WallTime(from.varint()?));
-            let (id, name) = (from.varint32()?, str::from_utf8(from.string()?));
-            let name = name.map_err(|_| invalid("the name of a Unix user is not UTF-8"))?;
-            let unix_user = (!name.is_empty()).then(|| (id, name.to_owned()));
-            directory.accounts.insert(account, DirectoryAccount { number, created_at, unix_user });
-        }
-        for _ in 0..from.varint()? {
-            directory.removed.insert(from.varint()?);
-        }
-        for _ in 0..from.varint()? {
-            let (key, account, role) = (*from.plain()?, from.varint()?, Role::from_number(from.raw(1)?[0]));
-            let (invitation, made_by, added_at) = (*from.plain()?, *from.plain()?, WallTime(from.varint()?));
-            let usage = match from.raw(1)?[0] {
-                0 => KeyUse::Holder { node: *from.plain()? },
-                1 => KeyUse::Invitation { ends_at: WallTime(from.varint()?), uses_left: from.varint32()? },
-                2 => KeyUse::Revoked,
-                3 => {
-                    let scope = Scope::from_number(from.raw(1)?[0]).ok_or(invalid("unknown scope of a token"))?;
-                    let (ends_at, note) = (WallTime(from.varint()?), str::from_utf8(from.string()?));
-                    KeyUse::Token { scope, ends_at, note: note.map_err(|_| invalid("a note is not UTF-8"))?.into() }
-                }
-                _ => return Err(invalid("unknown use of a key")),
-            };
-            let role = role.ok_or(invalid("unknown role of a key"))?;
-            directory.keys.insert(key, ListedKey { account, role, usage, invitation, made_by, added_at });
-        }
-        Ok(directory)
+    /// The account that has this id in the ledger.
+    pub fn of_ledger(&self, id: Name) -> Option<AccountId> {
+        self.accounts.keys().copied().find(|account| Name::of(*account) == id)
     }
 }
 
@@ -514,7 +487,7 @@ impl ListedKey {
             role: self.role,
             scope: Scope::Admin,
             added_at: self.added_at,
-            ends_at: WallTime(0),
+            ends_at: None,
             uses_left: 0,
             note: String::new(),
             origins,
@@ -522,7 +495,7 @@ impl ListedKey {
         match &self.usage {
             KeyUse::Holder { .. } => Some(common),
             KeyUse::Invitation { ends_at, uses_left: uses_left @ 1.. } => {
-                Some(KeyRecord { kind: KeyKind::Invitation, ends_at: *ends_at, uses_left: *uses_left, ..common })
+                Some(KeyRecord { kind: KeyKind::Invitation, ends_at: Some(*ends_at), uses_left: *uses_left, ..common })
             }
             KeyUse::Token { scope, ends_at, note } => {
                 let (scope, ends_at, note) = (*scope, *ends_at, note.clone());
@@ -538,6 +511,6 @@ fn after(stamp: WallTime, seconds: u64) -> WallTime {
 }
 
 /// True if a token with this expiry time has expired.
-fn has_ended(ends_at: WallTime, now: WallTime) -> bool {
-    ends_at != WallTime(0) && ends_at <= now
+fn has_ended(ends_at: Option<WallTime>, now: WallTime) -> bool {
+    ends_at.is_some_and(|at| at <= now)
 }

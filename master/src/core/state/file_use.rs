@@ -1,6 +1,7 @@
 //! Which accounts may use which files, and which jobs need them.
 
-use wire::{DROP_LOST, DropFiles, FileId, JobId, PIN_DELETE, PinFile, Role, WallTime};
+use wire::change::PinStep;
+use wire::{AccountId, DropFiles, FileId, JobId, Role, WallTime};
 
 use super::super::entry::RecordedFile;
 use super::{Changed, RequestOutcome, State};
@@ -29,14 +30,14 @@ impl State {
     }
 
     /// True if the account may read a file: it holds the file, or a job that is shared with it gives access.
-    pub fn may_read(&self, file: FileId, account: u64) -> bool {
+    pub fn may_read(&self, file: FileId, account: AccountId) -> bool {
         let jobs = self.shared_files.get(&file);
         self.files.is_usable(file, account)
             || jobs.is_some_and(|jobs| jobs.iter().any(|job| self.jobs[job].is_shared_with(account)))
             || self.brings_image(account, file)
     }
 
-    pub(super) fn record_file(&mut self, recorded: &RecordedFile<'_>, account: u64) -> Changed<bool> {
+    pub(super) fn record_file(&mut self, recorded: &RecordedFile<'_>, account: AccountId) -> Changed<bool> {
         let RecordedFile { file, parts, by } = recorded;
         // Storage nodes only report copies. Only clients and workers renew a file's time of last use.
         if self.nodes.get(by).is_some_and(|node| node.role == Role::Storage) {
@@ -52,19 +53,22 @@ impl State {
             let detail = format!("this boot of storage node {node} is not the one that is registered");
             return Err(RequestOutcome::refused(detail));
         }
-        self.files.drop_copies(node, files, drop.flags & DROP_LOST != 0)
+        self.files.drop_copies(node, files, drop.are_lost)
     }
 
-    pub(super) fn pin(&mut self, pin: &PinFile, name: &[u8], account: u64) -> Changed<bool> {
-        if pin.flags & PIN_DELETE != 0 && self.files.drop_hold(pin.file_uuid, account, self.stamp) {
-            return Ok(true);
+    pub(super) fn pin(&mut self, file: FileId, step: &PinStep, account: AccountId) -> Changed<bool> {
+        match step {
+            PinStep::Pin { seconds, name } => {
+                let until = WallTime(self.stamp.0.saturating_add(seconds.saturating_mul(1_000_000)));
+                self.files.pin(file, account, name.as_deref(), until)?;
+            }
+            PinStep::Unpin => self.files.unpin(file, account, self.stamp)?,
+            PinStep::Delete => {
+                if !self.files.drop_hold(file, account, self.stamp) {
+                    return self.files.remove(file, self.stamp);
+                }
+            }
         }
-        if pin.flags & PIN_DELETE != 0 {
-            return self.files.remove(pin.file_uuid, self.stamp);
-        }
-        let until =
-            if pin.seconds == 0 { 0 } else { self.stamp.0.saturating_add(pin.seconds.saturating_mul(1_000_000)) };
-        self.files.pin(pin.file_uuid, account, name, WallTime(until), self.stamp)?;
         Ok(true)
     }
 

@@ -11,55 +11,70 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use wire::record::{FileRecord, StoredFile};
-use wire::tree::CLASS_TREE;
-use wire::{DecodeError, FileId, Hash, NodeId, Reader, WallTime, Writer};
+use wire::{AccountId, DecodeError, FileClass, FileId, Hash, NodeId, WallTime};
 
 use super::outcome::{Changed, RequestOutcome};
+use super::snapshot::require;
 
 /// Maximum number of files that one `Expire` request condemns. The rest follow with the next request.
 const CONDEMNED_AT_ONCE_MAX: usize = 1_000;
 
 /// A file on storage nodes.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+#[bilrost(default_per_field)]
 pub struct TrackedFile {
+    #[bilrost(1)]
     pub number: u64,
+    #[bilrost(2)]
     pub hash: Hash,
+    #[bilrost(3)]
     pub length: u64,
-    pub class: u8,
+    #[bilrost(4)]
+    pub class: FileClass,
     /// Storage nodes that have a durable copy, sorted.
+    #[bilrost(tag(5), encoding(packed))]
     pub copies: Vec<NodeId>,
+    #[bilrost(6)]
     pub stored_at: WallTime,
     /// Number of references from jobs, trees and the ledger.
+    #[bilrost(ignore)]
     pub needed_by: u64,
     /// Time of the last use: the latest upload, or the latest release of a reference.
+    #[bilrost(7)]
     pub wanted_at: WallTime,
     /// True if the file is being deleted. It cannot be used, but uploading it again restores it.
+    #[bilrost(8)]
     pub is_condemned: bool,
     /// True if the file was deleted on request, rather than by expiry.
+    #[bilrost(9)]
     pub is_removed: bool,
     /// The files that a tree contains, sorted.
+    #[bilrost(tag(10), encoding(packed))]
     pub parts: Vec<FileId>,
     /// The accounts that may use the file because they stored it, directly or through their jobs. Sorted.
+    #[bilrost(11)]
     holders: Vec<FileHold>,
 }
 
 /// An account's hold on a file. Accounts that store the same content know nothing of each other.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 struct FileHold {
-    /// 0 = the operators.
-    account: u64,
+    #[bilrost(1)]
+    account: AccountId,
     /// Name under which the account stored it; may be empty.
+    #[bilrost(tag(2), encoding(plainbytes))]
     name: Vec<u8>,
-    pinned_until: WallTime,
+    #[bilrost(3)]
+    pinned_until: Option<WallTime>,
 }
 
 impl TrackedFile {
-    fn hold_of(&self, account: u64) -> Option<&FileHold> {
+    fn hold_of(&self, account: AccountId) -> Option<&FileHold> {
         self.holders.iter().find(|hold| hold.account == account)
     }
 
     /// The account's hold, which is added if it has none.
-    fn hold_for(&mut self, account: u64) -> &mut FileHold {
+    fn hold_for(&mut self, account: AccountId) -> &mut FileHold {
         let position = self.holders.partition_point(|hold| hold.account < account);
         if self.hold_of(account).is_none() {
             self.holders.insert(position, FileHold { account, ..FileHold::default() });
@@ -68,8 +83,8 @@ impl TrackedFile {
     }
 
     /// The end of the last pin.
-    fn pinned_until(&self) -> WallTime {
-        self.holders.iter().map(|hold| hold.pinned_until).max().unwrap_or_default()
+    fn pinned_until(&self) -> Option<WallTime> {
+        self.holders.iter().filter_map(|hold| hold.pinned_until).max()
     }
 
     /// True if the stored file has the same content.
@@ -88,7 +103,7 @@ impl TrackedFile {
 
     /// Time since which the file is neither referenced nor pinned. `None` if it is referenced or being deleted.
     pub fn idle_since(&self) -> Option<WallTime> {
-        (self.needed_by == 0 && !self.is_condemned).then(|| self.wanted_at.max(self.pinned_until()))
+        (self.needed_by == 0 && !self.is_condemned).then(|| self.wanted_at.max(self.pinned_until().unwrap_or_default()))
     }
 
     /// True if the file has too few copies, not counting those on drained nodes. False if it is condemned, or has no
@@ -100,26 +115,37 @@ impl TrackedFile {
 }
 
 /// All files in the log.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+#[bilrost(default_per_field)]
 pub struct FileTable {
+    #[bilrost(1)]
     by_id: BTreeMap<FileId, TrackedFile>,
     /// In the order in which they were recorded.
+    #[bilrost(ignore)]
     pub by_number: BTreeMap<u64, FileId>,
     /// Number of the newest file, which may have been deleted since.
+    #[bilrost(2)]
     pub last_number: u64,
     /// Drained storage nodes, whose copies do not count.
+    #[bilrost(ignore)]
     pub leaving: BTreeSet<NodeId>,
     /// Removed storage nodes. Receipts that they issued are ignored, until they register again.
+    #[bilrost(tag(3), encoding(packed))]
     pub gone: BTreeSet<NodeId>,
     /// Required copies of each file. This is a setting, not part of the log.
+    #[bilrost(ignore)]
     copies_wanted: usize,
     /// Files with fewer than `copies_wanted` copies.
+    #[bilrost(ignore)]
     pub short: BTreeSet<FileId>,
     /// Files without any copy. They stay until they are stored again or are no longer referenced.
+    #[bilrost(ignore)]
     pub lost: BTreeSet<FileId>,
     /// Files that users have deleted. They stay until every storage node has dropped its copy.
+    #[bilrost(ignore)]
     pub removed: BTreeSet<FileId>,
     /// Unreferenced files, by the time at which they became idle.
+    #[bilrost(ignore)]
     pub idle: BTreeSet<(WallTime, FileId)>,
 }
 
@@ -186,9 +212,9 @@ impl FileTable {
     }
 
     /// The record that an account sees, with its own name and pin. Operators see those of others if they have none.
-    pub fn record(&self, id: FileId, account: u64) -> Option<FileRecord> {
+    pub fn record(&self, id: FileId, account: AccountId) -> Option<FileRecord> {
         let file = self.get(id)?;
-        let seen = || file.holders.iter().filter(|hold| account == 0 || hold.account == account);
+        let seen = || file.holders.iter().filter(|hold| account.is_operators() || hold.account == account);
         Some(FileRecord {
             file: id,
             hash: file.hash,
@@ -197,7 +223,7 @@ impl FileTable {
             copies: file.copies.len() as u32,
             stored_at: file.stored_at,
             needed_by: file.needed_by,
-            pinned_until: seen().map(|hold| hold.pinned_until).max().unwrap_or_default(),
+            pinned_until: seen().filter_map(|hold| hold.pinned_until).max(),
             name: seen().map(|hold| &hold.name).find(|name| !name.is_empty()).cloned().unwrap_or_default(),
         })
     }
@@ -230,8 +256,8 @@ impl FileTable {
             known.wanted_at = known.wanted_at.max(stamp);
             known.parts.extend(&new_parts);
             known.parts.sort_unstable();
-            if class == CLASS_TREE {
-                known.class = CLASS_TREE;
+            if class == FileClass::Tree {
+                known.class = FileClass::Tree;
             }
             known.is_removed = false;
             std::mem::take(&mut known.is_condemned)
@@ -322,46 +348,51 @@ impl FileTable {
         }
     }
 
-    /// Keeps a file for an account at least until `until`, even if unused, and names it unless `name` is empty. Zero
-    /// removes the account's pin and starts a new idle period. Operators who do not hold the file remove all pins.
-    pub fn pin(&mut self, id: FileId, account: u64, name: &[u8], until: WallTime, stamp: WallTime) -> Changed<()> {
+    /// Keeps a file for an account at least until `until`, even if unused, and gives it a name.
+    pub fn pin(&mut self, id: FileId, account: AccountId, name: Option<&[u8]>, until: WallTime) -> Changed<()> {
         self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
-            if until == WallTime(0) {
-                let is_for_all = account == 0 && file.hold_of(0).is_none();
-                let holds = file.holders.iter_mut().filter(|hold| is_for_all || hold.account == account);
-                holds.for_each(|hold| hold.pinned_until = until);
-                file.wanted_at = file.wanted_at.max(stamp);
-            } else {
-                let hold = file.hold_for(account);
-                hold.pinned_until = hold.pinned_until.max(until);
-            }
-            if !name.is_empty() {
-                file.hold_for(account).name = name.to_vec();
+            let hold = file.hold_for(account);
+            hold.pinned_until = hold.pinned_until.max(Some(until));
+            if let Some(name) = name {
+                hold.name = name.to_vec();
             }
         });
         Ok(())
     }
 
+    /// Removes an account's pin and starts a new idle period. Operators who do not hold the file remove all pins.
+    pub fn unpin(&mut self, id: FileId, account: AccountId, stamp: WallTime) -> Changed<()> {
+        self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;
+        self.change(id, |file| {
+            let is_for_all = account.is_operators() && file.hold_of(account).is_none();
+            for hold in file.holders.iter_mut().filter(|hold| is_for_all || hold.account == account) {
+                hold.pinned_until = None;
+            }
+            file.wanted_at = file.wanted_at.max(stamp);
+        });
+        Ok(())
+    }
+
     /// Adds an account to the holders of the file. Returns false if it was a holder already.
-    pub fn hold(&mut self, id: FileId, account: u64) -> bool {
+    pub fn hold(&mut self, id: FileId, account: AccountId) -> bool {
         let is_new = self.by_id.get(&id).is_some_and(|file| file.hold_of(account).is_none());
         self.change(id, |file| file.hold_for(account).account);
         is_new
     }
 
     /// True if this account may use the file.
-    pub fn is_held(&self, id: FileId, account: u64) -> bool {
-        account == 0 || self.get(id).is_some_and(|file| file.hold_of(account).is_some())
+    pub fn is_held(&self, id: FileId, account: AccountId) -> bool {
+        account.is_operators() || self.get(id).is_some_and(|file| file.hold_of(account).is_some())
     }
 
     /// True if the file exists and this account may use it.
-    pub fn is_usable(&self, id: FileId, account: u64) -> bool {
+    pub fn is_usable(&self, id: FileId, account: AccountId) -> bool {
         self.get(id).is_some() && self.is_held(id, account)
     }
 
     /// Gives all files of an account to another one.
-    pub fn give(&mut self, from: u64, to: u64) {
+    pub fn give(&mut self, from: AccountId, to: AccountId) {
         for file in self.by_id.values_mut() {
             let Some(given) = file.holders.extract_if(.., |hold| hold.account == from).next() else { continue };
             let hold = file.hold_for(to);
@@ -374,7 +405,7 @@ impl FileTable {
 
     /// Removes an account from the holders of the file. Returns false, and changes nothing, if it is the only
     /// holder or not a holder.
-    pub fn drop_hold(&mut self, id: FileId, account: u64, stamp: WallTime) -> bool {
+    pub fn drop_hold(&mut self, id: FileId, account: AccountId, stamp: WallTime) -> bool {
         self.change(id, |file| {
             let is_shared = file.holders.len() > 1 && file.hold_of(account).is_some();
             if is_shared {
@@ -389,7 +420,7 @@ impl FileTable {
     pub fn remove(&mut self, id: FileId, stamp: WallTime) -> Changed<bool> {
         self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;
         self.change(id, |file| {
-            file.holders.iter_mut().for_each(|hold| hold.pinned_until = WallTime(0));
+            file.holders.iter_mut().for_each(|hold| hold.pinned_until = None);
             file.wanted_at = file.wanted_at.max(stamp);
         });
         let is_idle = self.by_id[&id].idle_since().is_some();
@@ -401,7 +432,7 @@ impl FileTable {
     }
 
     /// Sets the class of a file, for example to mark it as a segment.
-    pub fn set_class(&mut self, id: FileId, class: u8) {
+    pub fn set_class(&mut self, id: FileId, class: FileClass) {
         self.change(id, |file| file.class = class);
     }
 
@@ -436,38 +467,25 @@ impl FileTable {
         }
     }
 
-    /// Encodes the files. References and drained nodes are not encoded: `State::decode` restores them from jobs and
-    /// nodes.
-    pub fn encode(&self, to: &mut Writer) {
-        to.list(&self.gone).varint(self.last_number).varint(self.by_id.len() as u64);
-        for (id, file) in &self.by_id {
-            to.plain(id).varint(file.number).plain(&file.hash).varint(file.length).raw(&[file.class]);
-            to.varint(file.stored_at.0).varint(file.wanted_at.0);
-            to.raw(&wire::bits([file.is_condemned, file.is_removed])).list(&file.copies).list(&file.parts);
-            to.varint(file.holders.len() as u64);
-            for FileHold { account, name, pinned_until } in &file.holders {
-                to.varint(*account).string(name).varint(pinned_until.0);
-            }
+    /// Checks the files that were read from a snapshot, and derives the sets. The caller adds the references of jobs, and
+    /// the drained nodes.
+    pub fn restore(&mut self) -> Result<(), DecodeError> {
+        for (id, file) in std::mem::take(&mut self.by_id) {
+            let is_in_order = file.holders.is_sorted_by(|a, b| a.account < b.account)
+                && file.copies.is_sorted()
+                && file.parts.is_sorted_by(|a, b| a < b);
+            let is_half_deleted = file.is_condemned && (file.copies.is_empty() || !file.parts.is_empty());
+            require(is_in_order && !is_half_deleted, "the copies or parts of a file are inconsistent")?;
+            let is_new = self.by_number.insert(file.number, id).is_none();
+            require(is_new && file.number <= self.last_number, "two files have the same number")?;
+            self.insert(id, file);
         }
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let gone = from.list()?.iter().copied().collect();
-        let mut files = Self { gone, last_number: from.varint()?, ..Self::default() };
-        for _ in 0..from.varint()? {
-            let (id, file) = decode_file(from)?;
-            let is_taken = files.by_number.insert(file.number, id).is_some();
-            if files.by_id.contains_key(&id) || is_taken || file.number > files.last_number {
-                return Err(DecodeError::Body { what: "two files have the same uuid or number" });
-            }
-            files.insert(id, file);
+        let parts: Vec<FileId> = self.by_id.values().flat_map(|file| file.parts.iter().copied()).collect();
+        for part in parts {
+            require(self.get(part).is_some(), "a tree contains an unknown file")?;
+            self.need(part);
         }
-        let parts: Vec<FileId> = files.by_id.values().flat_map(|file| file.parts.iter().copied()).collect();
-        if parts.iter().any(|part| files.get(*part).is_none()) {
-            return Err(DecodeError::Body { what: "a tree contains an unknown file" });
-        }
-        parts.into_iter().for_each(|part| files.need(part));
-        Ok(files)
+        Ok(())
     }
 
     /// Panics if the table is inconsistent. `needs` contains every reference from jobs and the ledger.
@@ -491,31 +509,4 @@ impl FileTable {
         let sets = |files: &Self| (files.short.clone(), files.lost.clone(), files.removed.clone(), files.idle.clone());
         assert!(sets(&again) == sets(self), "the sets match the files");
     }
-}
-
-fn decode_file(from: &mut Reader<'_>) -> Result<(FileId, TrackedFile), DecodeError> {
-    let id = *from.plain()?;
-    let mut file = TrackedFile {
-        number: from.varint()?,
-        hash: *from.plain()?,
-        length: from.varint()?,
-        class: from.raw(1)?[0],
-        stored_at: WallTime(from.varint()?),
-        wanted_at: WallTime(from.varint()?),
-        ..TrackedFile::default()
-    };
-    let flags = from.raw(1)?;
-    (file.is_condemned, file.is_removed) = (wire::bit(flags, 0), wire::bit(flags, 1));
-    (file.copies, file.parts) = (from.list()?.to_vec(), from.list()?.to_vec());
-    for _ in 0..from.varint()? {
-        let (account, name) = (from.varint()?, from.string()?.to_vec());
-        file.holders.push(FileHold { account, name, pinned_until: WallTime(from.varint()?) });
-    }
-    let is_in_order = file.holders.is_sorted_by(|a, b| a.account < b.account)
-        && file.copies.is_sorted()
-        && file.parts.is_sorted_by(|a, b| a < b);
-    if !is_in_order || (file.is_condemned && (file.copies.is_empty() || !file.parts.is_empty())) {
-        return Err(DecodeError::Body { what: "the copies or parts of a file are inconsistent" });
-    }
-    Ok((id, file))
 }

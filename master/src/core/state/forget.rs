@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::{DecodeError, FileId, JobId, Reader, WallTime, Writer};
+use wire::{AccountId, DecodeError, FileClass, FileId, JobId, WallTime};
 
 use super::super::entry::Expiry;
 use super::outcome::Changed;
+use super::snapshot::require;
 use super::{AcceptedJob, RequestOutcome, State, TrackedFile};
 
 /// Maximum number of uuids that are remembered. They take about 3 MB in a snapshot.
@@ -19,20 +20,26 @@ const FORGOTTEN_MAX: usize = 200_000;
 const EXPIRED_AT_ONCE_MAX: usize = 1_000;
 const RELEASED_AT_ONCE_MAX: usize = 50_000;
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+#[bilrost(default_per_field)]
 pub struct DeletedJobs {
     /// The uuids of all accounts.
+    #[bilrost(ignore)]
     all: BTreeSet<JobId>,
-    by_account: BTreeMap<u64, DeletedOfAccount>,
+    #[bilrost(1)]
+    by_account: BTreeMap<AccountId, DeletedOfAccount>,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 struct DeletedOfAccount {
     /// Uuids that start with their time of creation, so they sort by age.
+    #[bilrost(tag(1), encoding(packed))]
     timed: BTreeSet<JobId>,
     /// Unknown jobs with a uuid up to this one count as deleted.
+    #[bilrost(2)]
     horizon: JobId,
     /// Uuids without a time. If there are too many, some are dropped and can then be used again.
+    #[bilrost(tag(3), encoding(packed))]
     others: BTreeSet<JobId>,
 }
 
@@ -43,7 +50,7 @@ fn is_timed(job: JobId) -> bool {
 
 impl DeletedJobs {
     /// True if the account's horizon covers the uuid. Only valid for jobs that are not in the state.
-    pub fn is_too_old(&self, job: JobId, account: u64) -> bool {
+    pub fn is_too_old(&self, job: JobId, account: AccountId) -> bool {
         is_timed(job) && self.by_account.get(&account).is_some_and(|own| job <= own.horizon)
     }
 
@@ -52,7 +59,7 @@ impl DeletedJobs {
         self.all.contains(&job)
     }
 
-    pub(super) fn insert(&mut self, job: JobId, account: u64) {
+    pub(super) fn insert(&mut self, job: JobId, account: AccountId) {
         let own = self.by_account.entry(account).or_default();
         if self.all.insert(job) {
             let _ = if is_timed(job) { own.timed.insert(job) } else { own.others.insert(job) };
@@ -69,25 +76,14 @@ impl DeletedJobs {
         }
     }
 
-    pub fn encode(&self, to: &mut Writer) {
-        to.varint(self.by_account.len() as u64);
-        for (account, own) in &self.by_account {
-            let jobs: Vec<JobId> = own.timed.iter().chain(&own.others).copied().collect();
-            to.varint(*account).plain(&own.horizon).list(&jobs);
-        }
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut deleted = Self::default();
-        for _ in 0..from.varint()? {
-            let (account, horizon, jobs) = (from.varint()?, *from.plain()?, from.list::<JobId>()?);
-            let (timed, others) = jobs.iter().partition(|job| is_timed(**job));
-            let is_new = deleted.by_account.insert(account, DeletedOfAccount { timed, horizon, others }).is_none();
-            if !is_new || !jobs.iter().all(|job| deleted.all.insert(*job)) {
-                return Err(DecodeError::Body { what: "a deleted job or its account is repeated" });
+    /// Checks the uuids that were read from a snapshot, and collects those of all accounts.
+    pub(super) fn restore(&mut self) -> Result<(), DecodeError> {
+        for own in self.by_account.values() {
+            for job in own.timed.iter().chain(&own.others) {
+                require(self.all.insert(*job), "a deleted job is repeated")?;
             }
         }
-        Ok(deleted)
+        Ok(())
     }
 }
 
@@ -117,11 +113,11 @@ impl State {
         self.jobs_by_number.remove(&job.number);
         self.hide_files(id, job.references());
         self.definitions.remove(&job);
-        self.jobs_ended.remove(&(job.finished_at, id));
+        self.jobs_ended.remove(&(job.ended_at(), id));
         self.record_bytes -= job.record_bytes();
         job.references().iter().for_each(|file| self.files.release(*file, self.stamp));
         // No client submits a copy, so its uuid need not be remembered.
-        if job.settings.copy_of.is_nil() {
+        if job.settings.copy.is_none() {
             self.forgotten.insert(id, job.owner);
         }
         self.forget_graph(&job);
@@ -139,8 +135,9 @@ impl State {
     /// Deletes those of the given files that are unreferenced job outputs.
     fn delete_unused(&mut self, files: impl IntoIterator<Item = FileId>) {
         for file in files {
-            let is_unused =
-                |known: &TrackedFile| known.class != 0 && known.idle_since().is_some_and(|since| since <= self.stamp);
+            let is_unused = |known: &TrackedFile| {
+                known.class != FileClass::Input && known.idle_since().is_some_and(|since| since <= self.stamp)
+            };
             if self.files.get(file).is_some_and(is_unused) {
                 self.files.remove(file, self.stamp).expect("the file exists");
             }
@@ -191,7 +188,7 @@ impl State {
     }
 
     /// Refuses a new job or graph that may be a delayed repetition of a deleted one.
-    pub(super) fn check_age(&self, job: JobId, owner: u64) -> Changed<()> {
+    pub(super) fn check_age(&self, job: JobId, owner: AccountId) -> Changed<()> {
         let detail =
             || format!("job {job} has ended and was forgotten, or its uuid is too old; submit it as a new job");
         if self.forgotten.is_too_old(job, owner) { Err(RequestOutcome::refused(detail())) } else { Ok(()) }
@@ -207,27 +204,28 @@ mod tests {
         JobId::from_halves(at << 16 | version << 12, 1 << 63)
     }
 
+    fn ann() -> AccountId {
+        "ann".parse().unwrap()
+    }
+
     #[test]
     fn the_oldest_deleted_jobs_are_recognized_by_their_time() {
         let mut forgotten = DeletedJobs::default();
-        (10..=FORGOTTEN_MAX as u64 + 12).for_each(|at| forgotten.insert(a_job(7, at), 1));
-        assert!(forgotten.is_too_old(a_job(7, 12), 1) && !forgotten.names(a_job(7, 12)));
-        assert!(forgotten.names(a_job(7, 13)) && !forgotten.is_too_old(a_job(7, 13), 1));
+        (10..=FORGOTTEN_MAX as u64 + 12).for_each(|at| forgotten.insert(a_job(7, at), ann()));
+        assert!(forgotten.is_too_old(a_job(7, 12), ann()) && !forgotten.names(a_job(7, 12)));
+        assert!(forgotten.names(a_job(7, 13)) && !forgotten.is_too_old(a_job(7, 13), ann()));
         // Another account is not affected, and its uuids displace those of the first.
-        assert!(!forgotten.is_too_old(a_job(7, 5), 2));
-        forgotten.insert(a_job(7, 5), 2);
+        assert!(!forgotten.is_too_old(a_job(7, 5), AccountId::Operators));
+        forgotten.insert(a_job(7, 5), AccountId::Operators);
         assert!(forgotten.names(a_job(7, 5)) && !forgotten.names(a_job(7, 13)));
-        let mut to = Writer::new();
-        forgotten.encode(&mut to);
-        assert!(DeletedJobs::decode(&mut Reader::new(&to.bytes)).unwrap() == forgotten);
     }
 
     #[test]
     fn uuids_without_a_time_do_not_move_the_horizon() {
         let mut forgotten = DeletedJobs::default();
         let many = (1 << 47)..(1 << 47) + FORGOTTEN_MAX as u64 + 1;
-        many.for_each(|random| forgotten.insert(a_job(4, random), 1));
-        assert!(!forgotten.is_too_old(a_job(7, 1), 1));
+        many.for_each(|random| forgotten.insert(a_job(4, random), ann()));
+        assert!(!forgotten.is_too_old(a_job(7, 1), ann()));
         assert!(forgotten.names(a_job(4, (1 << 47) + 1)) && !forgotten.names(a_job(4, 1 << 47)));
     }
 }

@@ -7,48 +7,35 @@ use std::collections::BTreeMap;
 
 use wire::event::LogEvent;
 use wire::record::ChunkCounts;
-use wire::{DecodeError, DependencyKind, Hash, JobId, Reader, WallTime, Writer};
+use wire::{AccountId, DependencyKind, Hash, JobId, WallTime};
 
 use super::super::entry::{Submit, SubmittedGraph};
 use super::{AcceptedJob, AppliedEntry, RequestOutcome, State};
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct JobGraph {
+    #[bilrost(1)]
     pub graph: JobId,
+    #[bilrost(2)]
     pub number: u64,
     /// Number of jobs, some of which may have been deleted.
+    #[bilrost(3)]
     pub num_jobs: u64,
-    /// The account that submitted it; 0 = an operator.
-    pub owner: u64,
+    #[bilrost(4)]
+    pub owner: AccountId,
+    #[bilrost(tag(5), encoding(plainbytes))]
     pub name: Vec<u8>,
+    #[bilrost(6)]
     pub submitted_at: WallTime,
     /// Index of the entry that accepted it.
+    #[bilrost(7)]
     index: u64,
     /// Hash of the request, to recognize repetitions.
+    #[bilrost(8)]
     hash: Hash,
 }
 
 impl JobGraph {
-    pub fn encode(&self, to: &mut Writer) {
-        to.plain(&self.graph).varint(self.number).varint(self.num_jobs).varint(self.owner).string(&self.name);
-        to.varint(self.submitted_at.0).varint(self.index).plain(&self.hash);
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let graph = Self {
-            graph: *from.plain()?,
-            number: from.varint()?,
-            num_jobs: from.varint()?,
-            owner: from.varint()?,
-            name: from.string()?.to_vec(),
-            submitted_at: WallTime(from.varint()?),
-            index: from.varint()?,
-            hash: *from.plain()?,
-        };
-        let is_valid = (1..=wire::limit::GRAPH_JOBS_MAX as u64).contains(&graph.num_jobs);
-        if is_valid { Ok(graph) } else { Err(DecodeError::Body { what: "a graph has a wrong number of jobs" }) }
-    }
-
     fn last_number(&self) -> u64 {
         self.number.saturating_add(self.num_jobs)
     }
@@ -59,7 +46,7 @@ impl State {
     pub(super) fn submit_graph<'a>(
         &mut self,
         graph: &SubmittedGraph<'a>,
-        owner: u64,
+        owner: AccountId,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
         if let Some(outcome) = self.known_graph(graph).or_else(|| self.check_age(graph.graph, owner).err()) {
@@ -97,7 +84,12 @@ impl State {
         self.graph_numbers.insert(number, id);
         self.graphs.insert(id, accepted);
         let owner_of = self.directory.owner(owner);
-        applied.events.push(LogEvent::GraphAccepted { number, submitted_at, owner: owner_of, frame: graph.frame });
+        applied.events.push(LogEvent::GraphAccepted {
+            number,
+            submitted_at,
+            owner: owner_of,
+            frame: graph.frame.into(),
+        });
         for submit in &submits {
             self.add_job(submit, owner);
             self.wait_for_others(submit.job, applied);
@@ -161,11 +153,10 @@ impl State {
             all = all.plus(&counts);
             let is_for_failure = || {
                 let mut after = job.settings.after.iter().filter(|after| after.kind == DependencyKind::Fail);
-                after.any(|after| self.jobs.get(&after.job).is_some_and(|parent| parent.number == job.unmet))
+                after.any(|after| self.jobs.get(&after.job).is_some_and(|parent| Some(parent.number) == job.unmet))
             };
-            let is_unneeded = job.unmet != 0
-                && counts.aborted == counts.total()
-                && (unneeded.binary_search(&job.unmet).is_ok() || is_for_failure());
+            let is_unneeded = counts.aborted == counts.total()
+                && job.unmet.is_some_and(|unmet| unneeded.binary_search(&unmet).is_ok() || is_for_failure());
             if is_unneeded {
                 unneeded.push(job.number);
             } else {

@@ -4,23 +4,27 @@
 //! of ranges, not of chunks, so that a job of billions of chunks is cheap until they run.
 
 mod dependencies;
+mod message;
 mod remains;
 
 use std::collections::BTreeSet;
 
-use wire::job::{Input, JobBody, JobControl, JobSpec};
+use ledger::Name;
+use wire::job::JobControl;
 use wire::range_map::RangeMap;
 use wire::record::ChunkCounts;
 use wire::result::{ChunkResult, earliest_start};
 use wire::run::{Alike, Run};
-use wire::{BootNonce, Cause, ChunkRange, ChunkSet, ChunkState, FileId, JobId, JobState, NodeId, WallTime};
-use wire::{DecodeError, FixedPart, Hash, Reader, SubmitJob, ToMaster, Writer, event::LogEvent};
+use wire::{
+    AccountId, Audience, BootNonce, Cause, ChunkRange, ChunkSet, ChunkState, DecodeError, FileId, Hash, JobId,
+    JobState, NodeId, WallTime, event::LogEvent,
+};
 
 use super::super::entry::{RequestError, RunningRange, Submit};
 use super::canceled::{CanceledRun, CanceledRuns};
 use super::job_settings::JobSettings;
-use super::ranges::{decode_ranges, encode_ranges};
 use super::results::ResultRuns;
+use super::snapshot::require;
 use super::tries::{Tries, TryMap};
 pub use dependencies::EndedChunks;
 use dependencies::{Dependencies, Settled};
@@ -30,75 +34,106 @@ use remains::Remains;
 const EVENT_RANGES_MAX: usize = 65_536;
 /// Delay before a chunk that the engine could not serve runs again, so that lasting trouble causes no busy loop.
 const INTERRUPTED_WAIT_MS: u64 = 1_000;
-/// Inputs of an ended job that are kept for display.
-const INPUTS_KEPT_MAX: usize = 100;
-
 /// The terminal states of chunks, in the order of `AcceptedJob::ended`.
 pub const TERMINAL: [ChunkState; 4] =
     [ChunkState::Finished, ChunkState::Failed, ChunkState::Canceled, ChunkState::Aborted];
 
 /// A job that the log has accepted.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, bilrost::Message)]
+#[bilrost(default_per_field)]
 pub struct AcceptedJob {
+    #[bilrost(1)]
     pub job: JobId,
+    #[bilrost(2)]
     pub number: u64,
-    /// Account that submitted the job, as an encoded `Name`; 0 = an operator.
-    pub owner: u64,
-    /// Accounts that may read its command, logs and files; 0 = all.
-    pub shared_with: BTreeSet<u64>,
+    #[bilrost(3)]
+    pub owner: AccountId,
+    /// Those who may read its command, logs and files.
+    #[bilrost(4)]
+    pub shared_with: BTreeSet<Audience>,
     /// Index of the entry that accepted it.
+    #[bilrost(5)]
     pub index: u64,
+    #[bilrost(6)]
     pub submitted_at: WallTime,
-    /// Earliest start of any chunk, as reported by results and cancels. Zero if unknown.
-    pub started_at: WallTime,
-    /// Time at which the last chunk ended. Zero while the job is live.
-    pub finished_at: WallTime,
+    /// Earliest start of any chunk, as reported by results and cancels.
+    #[bilrost(7)]
+    pub started_at: Option<WallTime>,
+    /// Time at which the last chunk ended. `None` while the job is live.
+    #[bilrost(8)]
+    pub finished_at: Option<WallTime>,
     /// The `submit_job` message. After the job has ended, only the parts that are displayed.
-    pub frame: Box<[u8]>,
-    /// Hash of the original `submit_job`, to recognize repeated requests once `frame` is trimmed. Nil while the job is
+    #[bilrost(tag(9), encoding(plainbytes))]
+    pub frame: Vec<u8>,
+    /// Hash of the original `submit_job`, to recognize repeated requests once `frame` is trimmed. `None` while the job is
     /// live.
-    submit_hash: Hash,
+    #[bilrost(10)]
+    submit_hash: Option<Hash>,
     /// True if `frame` is still the complete message as submitted.
+    #[bilrost(11)]
     has_definition: bool,
     /// The file with the `submit_job` message of an ended job.
+    #[bilrost(12)]
     pub definition_file: Option<FileId>,
+    #[bilrost(ignore)]
     pub settings: JobSettings,
     /// Chunks that have not ended.
+    #[bilrost(ignore)]
     pub open: ChunkSet,
     /// Ended chunks, by `TERMINAL` state.
+    #[bilrost(tag(13), encoding(packed))]
     ended: [ChunkSet; 4],
     /// Number of chunks in each set of `ended`.
+    #[bilrost(ignore)]
     ended_counts: [u64; 4],
     /// Chunks that failed because their workers were lost too often. They have no result.
+    #[bilrost(14)]
     pub lost: ChunkSet,
+    #[bilrost(15)]
     pub tries: TryMap,
+    #[bilrost(16)]
     pub results: ResultRuns,
     /// The chunks that were running when they were canceled, with worker and start time.
+    #[bilrost(17)]
     pub canceled: CanceledRuns,
     /// Number of chunks that were running when they were canceled, including archived ones.
+    #[bilrost(18)]
     killed: u64,
     /// The files with the records of archived chunks. For these chunks, only the terminal state is kept in memory.
+    #[bilrost(19)]
     pub segments: RangeMap<FileId>,
+    #[bilrost(20)]
     pub control: JobControl,
-    /// Owner of the protocol (a funding contract in the ledger) that pays for the job; 0 = the job is unpaid.
-    pub payer: u64,
+    /// Owner of the protocol (a funding contract in the ledger) that pays for the job; `None` = the job is unpaid.
+    #[bilrost(21)]
+    pub payer: Option<AccountId>,
     /// Number of chunks that may run because the protocol's fund covers them. `None` = all.
+    #[bilrost(22)]
     pub covered: Option<u32>,
+    #[bilrost(23)]
     pub dependencies: Dependencies,
-    /// Job number of the unmet dependency that aborted chunks of this job; 0 = none.
-    pub unmet: u64,
+    /// Job number of the unmet dependency that aborted chunks of this job.
+    #[bilrost(24)]
+    pub unmet: Option<u64>,
     /// Files that are kept until the job is deleted: its outputs and its segments.
+    #[bilrost(tag(25), encoding(packed))]
     pub files: BTreeSet<FileId>,
+    #[bilrost(26)]
     pub remains: Remains,
     /// Copies that run in place of this job, and whose outputs are compared. See `copies.rs`.
+    #[bilrost(tag(27), encoding(packed))]
     pub copies: BTreeSet<JobId>,
     /// If this job is a copy: the output digests that await comparison.
+    #[bilrost(28)]
     pub(super) digests: RangeMap<Hash>,
     /// True for a copy whose outputs are hidden until the original job has ended.
+    #[bilrost(29)]
     pub is_hidden: bool,
     /// True for a copy whose outputs differed from the majority.
+    #[bilrost(30)]
     pub has_differed: bool,
     /// The nodes that may run the job; `None` = any worker that serves its owner.
+    #[bilrost(31)]
     pub placement: Option<JobPlacement>,
 }
 
@@ -111,10 +146,12 @@ pub struct ChunkHolder {
 }
 
 /// The nodes on which a job may run.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct JobPlacement {
+    #[bilrost(tag(1), encoding(packed))]
     pub nodes: BTreeSet<NodeId>,
     /// True if these nodes start no other job while this one is live.
+    #[bilrost(2)]
     pub is_exclusive: bool,
 }
 
@@ -200,33 +237,27 @@ pub struct BillingClock {
 
 impl AcceptedJob {
     /// A job whose chunks are all waiting.
-    pub fn new(
-        job: JobId,
-        number: u64,
-        owner: u64,
-        (index, submitted_at): (u64, WallTime),
-        settings: JobSettings,
-        frame: &[u8],
-    ) -> Self {
+    pub fn new(submit: &Submit<'_>, number: u64, owner: AccountId, index: u64, submitted_at: WallTime) -> Self {
+        let settings = JobSettings::new(&submit.spec, &submit.additions, submit.chunk_count);
         Self {
-            job,
+            job: submit.job,
             number,
             owner,
             shared_with: BTreeSet::new(),
             index,
             submitted_at,
-            started_at: WallTime(0),
-            finished_at: WallTime(0),
-            frame: frame.into(),
-            submit_hash: Hash::NIL,
+            started_at: None,
+            finished_at: None,
+            frame: submit.frame.to_vec(),
+            submit_hash: None,
             has_definition: true,
             definition_file: None,
             open: ChunkSet::full(settings.chunk_count),
-            control: settings.control,
-            payer: 0,
+            control: submit.spec.control(),
+            payer: None,
             covered: None,
             dependencies: Dependencies::new(&settings.after, settings.chunk_count),
-            unmet: 0,
+            unmet: None,
             settings,
             ended: Default::default(),
             ended_counts: [0; 4],
@@ -246,79 +277,24 @@ impl AcceptedJob {
         }
     }
 
-    pub fn is_shared_with(&self, account: u64) -> bool {
-        self.shared_with.contains(&account) || self.shared_with.contains(&0)
+    pub fn is_shared_with(&self, account: AccountId) -> bool {
+        self.shared_with.contains(&Audience::Account(account)) || self.shared_with.contains(&Audience::Everybody)
     }
 
-    /// The decoded `frame`.
-    pub(super) fn message(&self) -> (SubmitJob, JobBody<'_>) {
-        let Ok(ToMaster::SubmitJob(fixed, body)) = ToMaster::decode(&self.frame) else {
-            unreachable!("the message was decoded when the job was accepted")
-        };
-        let body = JobBody::decode(body, fixed.program_length, fixed.num_input_files);
-        (fixed, body.expect("the message was decoded when the job was accepted"))
+    /// The owner and the researcher of the protocol that pays for the job.
+    pub fn protocol(&self) -> Option<(Name, Name)> {
+        Some((Name::of(self.payer?), Name::of(self.settings.payment?.researcher)))
     }
 
-    /// The input files. A file appears as often as the job names it.
-    pub fn input_files(&self) -> &[FileId] {
-        self.message().1.inputs
+    /// The end of a job that has ended.
+    pub fn ended_at(&self) -> WallTime {
+        self.finished_at.expect("the job has ended")
     }
 
     /// The files that the job references: its inputs until it ends, and its outputs, remains and segments.
     pub fn references(&self) -> Vec<FileId> {
         let inputs = if self.is_live() { self.input_files() } else { &[] };
         inputs.iter().chain(&self.files).chain(&self.remains.files).copied().collect()
-    }
-
-    /// The input files with their settings. Once the definition has been dropped, only the first `INPUTS_KEPT_MAX`
-    /// remain.
-    pub fn described_inputs(&self) -> Vec<(FileId, Input)> {
-        let body = self.message().1;
-        let spec = JobSpec::decode(body.spec).expect("the message was decoded when the job was accepted");
-        body.inputs.iter().copied().zip(spec.inputs).collect()
-    }
-
-    /// True if this `submit_job` is a repetition of the accepted one.
-    pub fn is_repeated_by(&self, frame: &[u8]) -> bool {
-        let accepted = if self.submit_hash.is_nil() { Submit::hash(&self.frame) } else { self.submit_hash };
-        accepted == Submit::hash(frame)
-    }
-
-    /// Records the submission's hash and clears the dependencies of a job that has ended.
-    pub fn close(&mut self) {
-        self.submit_hash = Submit::hash(&self.frame);
-        self.dependencies = Dependencies::default();
-    }
-
-    /// The `submit_job` message, if it was kept.
-    pub fn definition(&self) -> Option<&[u8]> {
-        self.has_definition.then_some(&self.frame)
-    }
-
-    /// Drops the parts of an ended job that are not displayed, such as its program and environment. They can take 1
-    /// MiB.
-    pub fn drop_definition(&mut self) {
-        self.frame = self.displayed_frame();
-        self.has_definition = false;
-        // Keep the settings equal to those that a snapshot would restore.
-        self.settings = JobSettings::of_frame(&self.frame).expect("it was just encoded").1;
-    }
-
-    /// The `submit_job` message with only the parts that are displayed: without the program and the environment.
-    pub fn displayed_frame(&self) -> Box<[u8]> {
-        let (fixed, body) = self.message();
-        let spec = JobSpec::decode(body.spec).expect("the message was decoded when the job was accepted");
-        let described = body.inputs.iter().copied().zip(spec.inputs).take(INPUTS_KEPT_MAX);
-        let (files, inputs): (Vec<FileId>, Vec<Input>) = described.unzip();
-        let arguments = vec![self.settings.command.clone()];
-        let JobSpec { name, array, retries, retry_on, retry_exit_codes, after, .. } = spec;
-        let JobSpec { crash_limit, max_fails, researcher, cpus_milli, memory, .. } = spec;
-        let JobSpec { redundancy, copy_of, copy_for, service, .. } = spec;
-        let limits = JobSpec { retries, retry_on, retry_exit_codes, crash_limit, max_fails, ..JobSpec::default() };
-        let limits = JobSpec { cpus_milli, memory, after, redundancy, copy_of, copy_for, service, ..limits };
-        let kept = JobBody::encode(b"", &files, &JobSpec { name, arguments, array, inputs, researcher, ..limits });
-        let fixed = SubmitJob { program_length: 0, num_input_files: files.len() as u64, ..fixed };
-        fixed.frame(fixed.header.sender(), &kept).into()
     }
 
     /// The settings for load balancers: the job's own, limited by the fund that pays for it. A job with copies starts
@@ -328,14 +304,14 @@ impl AcceptedJob {
             return JobControl { is_held: true, ..self.control };
         }
         let Some(covered) = self.covered else { return self.control };
-        let running_max = if self.control.running_max == 0 { covered } else { covered.min(self.control.running_max) };
+        let running_max = Some(self.control.running_max.map_or(covered, |max| max.min(covered)));
         JobControl { is_held: self.control.is_held || covered == 0, running_max, ..self.control }
     }
 
     /// Maximum CPU time of one chunk, in microseconds. Unbounded if the job has no time limit.
     fn chunk_time_max(&self) -> u64 {
-        let limit_ms = if self.control.time_limit_ms == 0 { u64::MAX } else { self.control.time_limit_ms };
-        limit_ms.saturating_mul(self.settings.cpus_milli.into())
+        let limit_ms = self.control.time_limit_ms.unwrap_or(u64::MAX);
+        limit_ms.saturating_mul(self.settings.limits.cpus_milli.into())
     }
 
     /// Number of chunks that the fund covers.
@@ -355,7 +331,7 @@ impl AcceptedJob {
 
     /// True if chunks could start as soon as they are funded.
     pub fn is_ready(&self) -> bool {
-        !self.control.is_held && self.control.begin_at == WallTime(0) && self.dependencies.is_empty()
+        !self.control.is_held && self.control.begin_at.is_none() && self.dependencies.is_empty()
     }
 
     /// The range of all chunks.
@@ -401,7 +377,7 @@ impl AcceptedJob {
             for range in self.open_in(run.range()) {
                 self.accept(worker, attempt, range, run);
                 self.end(range, ChunkState::Finished, &mut changes);
-                if self.payer != 0 {
+                if self.payer.is_some() {
                     let used = run
                         .within(range)
                         .map(|(part, result)| self.claimed_time(&result, clock).saturating_mul(part.count.into()));
@@ -418,7 +394,7 @@ impl AcceptedJob {
         let has_stalled = self.submitted_at <= clock.stalled_at;
         let age = if has_stalled { u64::MAX } else { clock.stamp.0.saturating_sub(self.submitted_at.0) };
         let wall = result.duration_us.min(age);
-        let used_max = (u128::from(wall) * u128::from(self.settings.cpus_milli) / 1_000) as u64;
+        let used_max = (u128::from(wall) * u128::from(self.settings.limits.cpus_milli) / 1_000) as u64;
         result.cpu_us.min(used_max).min(self.chunk_time_max()).max(1)
     }
 
@@ -442,11 +418,12 @@ impl AcceptedJob {
     fn grow(&mut self, piece: ChunkRange, tries: Tries, run: &Run, memory_max: u64, changes: &mut JobChanges) {
         let needs_more =
             |result: &ChunkResult| result.cause == Cause::Oom && self.settings.next_tries(result, tries).is_some();
-        if self.settings.memory == 0 || !run.within(piece).any(|(_, result)| needs_more(&result)) {
+        let Some(memory) = self.settings.limits.memory else { return };
+        if !run.within(piece).any(|(_, result)| needs_more(&result)) {
             return;
         }
         let doublings = (tries.failures() + 1).min(32);
-        let needed = self.settings.memory.saturating_mul(1 << doublings).min(memory_max);
+        let needed = Some(memory.saturating_mul(1 << doublings).min(memory_max));
         if needed > self.control.memory {
             self.control.memory = needed;
             changes.control = Some(self.dispatch_control());
@@ -480,12 +457,12 @@ impl AcceptedJob {
         changes.freed.extend(self.open_in(range));
         for (piece, tries) in self.open_at(range, attempt) {
             let (crashes, stops) = (tries.crashes + u32::from(is_crash), tries.stops + u32::from(!is_crash));
-            if is_crash && crashes >= self.settings.crash_limit || attempt == u32::MAX {
+            if is_crash && crashes >= self.settings.retry.crash_limit || attempt == u32::MAX {
                 self.tries.set(piece, Tries { crashes, stops, ..tries });
                 self.lost.insert(piece);
                 self.end(piece, ChunkState::Failed, &mut changes);
             } else {
-                let last_crash = if is_crash { attempt } else { tries.last_crash };
+                let last_crash = if is_crash { Some(attempt) } else { tries.last_crash };
                 self.wait_again(piece, Tries { attempt: attempt + 1, crashes, stops, last_crash }, 0, &mut changes);
             }
         }
@@ -495,7 +472,7 @@ impl AcceptedJob {
 
     /// True if the chunk's last crash was counted although this attempt ran then and still runs.
     pub fn has_survived(&self, chunk: u32, attempt: u32) -> bool {
-        self.open.contains(chunk) && (1..=self.tries.of(chunk).last_crash).contains(&attempt)
+        self.open.contains(chunk) && self.tries.of(chunk).last_crash.is_some_and(|last| (1..=last).contains(&attempt))
     }
 
     /// Stops counting the chunk's last crash towards the limit, if this attempt has survived it.
@@ -503,7 +480,7 @@ impl AcceptedJob {
         let (tries, has_survived) = (self.tries.of(chunk), self.has_survived(chunk, attempt));
         if has_survived {
             let (crashes, stops) = (tries.crashes.saturating_sub(1), tries.stops.saturating_add(1));
-            self.tries.set(ChunkRange::one(chunk), Tries { crashes, stops, last_crash: 0, ..tries });
+            self.tries.set(ChunkRange::one(chunk), Tries { crashes, stops, last_crash: None, ..tries });
         }
         has_survived
     }
@@ -518,7 +495,7 @@ impl AcceptedJob {
             for (piece, _) in self.open_at(within, item.attempt) {
                 self.killed += u64::from(piece.count);
                 self.canceled.keep(piece, CanceledRun { worker, started_at, canceled_at: stamp });
-                self.start_at(Some(started_at));
+                self.start_at(started_at);
             }
         }
         for range in self.open_in(range) {
@@ -542,7 +519,7 @@ impl AcceptedJob {
         let unmet: Vec<ChunkRange> = unmet.into_iter().flat_map(|range| self.open_in(range)).collect();
         for range in unmet {
             self.end(range, ChunkState::Aborted, &mut changes);
-            self.unmet = number;
+            self.unmet = Some(number);
         }
         self.finish(stamp, &mut changes);
         (released.into_iter().flat_map(|range| self.open_in(range)).collect(), changes)
@@ -567,8 +544,7 @@ impl AcceptedJob {
 
     /// Records a chunk's start time `at`. The job keeps the earliest known start time.
     fn start_at(&mut self, at: Option<WallTime>) {
-        let known = [at, Some(self.started_at)].into_iter().flatten().filter(|at| *at != WallTime(0));
-        self.started_at = known.min().unwrap_or_default();
+        self.started_at = at.into_iter().chain(self.started_at).min();
     }
 
     fn wait_again(&mut self, range: ChunkRange, tries: Tries, wait_ms: u64, changes: &mut JobChanges) {
@@ -589,91 +565,31 @@ impl AcceptedJob {
     /// Aborts the job if too many chunks have failed, and ends it if no chunk is open.
     pub(super) fn finish(&mut self, stamp: WallTime, changes: &mut JobChanges) {
         let failed = self.ended_counts[1];
-        if changes.changed > 0 && self.settings.max_fails.is_some_and(|max| failed > u64::from(max)) {
+        if changes.changed > 0 && self.settings.retry.max_fails.is_some_and(|max| failed > u64::from(max)) {
             for range in self.open_in(ChunkRange::new(0, self.settings.chunk_count)) {
                 self.end(range, ChunkState::Aborted, changes);
             }
         }
         if changes.changed > 0 && self.open.is_empty() {
-            self.finished_at = stamp;
+            self.finished_at = Some(stamp);
             changes.job_ended = Some((self.counts().job_state(), stamp));
         }
     }
 
-    pub fn encode(&self, to: &mut Writer) {
-        to.varint(self.number).varint(self.owner).varint(self.index).varint(self.submitted_at.0);
-        to.varint(self.started_at.0).varint(self.finished_at.0).string(&self.frame).plain(&self.submit_hash);
-        for set in self.ended.iter().chain([&self.lost]) {
-            to.string(&set.to_bytes());
+    /// Checks a job that was read from a snapshot, and derives the fields that the snapshot omits.
+    pub fn restore(&mut self) -> Result<(), DecodeError> {
+        self.settings = self.read_settings()?;
+        self.open = ChunkSet::full(self.settings.chunk_count);
+        for (set, count) in self.ended.iter().zip(&mut self.ended_counts) {
+            self.open.subtract(set);
+            *count = set.len();
         }
-        self.tries.encode(to);
-        self.results.encode(to);
-        self.canceled.encode(to);
-        to.varint(self.killed);
-        encode_ranges(&self.segments, to, |file, to| to.plain(&file));
-        to.list(&self.files);
-        self.remains.encode(to);
-        self.control.encode(to);
-        to.varint(self.payer).varint(self.covered.map_or(0, |covered| u64::from(covered) + 1));
-        self.dependencies.encode(to);
-        to.raw(&[self.has_definition.into()])
-            .plain(&self.definition_file.unwrap_or(FileId::NIL))
-            .varint(self.unmet)
-            .varint(self.shared_with.len() as u64);
-        self.shared_with.iter().for_each(|account| {
-            to.varint(*account);
-        });
-        to.list(&self.copies);
-        encode_ranges(&self.digests, to, |digest, to| to.plain(&digest));
-        let is_exclusive = self.placement.as_ref().is_some_and(|placement| placement.is_exclusive);
-        to.raw(&wire::bits([self.is_hidden, self.has_differed, self.placement.is_some(), is_exclusive]));
-        if let Some(placement) = &self.placement {
-            to.list(&placement.nodes);
-        }
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (number, owner) = (from.varint()?, from.varint()?);
-        let accepted = (from.varint()?, WallTime(from.varint()?));
-        let (started_at, finished_at) = (WallTime(from.varint()?), WallTime(from.varint()?));
-        let frame = from.string()?;
-        let (id, settings) = JobSettings::of_frame(frame)?;
-        let mut job = Self::new(id, number, owner, accepted, settings, frame);
-        (job.started_at, job.finished_at, job.submit_hash) = (started_at, finished_at, *from.plain()?);
-        for position in 0..TERMINAL.len() {
-            let set = ChunkSet::from_bytes(from.string()?)?;
-            job.open.subtract(&set);
-            job.ended_counts[position] = set.len();
-            job.ended[position] = set;
-        }
-        job.lost = ChunkSet::from_bytes(from.string()?)?;
-        job.tries = TryMap::decode(from)?;
-        job.results = ResultRuns::decode(from)?;
-        job.canceled = CanceledRuns::decode(from)?;
-        job.killed = from.varint()?;
-        job.segments = decode_ranges(from, |from| from.plain().copied())?;
-        job.files = from.list()?.iter().copied().collect();
-        job.remains = Remains::decode(from)?;
-        job.control = JobControl::decode(from)?;
-        job.payer = from.varint()?;
-        job.covered = from.varint()?.checked_sub(1).and_then(|covered| covered.try_into().ok());
-        job.dependencies = Dependencies::decode(from)?;
-        job.has_definition = from.raw(1)?[0] != 0;
-        job.definition_file = Some(*from.plain()?).filter(|file| *file != FileId::NIL);
-        job.unmet = from.varint()?;
-        job.shared_with = (0..from.varint()?).map(|_| from.varint()).collect::<Result<_, _>>()?;
-        job.copies = from.list()?.iter().copied().collect();
-        job.digests = decode_ranges(from, |from| from.plain().copied())?;
-        let flags = from.raw(1)?;
-        (job.is_hidden, job.has_differed) = (wire::bit(flags, 0), wire::bit(flags, 1));
-        if wire::bit(flags, 2) {
-            let nodes = from.list()?.iter().copied().collect();
-            job.placement = Some(JobPlacement { nodes, is_exclusive: wire::bit(flags, 3) });
-        }
-        if !job.is_consistent() {
-            return Err(DecodeError::Body { what: "the chunk states of a job are inconsistent" });
-        }
-        Ok(job)
+        self.results.restore()?;
+        self.remains.restore()?;
+        let are_ranges_valid =
+            self.tries.is_valid() && self.canceled.is_valid() && self.segments.is_valid() && self.digests.is_valid();
+        require(are_ranges_valid, "ranges of chunks overlap or are invalid")?;
+        require(self.is_consistent(), "the chunk states of a job are inconsistent")
     }
 
     /// Checks that each chunk is in exactly one state, and that results, canceled runs and segments match these
@@ -701,8 +617,8 @@ impl AcceptedJob {
             && are_kept
             && Some(self.results.count() + in_segments) == with_result
             && self.has_consistent_segments()
-            && (self.finished_at == WallTime(0)) == self.is_live()
-            && self.submit_hash.is_nil() == self.is_live()
+            && self.finished_at.is_none() == self.is_live()
+            && self.submit_hash.is_none() == self.is_live()
     }
 
     /// Number of finished and failed chunks in the range.

@@ -7,8 +7,7 @@ use ledger::{Applied, Genesis, Kind, Ledger, MeteredWork, Name, SignedCommand, S
 use wire::event::LogEvent;
 use wire::job::JobSpec;
 use wire::record::NodeRecord;
-use wire::segment::CLASS_SEGMENT;
-use wire::{FileId, Hash, JobId, NodeId, Role};
+use wire::{AccountId, FileClass, FileId, Hash, JobId, NodeId, Role};
 
 use super::super::entry::{ArchivedShard, Submit};
 use super::copies::COMPARED_MAX;
@@ -16,7 +15,7 @@ use super::directory::gateway_account;
 use super::{AppliedEntry, RequestOutcome, State};
 
 impl State {
-    pub(super) fn command(&mut self, command: &[u8], account: u64, journal: &mut Vec<u8>) -> RequestOutcome {
+    pub(super) fn command(&mut self, command: &[u8], account: AccountId, journal: &mut Vec<u8>) -> RequestOutcome {
         let jobs = Ledger::deleted_protocol(command).and_then(|protocol| self.paid.get(&protocol));
         if let Some((number, _)) = jobs.and_then(|jobs| jobs.first()) {
             return RequestOutcome::refused(format!("this protocol pays for job {number}: wait for it, or cancel it"));
@@ -68,17 +67,17 @@ impl State {
     }
 
     /// Refuses a job that cannot run on other accounts' nodes under an agreement.
-    fn check_attached(&self, id: JobId, account: u64) -> Result<(), RequestOutcome> {
-        let job = self.jobs.get(&id).filter(|job| account == 0 || job.owner == account);
+    fn check_attached(&self, id: JobId, account: AccountId) -> Result<(), RequestOutcome> {
+        let job = self.jobs.get(&id).filter(|job| account.is_operators() || job.owner == account);
         let job = job.ok_or(RequestOutcome::UnknownJob { job: id })?;
         let number = job.number;
         let why = match job {
             _ if !job.is_live() => "has ended",
-            _ if !job.settings.copy_of.is_nil() => "is a copy of another job",
+            _ if job.settings.copy.is_some() => "is a copy of another job",
             _ if !job.control.is_held => "is not held: submit it with --hold",
             _ if !job.copies.is_empty() => "has copies already",
             _ if job.open.len() > COMPARED_MAX => "has too many chunks to be compared: submit several jobs",
-            _ if job.payer != 0 => "is paid for by a protocol, and an agreement would pay again",
+            _ if job.payer.is_some() => "is paid for by a protocol, and an agreement would pay again",
             _ if job.settings.uses_machine => "uses host files, which other accounts' nodes do not have",
             _ => return Ok(()),
         };
@@ -89,7 +88,7 @@ impl State {
     /// has no worker to bind.
     fn bind_own_node(&mut self, command: &[u8], journal: &mut Vec<u8>) -> Option<Name> {
         let seller = self.ledger.as_ref()?.seller_without_node(command)?;
-        let is_own = |node: &&NodeRecord| node.role == Role::Worker && node.account == seller.0;
+        let is_own = |node: &&NodeRecord| node.role == Role::Worker && node.account.map(Name::of) == Some(seller);
         let Some(id) = self.nodes.values().find(is_own).map(|node| node.node) else { return Some(seller) };
         let stamp = self.stamp.0;
         self.change_ledger(journal, |ledger| ledger.bind_own_node(seller, id.0, stamp));
@@ -112,7 +111,7 @@ impl State {
     }
 
     /// True if this is the gateway account and it needs to store this file as the image of a new task.
-    pub fn brings_image(&self, account: u64, file: FileId) -> bool {
+    pub fn brings_image(&self, account: AccountId, file: FileId) -> bool {
         let is_image = |ledger: &Ledger| ledger.new_images().any(|image| stored_image(image) == Some(file));
         account == gateway_account() && self.files.get(file).is_some() && self.ledger.as_ref().is_some_and(is_image)
     }
@@ -127,7 +126,7 @@ impl State {
         &mut self,
         command: &[u8],
         submit: &Submit<'a>,
-        owner: u64,
+        owner: AccountId,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
         if let Some(missing) = submit.body.inputs.iter().find(|file| self.files.get(**file).is_none()) {
@@ -175,16 +174,12 @@ impl State {
 
     /// The owner of the protocol that pays for a new job. `None` if the job is unpaid.
     pub fn payer(&self, spec: &JobSpec) -> Result<Option<Name>, RequestOutcome> {
-        let researcher = Name(spec.researcher);
-        if researcher.0 == 0 {
-            return Ok(None);
-        }
+        let Some(payment) = spec.payment else { return Ok(None) };
         let refused = |why: String| RequestOutcome::refused(format!("cannot fund this job: {why}"));
         let ledger = self.ledger.as_ref().ok_or_else(|| refused("this cluster has no ledger".into()))?;
-        let owner = (spec.payer != 0).then_some(Name(spec.payer));
-        let found = ledger.protocol_for(owner, researcher);
+        let found = ledger.protocol_for(payment.protocol.map(Name::of), Name::of(payment.researcher));
         let (owner, _) = found.map_err(|why| refused(format!("{}. See: zg protocol add", why.message)))?;
-        if spec.time_limit_ms == 0 {
+        if spec.limits.time_limit_ms.is_none() {
             return Err(refused("its cost is unknown without a time limit. Add one, such as --time-limit 1h".into()));
         }
         Ok(Some(owner))
@@ -224,15 +219,15 @@ impl State {
     pub(super) fn meter(&mut self, job: JobId, (worker, epoch): (NodeId, u64), cpu_us: u64, journal: &mut Vec<u8>) {
         let number = self.number_for_programs(&self.jobs[&job]);
         let Some(ledger) = self.ledger.as_mut().filter(|_| cpu_us > 0) else { return };
-        let job = &self.jobs[&job];
+        let Some((owner, researcher)) = self.jobs[&job].protocol() else { return };
         let dispatcher = self.dispatchers.get(&epoch).copied().unwrap_or_default();
-        let account = self.nodes.get(&worker).map_or(0, |node| node.account);
+        let account = self.nodes.get(&worker).and_then(|node| node.account);
         let work = MeteredWork {
             job: number,
-            owner: Name(job.payer),
-            researcher: Name(job.settings.researcher),
+            owner,
+            researcher,
             worker: worker.0,
-            worker_owner: (account != 0).then_some(Name(account)),
+            worker_owner: account.filter(|account| !account.is_operators()).map(Name::of),
             dispatcher: dispatcher.0,
             cpu_us,
         };
@@ -253,11 +248,11 @@ impl State {
                 failed: counts.failed,
                 canceled: counts.canceled + counts.aborted - counts.killed,
                 killed: counts.killed,
-                started_us: job.started_at.0,
-                ended_us: job.finished_at.0,
+                started_us: job.started_at.unwrap_or_default().0,
+                ended_us: job.ended_at().0,
             };
             journal.extend(ledger.end_run(job.job.0, end, self.stamp.0).record);
-            if job.payer != 0 {
+            if job.payer.is_some() {
                 journal.extend(ledger.settle_work(job.number, self.stamp.0).record);
             }
         }
@@ -303,7 +298,7 @@ impl State {
 
     /// Keeps a shard's archive file permanently.
     fn keep_shard(&mut self, file: FileId) {
-        self.files.set_class(file, CLASS_SEGMENT);
+        self.files.set_class(file, FileClass::Segment);
         if self.shard_files.insert(file) {
             self.files.need(file);
         }

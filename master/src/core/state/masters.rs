@@ -1,9 +1,12 @@
 //! Changes of the group of masters.
 
 use raft::eraftpb::ConfState;
+use wire::record::NodeRecord;
 use wire::{NodeId, Role};
 
-use super::super::entry::{MasterChange, MasterStep, RequestError};
+use wire::change::{MasterStep, NewMaster};
+
+use super::super::entry::{MasterChange, RequestError};
 use super::super::raft::raft_id;
 use super::outcome::{AppliedEntry, Changed};
 use super::{Membership, State};
@@ -24,9 +27,10 @@ impl State {
         let MasterChange { node, step } = change;
         self.check_change(node, &step)?;
         match (step, self.members.get(&node)) {
-            (MasterStep::Add(record), None) => {
+            (MasterStep::Add(NewMaster { public_key, name, endpoint, raft_endpoint }), None) => {
                 self.members.insert(node, Membership::Learner);
-                self.register(*record, applied);
+                let new = NodeRecord::new(node, Role::Master);
+                self.register(NodeRecord { public_key, name, endpoint, bulk_endpoint: raft_endpoint, ..new }, applied);
             }
             (MasterStep::Promote, Some(Membership::Learner)) => {
                 self.members.insert(node, Membership::Voter);

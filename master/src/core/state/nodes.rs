@@ -4,7 +4,9 @@ use wire::event::LogEvent;
 use wire::record::NodeRecord;
 use wire::{NodeState, Role};
 
-use super::super::entry::{NodeChange, NodeStep, RequestError};
+use wire::change::NodeStep;
+
+use super::super::entry::{NodeChange, RequestError};
 use super::State;
 use super::outcome::{AppliedEntry, Changed};
 
@@ -39,8 +41,8 @@ impl State {
     /// restart, and a worker that an account has invited serves that account.
     pub(crate) fn as_known(&self, record: NodeRecord) -> NodeRecord {
         let state = self.nodes.get(&record.node).map_or(record.state, |known| known.state);
-        let inviter = self.directory.account_of(record.public_key).filter(|account| *account != 0);
-        let account = if record.role == Role::Worker { inviter.unwrap_or(record.account) } else { 0 };
+        let inviter = self.directory.account_of(record.public_key).filter(|account| !account.is_operators());
+        let account = if record.role == Role::Worker { inviter.or(record.account) } else { None };
         NodeRecord { state, account, ..record }
     }
 

@@ -6,20 +6,23 @@ use wire::{BootNonce, FileId, Hash, JobId, Lost, NodeId, Writer};
 use super::super::entry::RequestError;
 
 /// Whether a master counts in majorities.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
 pub enum Membership {
-    Voter,
+    Voter = 0,
     /// Receives the log but does not vote.
-    Learner,
+    Learner = 1,
 }
 
 /// A period during which one load balancer is primary, like a term in Raft.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Epoch {
     /// 0 if no epoch was granted yet.
+    #[bilrost(1)]
     pub number: u64,
     /// The only boot of the load balancer that is primary in this epoch. Nil before the first grant.
+    #[bilrost(2)]
     pub load_balancer: NodeId,
+    #[bilrost(3)]
     pub boot: BootNonce,
 }
 

@@ -10,6 +10,8 @@ use wire::result::{Bundle, ChunkResult, earliest_start};
 use wire::run::Alike;
 use wire::{ChunkRange, DecodeError, FileId, NodeId, Reader, WallTime, Writer};
 
+use super::snapshot::require;
+
 /// A run of adjacent results is extended up to this size. Longer runs would make it slow to read a single chunk.
 const RUN_BYTES_MAX: usize = 4096;
 /// Approximate memory of a run, without its columns.
@@ -18,27 +20,37 @@ pub(super) const RUN_COST: usize = 64;
 const FILE_COST: usize = 40;
 
 /// The results of one job.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+#[bilrost(default_per_field)]
 pub struct ResultRuns {
     /// By first chunk. Runs do not overlap, because a chunk has one result.
+    #[bilrost(1)]
     runs: BTreeMap<u32, PackedRun>,
     /// The workers that ran the chunks. Runs refer to them by position.
+    #[bilrost(tag(2), encoding(packed))]
     workers: Vec<NodeId>,
     /// The files that contain bundles (the packed outputs of a chunk), each with its number of bundles. Results refer
     /// to a file by its key in this map.
+    #[bilrost(3)]
     files: BTreeMap<u32, (FileId, u32)>,
     /// Total size of all columns.
+    #[bilrost(ignore)]
     column_bytes: u64,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 struct PackedRun {
+    #[bilrost(1)]
     count: u32,
+    #[bilrost(2)]
     attempt: u32,
+    #[bilrost(3)]
     worker: u32,
     /// A lower bound of all start times in the run. Zero if none of its chunks started.
+    #[bilrost(4)]
     base: WallTime,
-    columns: Box<[u8]>,
+    #[bilrost(tag(5), encoding(plainbytes))]
+    columns: Vec<u8>,
 }
 
 /// The accepted result of a chunk.
@@ -77,11 +89,12 @@ impl ResultRuns {
         self.column_bytes += to.bytes.len() as u64;
         match before {
             Some((_, run)) => {
-                run.columns = [&run.columns[..], &to.bytes].concat().into();
+                run.columns = [&run.columns[..], &to.bytes].concat();
                 run.count += count;
             }
             None => {
-                let columns = to.bytes.into_boxed_slice();
+                let mut columns = to.bytes;
+                columns.shrink_to_fit();
                 self.runs.insert(first, PackedRun { count, attempt, worker, base, columns });
             }
         }
@@ -139,7 +152,7 @@ impl ResultRuns {
         for (ChunkRange { first, count }, columns) in rests.into_iter().zip(columns) {
             self.column_bytes += columns.bytes.len() as u64;
             let PackedRun { attempt, worker, base, .. } = *run;
-            self.runs.insert(first, PackedRun { count, attempt, worker, base, columns: columns.bytes.into() });
+            self.runs.insert(first, PackedRun { count, attempt, worker, base, columns: columns.bytes });
         }
     }
 
@@ -190,48 +203,29 @@ impl ResultRuns {
         self.runs.iter().map(|(first, run)| ChunkRange::new(*first, run.count))
     }
 
-    pub fn encode(&self, to: &mut Writer) {
-        to.list(&self.workers).varint(self.files.len() as u64);
-        for (number, (file, _)) in &self.files {
-            to.varint((*number).into()).plain(file);
-        }
-        to.varint(self.runs.len() as u64);
-        for (first, run) in &self.runs {
-            to.varint((*first).into()).varint(run.count.into()).varint(run.attempt.into());
-            to.varint(run.worker.into()).varint(run.base.0).string(&run.columns);
-        }
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut results = Self { workers: from.list()?.to_vec(), ..Self::default() };
-        for _ in 0..from.varint()? {
-            results.files.insert(from.varint32()?, (*from.plain()?, 0));
-        }
+    /// Checks results that were read from a snapshot, and measures them.
+    pub fn restore(&mut self) -> Result<(), DecodeError> {
+        let mut bundles = BTreeMap::<u32, u32>::new();
         let mut end = 0;
-        for _ in 0..from.varint()? {
-            let (first, count, attempt) = (from.varint32()?, from.varint32()?, from.varint32()?);
-            let (worker, base, columns) = (from.varint32()?, WallTime(from.varint()?), from.string()?);
-            let mut columns_from = Reader::new(columns);
+        for (first, run) in &self.runs {
+            let mut from = Reader::new(&run.columns);
             let mut packed = 0;
-            while !columns_from.is_empty() {
-                let (count, result) = ChunkResult::decode_alike(base, &[], &mut columns_from)?;
+            while !from.is_empty() {
+                let (count, result) = ChunkResult::decode_alike(run.base, &[], &mut from)?;
                 packed += u64::from(count);
-                let Some(bundle) = result.bundle else { continue };
-                let file = results.files.get_mut(&bundle.file_index);
-                let (_, bundles) = file.ok_or(DecodeError::Body { what: "a bundle refers to an unknown file" })?;
-                *bundles = bundles.saturating_add(count);
+                if let Some(bundle) = result.bundle {
+                    let known = bundles.entry(bundle.file_index).or_default();
+                    *known = known.saturating_add(count);
+                }
             }
-            if u64::from(first) < end || worker as usize >= results.workers.len() || packed != u64::from(count) {
-                return Err(DecodeError::Body { what: "a run of results is inconsistent" });
-            }
-            end = ChunkRange::new(first, count).end();
-            results.column_bytes += columns.len() as u64;
-            results.runs.insert(first, PackedRun { count, attempt, worker, base, columns: columns.into() });
+            let is_in_order = u64::from(*first) >= end;
+            let has_worker = (run.worker as usize) < self.workers.len();
+            require(is_in_order && has_worker && packed == u64::from(run.count), "a run of results is inconsistent")?;
+            end = ChunkRange::new(*first, run.count).end();
+            self.column_bytes += run.columns.len() as u64;
         }
-        if results.files.values().any(|(_, bundles)| *bundles == 0) {
-            return Err(DecodeError::Body { what: "a file of a job has no bundles" });
-        }
-        Ok(results)
+        let listed = self.files.iter().map(|(number, (_, count))| (*number, *count));
+        require(listed.eq(bundles), "the files of a job do not match its bundles")
     }
 }
 
@@ -264,7 +258,7 @@ fn unpack(base: WallTime, from: &mut Reader<'_>) -> Alike {
 
 #[cfg(test)]
 mod tests {
-    use wire::{Cause, Executor, SandboxLevel};
+    use wire::{Cause, Executor, Record, SandboxLevel};
 
     use super::*;
 
@@ -276,7 +270,7 @@ mod tests {
         let bundle =
             file.map(|file| Bundle { file, file_index: 77, offset: started_at, stdout_length: 3, ..Bundle::default() });
         ChunkResult {
-            started_at: WallTime(started_at),
+            started_at: (started_at > 0).then_some(WallTime(started_at)),
             duration_us: 900,
             cpu_us: 800,
             max_rss_kib: 1500,
@@ -287,6 +281,12 @@ mod tests {
             cause: Cause::None,
             bundle,
         }
+    }
+
+    fn restored(record: &[u8]) -> Result<ResultRuns, DecodeError> {
+        let mut results = ResultRuns::from_record(record)?;
+        results.restore()?;
+        Ok(results)
     }
 
     #[test]
@@ -302,14 +302,12 @@ mod tests {
         let read = results.read(ChunkRange::new(0, 100));
         assert_eq!(read.iter().map(|accepted| accepted.chunk).collect::<Vec<_>>(), [0, 4, 5, 6]);
         assert_eq!((read[0].worker, read[0].attempt), (other, 2));
-        assert_eq!(read[1].result.started_at, WallTime(20));
+        assert_eq!(read[1].result.started_at, Some(WallTime(20)));
         assert_eq!(read[1].result.bundle.unwrap().file, file);
         assert_eq!(read[3].result.bundle.unwrap().file, next);
         assert_eq!(results.read(ChunkRange::one(5)), [read[2]]);
 
-        let mut to = Writer::new();
-        results.encode(&mut to);
-        assert_eq!(ResultRuns::decode(&mut Reader::new(&to.bytes)).unwrap(), results);
+        assert_eq!(restored(&results.to_record()).unwrap(), results);
     }
 
     #[test]
@@ -330,9 +328,7 @@ mod tests {
             assert_eq!((results.files.len(), results.runs.len()), (files, runs), "{removed:?}");
             assert_eq!(results.count(), expected.len() as u64);
             assert_eq!(results.next(0), expected.first().map(|accepted| accepted.chunk));
-            let mut to = Writer::new();
-            results.encode(&mut to);
-            assert_eq!(ResultRuns::decode(&mut Reader::new(&to.bytes)).unwrap(), results);
+            assert_eq!(restored(&results.to_record()).unwrap(), results);
         }
         results.remove(ChunkRange::new(0, 9));
         assert_eq!((results.bytes(), results.next(0)), (0, None));
@@ -375,16 +371,15 @@ mod tests {
         let columns: usize = results.runs.values().map(|run| run.columns.len()).sum();
         assert!(columns < 15_000 && results.runs.len() < 5, "{columns} bytes in {} runs", results.runs.len());
         let read = results.read(ChunkRange::new(499_999, 2));
-        let starts: Vec<u64> = read.iter().map(|found| found.result.started_at.0 % 1_000_000).collect();
+        let starts: Vec<u64> = read.iter().map(|found| found.result.started_at.unwrap().0 % 1_000_000).collect();
         assert_eq!(starts, [499_000, 500_000]);
         assert_eq!((results.count(), results.read(ChunkRange::new(0, u32::MAX)).len()), (1_000_000, 1_000_000));
 
-        let mut to = Writer::new();
-        results.encode(&mut to);
-        assert_eq!(ResultRuns::decode(&mut Reader::new(&to.bytes)).unwrap(), results);
+        assert_eq!(restored(&results.to_record()).unwrap(), results);
         // Corrupt a count: 1001 instead of 1000.
-        let at = to.bytes.windows(3).rposition(|bytes| bytes == [8, 0xe8, 7]).unwrap();
-        to.bytes[at + 1] += 1;
-        assert!(ResultRuns::decode(&mut Reader::new(&to.bytes)).is_err());
+        let mut bytes = results.to_record();
+        let at = bytes.windows(3).rposition(|bytes| bytes == [8, 0xe8, 7]).unwrap();
+        bytes[at + 1] += 1;
+        assert!(restored(&bytes).is_err());
     }
 }

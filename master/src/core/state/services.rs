@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 use ledger::{ActiveWorkload, Category, ReservedContainer, ResultState, WorkloadId};
 use wire::event::LogEvent;
-use wire::job::{Input, JobBody, JobSpec, Service, Volume};
-use wire::{FileId, FixedPart, Hash, JobId, JobState, NodeId, SubmitJob, WallTime};
+use wire::job::{Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume};
+use wire::{AccountId, Cause, FileId, FixedPart, Hash, JobId, JobState, NodeId, Record, SubmitJob, WallTime};
 
 use super::super::entry::submit_of;
 use super::job::JobPlacement;
@@ -89,7 +89,7 @@ impl State {
             let state = if is_success { ResultState::Ok } else { ResultState::Error };
             return Some((state, format!("its program has ended: see zg job info {}", job.number), String::new()));
         }
-        let (number, port) = (job.number, job.settings.port);
+        let (number, port) = (job.number, job.settings.port?);
         let node = job.placement.as_ref().and_then(|placement| placement.nodes.first());
         let host = node.map_or("", |node| self.host_of(*node));
         let data = format!(r#"{{"endpoint":"{host}:{port}","job":{number}}}"#);
@@ -106,7 +106,7 @@ impl State {
         let name = &container.image;
         let image = image.ok_or_else(|| format!("the cluster has no image '{name}': zg task register {name}"))?;
         let node = NodeId(container.node);
-        let owner = if self.directory.has(container.customer.0) { container.customer.0 } else { 0 };
+        let owner = self.directory.of_ledger(container.customer).unwrap_or(AccountId::Operators);
         let frame = frame_of(workload, &container, image, self.free_port(node));
         let submit = submit_of(&frame).map_err(|error| error.to_string())?;
         let number = self.add_job(&submit, owner);
@@ -125,7 +125,7 @@ impl State {
         let is_there = |job: &&super::AcceptedJob| {
             job.placement.iter().flat_map(|placement| &placement.nodes).any(|other| self.host_of(*other) == host)
         };
-        let taken: BTreeSet<u32> = self.services().filter(is_there).map(|job| job.settings.port).collect();
+        let taken: BTreeSet<u32> = self.services().filter(is_there).filter_map(|job| job.settings.port).collect();
         (PORT_FIRST..).find(|port| !taken.contains(port)).expect("there are more ports than containers")
     }
 
@@ -151,14 +151,14 @@ impl State {
             return None;
         }
         // A container that has just started does not appear in heartbeats yet.
-        let ended_at = self.jobs.get(&id).map_or(0, |job| job.finished_at.0);
+        let ended_at = self.jobs.get(&id).and_then(|job| job.finished_at).unwrap_or_default().0;
         let is_known = self.stamp.0 >= ended_at.saturating_add(REPORTED_AFTER_US);
         (is_running == Some(false) && is_known).then(|| (ResultState::Deleted, String::new(), String::new()))
     }
 
     /// The jobs of reserved containers that have not ended.
     pub fn services(&self) -> impl Iterator<Item = &super::AcceptedJob> {
-        self.jobs_live.iter().map(|job| &self.jobs[job]).filter(|job| job.settings.port != 0)
+        self.jobs_live.iter().map(|job| &self.jobs[job]).filter(|job| job.settings.port.is_some())
     }
 }
 
@@ -184,22 +184,24 @@ fn frame_of(
         until: WallTime(*until_us),
         volumes: volumes.iter().map(volume).collect(),
     };
-    let spec = JobSpec {
-        name: format!("reservation {}-{}", id.0, id.1).into_bytes(),
-        arguments: command.iter().map(text).collect(),
-        environment: environment.iter().map(|(name, value)| (text(name), text(value))).collect(),
-        inputs: vec![Input { hash, file_length: length, path: IMAGE_PATH.to_vec(), ..Input::default() }],
-        image_input: Some(0),
-        cpus_milli: cpus.saturating_mul(1_000),
-        memory: memory << 20,
-        priority: i32::MAX,
-        retries: u32::MAX,
-        retry_on: u32::MAX,
-        retry_wait_ms: SERVICE_WAIT_MS,
+    let mut spec = JobSpec::of_command(command.iter().map(text));
+    spec.name = format!("reservation {}-{}", id.0, id.1).into_bytes();
+    spec.command.environment = environment.iter().map(|(name, value)| (text(name), text(value))).collect();
+    spec.inputs.files.push(Input { hash, file_length: length, path: IMAGE_PATH.to_vec(), ..Input::default() });
+    spec.inputs.image = Some(0);
+    spec.limits.cpus_milli = cpus.saturating_mul(1_000);
+    spec.limits.memory = Some(memory << 20).filter(|bytes| *bytes > 0);
+    spec.start.priority = i32::MAX;
+    spec.retry = RetryPolicy {
+        count: u32::MAX,
+        on: RetryOn { causes: Cause::ALL.iter().copied().collect(), exit_codes: None },
+        wait_ms: SERVICE_WAIT_MS,
         crash_limit: u32::MAX,
-        service: Some(service),
-        ..JobSpec::default()
+        max_fails: None,
     };
+    let additions = JobAdditions { copy: None, service: Some(service) }.to_record();
+    let body = JobBody { program: b"", inputs: &[FileId::of(hash)], spec: &spec.to_record(), additions: &additions }
+        .to_bytes();
     let fixed = SubmitJob { job_uuid: JobId(workload.job), num_input_files: 1, chunk_count: 1, ..SubmitJob::DEFAULT };
-    fixed.frame(NodeId::NIL, &JobBody::encode(b"", &[FileId::of(hash)], &spec))
+    fixed.frame(NodeId::NIL, &body)
 }

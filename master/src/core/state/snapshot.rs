@@ -3,132 +3,36 @@
 //! Values that can be derived from others are not encoded, so that a snapshot cannot contradict itself.
 
 use ledger::Ledger;
-use wire::record::{NodeRecord, Totals};
-use wire::{BootNonce, DecodeError, FileId, Hash, NodeState, Reader, WallTime, Writer};
+use wire::{DecodeError, Hash, NodeState, Reader, Record, Writer};
 
+use super::State;
 use super::definitions::Definitions;
-use super::{AcceptedJob, AccountDirectory, AdminEvents, DeletedJobs, Epoch, FileTable, JobGraph, Membership, State};
-
-/// Version of the layout: the first byte.
-const VERSION: u8 = 17;
 
 /// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that increments cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
 
+/// Fails with `what` unless a snapshot is consistent in some respect.
+pub(super) fn require(is_consistent: bool, what: &'static str) -> Result<(), DecodeError> {
+    if is_consistent { Ok(()) } else { Err(DecodeError::Body { what }) }
+}
+
 impl State {
-    /// The bytes of the state. Equal states have equal bytes.
+    /// The bytes of the state: its record, then the ledger in its own encoding. Equal states have equal bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut to = Writer::new();
-        to.raw(&[VERSION]).varint(self.index).plain(&self.chain).varint(self.stamp.0).varint(self.stalled_at.0);
-        to.varint(self.epoch.number).plain(&self.epoch.load_balancer).varint(self.epoch.boot.0);
-        to.varint(self.dispatchers.len() as u64);
-        for (epoch, load_balancer) in &self.dispatchers {
-            to.varint(*epoch).plain(load_balancer);
-        }
-        to.varint(self.group).varint(self.members.len() as u64);
-        for (node, standing) in &self.members {
-            to.plain(node).raw(&[u8::from(*standing == Membership::Learner)]);
-        }
-        to.varint(self.removed.len() as u64);
-        for (node, index) in &self.removed {
-            to.plain(node).varint(*index);
-        }
-        to.varint(self.nodes_version).varint(self.nodes.len() as u64);
-        self.nodes.values().for_each(|node| node.encode(&mut to));
-        self.directory.encode(&mut to);
-        self.admin_events.encode(&mut to);
-        self.files.encode(&mut to);
-        self.forgotten.encode(&mut to);
-        to.varint(self.last_job_number);
-        self.totals.encode(&mut to);
-        to.varint(self.jobs.len() as u64);
-        self.jobs.values().for_each(|job| job.encode(&mut to));
-        to.varint(self.graphs.len() as u64);
-        self.graphs.values().for_each(|graph| graph.encode(&mut to));
+        to.string(&self.to_record());
         // The hash detects damage that `Ledger::decode` cannot.
         let ledger = self.ledger.as_ref().map(Ledger::encode).unwrap_or_default();
         to.plain(&content::hash_bytes(&ledger)).string(&ledger);
-        to.list(&self.shard_files).list(&self.image_files);
         to.bytes
     }
 
-    /// Decodes a state.
+    /// Decodes a state. Fails if it is inconsistent, or has a field that this version does not know.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let from = &mut Reader::new(bytes);
-        if from.raw(1)?[0] != VERSION {
-            return Err(DecodeError::Body { what: "unsupported snapshot version" });
-        }
-        let (index, chain, stamp) = (from.varint()?, *from.plain()?, WallTime(from.varint()?));
-        let mut state = Self { index, chain, stamp, stalled_at: WallTime(from.varint()?), ..Self::default() };
-        state.epoch = Epoch { number: from.varint()?, load_balancer: *from.plain()?, boot: BootNonce(from.varint()?) };
-        for _ in 0..from.varint()? {
-            state.dispatchers.insert(from.varint()?, *from.plain()?);
-        }
-        state.group = from.varint()?;
-        for _ in 0..from.varint()? {
-            let (node, is_learner) = (*from.plain()?, from.raw(1)?[0] != 0);
-            state.members.insert(node, if is_learner { Membership::Learner } else { Membership::Voter });
-        }
-        for _ in 0..from.varint()? {
-            state.removed.insert(*from.plain()?, from.varint()?);
-        }
-        if state.removed.keys().any(|node| state.members.contains_key(node)) {
-            return Err(DecodeError::Body { what: "a removed master is a member" });
-        }
-        state.nodes_version = from.varint()?;
-        for _ in 0..from.varint()? {
-            let node = NodeRecord::decode(from)?;
-            state.nodes.insert(node.node, node);
-        }
-        state.directory = AccountDirectory::decode(from)?;
-        state.admin_events = AdminEvents::decode(from)?;
-        state.files = FileTable::decode(from)?;
-        let leaving = state.nodes.values().filter(|node| node.state == NodeState::Draining);
-        leaving.for_each(|node| state.files.set_leaving(node.node, true));
-        state.forgotten = DeletedJobs::decode(from)?;
-        state.last_job_number = from.varint()?;
-        state.totals = Totals::decode(from)?;
-        for _ in 0..from.varint()? {
-            let job = AcceptedJob::decode(from)?;
-            let needed = job.references();
-            let is_segment_kept = job.segments.iter().all(|(_, file)| job.files.contains(&file));
-            if !is_segment_kept || needed.iter().any(|file| state.files.get(*file).is_none()) {
-                return Err(DecodeError::Body { what: "a job refers to an unknown file" });
-            }
-            needed.iter().for_each(|file| state.files.need(*file));
-            state.record_bytes += job.record_bytes();
-            let is_taken = state.jobs_by_number.insert(job.number, job.job).is_some();
-            if job.is_live() {
-                state.jobs_live.insert(job.job);
-            } else {
-                state.jobs_ended.insert((job.finished_at, job.job));
-            }
-            let is_out_of_place = job.number > state.last_job_number || state.forgotten.names(job.job);
-            if state.jobs.insert(job.job, job).is_some() || is_taken || is_out_of_place {
-                return Err(DecodeError::Body { what: "two jobs have the same uuid or number" });
-            }
-        }
-        for _ in 0..from.varint()? {
-            let graph = JobGraph::decode(from)?;
-            let is_new = state.jobs_by_number.insert(graph.number, graph.graph).is_none();
-            let is_in_place = !state.jobs.contains_key(&graph.graph) && !state.forgotten.names(graph.graph);
-            if !is_new || !is_in_place || graph.number > state.last_job_number || state.jobs_of(&graph).next().is_none()
-            {
-                return Err(DecodeError::Body { what: "a graph has a wrong number, or no jobs" });
-            }
-            if state.graphs.insert(graph.graph, graph).is_some() {
-                return Err(DecodeError::Body { what: "two graphs have the same uuid" });
-            }
-        }
-        let are_known = |job: &AcceptedJob| job.copies.iter().all(|copy| state.jobs.contains_key(copy));
-        if !state.jobs.values().all(are_known) {
-            return Err(DecodeError::Body { what: "a copy of a job is missing" });
-        }
-        state.graph_numbers = state.find_graph_numbers();
-        (state.dependents, state.begins) = (state.find_dependents(), state.find_begins());
-        (state.shared_files, state.paid) = (state.find_shared_files(), state.find_paid());
-        state.definitions = Definitions::of(state.jobs.values());
+        let mut state = Self::from_record(from.string()?)?;
         let (hash, ledger) = (*from.plain::<Hash>()?, from.string()?);
+        from.end()?;
         let damaged = DecodeError::Body { what: "the ledger is damaged" };
         if hash != content::hash_bytes(ledger) {
             return Err(damaged);
@@ -136,19 +40,67 @@ impl State {
         if !ledger.is_empty() {
             state.ledger = Some(Ledger::decode(ledger).ok_or(damaged)?);
         }
-        for files in [&mut state.shard_files, &mut state.image_files] {
-            for file in from.list::<FileId>()? {
-                if state.files.get(*file).is_none() || !files.insert(*file) {
-                    return Err(DecodeError::Body { what: "a file of the ledger is unknown or repeated" });
-                }
-                state.files.need(*file);
-            }
-        }
-        from.end()?;
-        let counts = [state.index, state.nodes_version, state.files.last_number, state.last_job_number];
-        if counts.iter().any(|count| *count > COUNT_MAX) {
-            return Err(DecodeError::Body { what: "a counter is too large" });
-        }
+        state.restore()?;
         Ok(state)
+    }
+
+    /// Checks the fields that were read, and derives the others.
+    fn restore(&mut self) -> Result<(), DecodeError> {
+        let counts = [self.index, self.nodes_version, self.files.last_number, self.last_job_number];
+        require(counts.iter().all(|count| *count <= COUNT_MAX), "a counter is too large")?;
+        require(self.removed.keys().all(|node| !self.members.contains_key(node)), "a removed master is a member")?;
+        require(self.nodes.iter().all(|(id, node)| *id == node.node), "a node is listed under another uuid")?;
+        self.files.restore()?;
+        for node in self.nodes.values().filter(|node| node.state == NodeState::Draining) {
+            self.files.set_leaving(node.node, true);
+        }
+        for file in self.shard_files.iter().chain(&self.image_files) {
+            require(self.files.get(*file).is_some(), "a file of the ledger is unknown")?;
+            self.files.need(*file);
+        }
+        self.forgotten.restore()?;
+        self.restore_jobs()?;
+        self.restore_graphs()?;
+        self.graph_numbers = self.find_graph_numbers();
+        self.dependents = self.find_dependents();
+        self.begins = self.find_begins();
+        self.shared_files = self.find_shared_files();
+        self.paid = self.find_paid();
+        self.definitions = Definitions::of(self.jobs.values());
+        Ok(())
+    }
+
+    fn restore_jobs(&mut self) -> Result<(), DecodeError> {
+        for (id, job) in &mut self.jobs {
+            job.restore()?;
+            let needed = job.references();
+            let are_segments_kept = job.segments.iter().all(|(_, file)| job.files.contains(&file));
+            let are_known = needed.iter().all(|file| self.files.get(*file).is_some());
+            require(are_segments_kept && are_known, "a job refers to an unknown file")?;
+            for file in needed {
+                self.files.need(file);
+            }
+            self.record_bytes += job.record_bytes();
+            match job.finished_at {
+                None => self.jobs_live.insert(*id),
+                Some(at) => self.jobs_ended.insert((at, *id)),
+            };
+            let is_new = self.jobs_by_number.insert(job.number, *id).is_none();
+            let is_in_place = *id == job.job && job.number <= self.last_job_number && !self.forgotten.names(*id);
+            require(is_new && is_in_place, "two jobs have the same uuid or number")?;
+        }
+        let mut copies = self.jobs.values().flat_map(|job| &job.copies);
+        require(copies.all(|copy| self.jobs.contains_key(copy)), "a copy of a job is missing")
+    }
+
+    fn restore_graphs(&mut self) -> Result<(), DecodeError> {
+        for (id, graph) in &self.graphs {
+            let is_new = self.jobs_by_number.insert(graph.number, *id).is_none();
+            let is_in_place = *id == graph.graph && !self.jobs.contains_key(id) && !self.forgotten.names(*id);
+            require(is_new && is_in_place && graph.number <= self.last_job_number, "a graph has a wrong number")?;
+            let is_in_range = (1..=wire::limit::GRAPH_JOBS_MAX as u64).contains(&graph.num_jobs);
+            require(is_in_range && self.jobs_of(graph).next().is_some(), "a graph has a wrong number of jobs")?;
+        }
+        Ok(())
     }
 }

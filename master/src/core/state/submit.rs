@@ -3,20 +3,19 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::ledger::Name;
 use wire::event::LogEvent;
-use wire::job::Dependency;
-use wire::{DependencyKind, JobId, WallTime, bytes_text};
+use wire::job::{Dependency, JobAdditions};
+use wire::{AccountId, DependencyKind, JobId, bytes_text};
 
 use super::super::entry::Submit;
 use super::job::EndedChunks;
-use super::{AcceptedJob, AppliedEntry, Changed, JobSettings, RequestOutcome, State};
+use super::{AcceptedJob, AppliedEntry, Changed, RequestOutcome, State};
 
 impl State {
     pub(super) fn submit<'a>(
         &mut self,
         submit: &Submit<'a>,
-        owner: u64,
+        owner: AccountId,
         applied: &mut AppliedEntry<'a>,
     ) -> RequestOutcome {
         if let Some(outcome) = self.known_job(submit.job, submit.frame) {
@@ -43,7 +42,7 @@ impl State {
     pub(super) fn check_submit(
         &self,
         submit: &Submit<'_>,
-        owner: u64,
+        owner: AccountId,
         earlier: &BTreeMap<JobId, &Submit<'_>>,
     ) -> Changed<()> {
         self.check_age(submit.job, owner)?;
@@ -51,13 +50,16 @@ impl State {
             return Err(RequestOutcome::UnknownFile { file: *missing });
         }
         self.payer(&submit.spec)?;
+        if submit.additions != JobAdditions::default() {
+            return Err(RequestOutcome::refused("only masters may create job copies and reserved containers"));
+        }
         self.check_redundancy(&submit.spec, owner)?;
         let exists = |job: &JobId| self.jobs.contains_key(job) || earlier.contains_key(job);
-        let after = submit.spec.after.iter().map(|dependency| &dependency.job);
-        if let Some(missing) = submit.spec.uses.iter().chain(after).find(|job| !exists(job)) {
+        let after = submit.spec.start.after.iter().map(|dependency| &dependency.job);
+        if let Some(missing) = submit.spec.inputs.uses.iter().chain(after).find(|job| !exists(job)) {
             return Err(RequestOutcome::UnknownJob { job: *missing });
         }
-        for Dependency { kind, job } in &submit.spec.after {
+        for Dependency { kind, job } in &submit.spec.start.after {
             let (parts, name) = match earlier.get(job) {
                 Some(parent) => (&parent.spec.array.parts, bytes_text(&parent.spec.name)),
                 None => (&self.jobs[job].settings.array.parts, self.jobs[job].number.to_string()),
@@ -72,15 +74,17 @@ impl State {
     }
 
     /// Adds a job that was checked, and returns its number.
-    pub(super) fn add_job(&mut self, submit: &Submit<'_>, owner: u64) -> u64 {
+    pub(super) fn add_job(&mut self, submit: &Submit<'_>, owner: AccountId) -> u64 {
         submit.body.inputs.iter().for_each(|file| self.files.need(*file));
         self.last_job_number += 1;
         let number = self.last_job_number;
-        let settings = JobSettings::new(&submit.spec, submit.chunk_count);
-        let mut job = AcceptedJob::new(submit.job, number, owner, (self.index, self.stamp), settings, submit.frame);
+        let mut job = AcceptedJob::new(submit, number, owner, self.index, self.stamp);
         if let Ok(Some(payer)) = self.payer(&submit.spec) {
-            (job.payer, job.covered) = (payer.0, Some(0));
-            self.paid.entry((payer, Name(submit.spec.researcher))).or_default().insert((number, submit.job));
+            job.payer = Some(payer.account());
+            job.covered = Some(0);
+        }
+        if let Some(protocol) = job.protocol() {
+            self.paid.entry(protocol).or_default().insert((number, submit.job));
         }
         self.jobs.insert(submit.job, job);
         self.jobs_by_number.insert(number, submit.job);
@@ -90,14 +94,12 @@ impl State {
 
     /// Records the dependencies of a new job. It may be released or aborted at once.
     pub(super) fn wait_for_others(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        if self.jobs[&job].payer != 0 {
+        if self.jobs[&job].payer.is_some() {
             // It must not start before its fund covers it.
             self.report_control(job, applied);
         }
         let known = &self.jobs[&job];
-        if known.control.begin_at != WallTime(0) {
-            self.begins.insert((known.control.begin_at, job));
-        }
+        self.begins.extend(known.control.begin_at.map(|at| (at, job)));
         for parent in known.dependencies.jobs().collect::<BTreeSet<JobId>>() {
             self.dependents.entry(parent).or_default().insert(job);
             let ended = EndedChunks::of(&self.jobs[&parent]);

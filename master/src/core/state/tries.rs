@@ -2,27 +2,29 @@
 //!
 //! Only chunks beyond their first attempt are stored, as ranges: a lost worker affects whole ranges.
 
+use wire::ChunkRange;
 use wire::range_map::RangeMap;
-use wire::{ChunkRange, DecodeError, Reader, Writer};
-
-use super::ranges::{decode_ranges, encode_ranges};
 
 /// How often a chunk has been tried.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct Tries {
     /// Number of the current attempt, from 1.
+    #[bilrost(1)]
     pub attempt: u32,
     /// Number of attempts that were lost with their worker.
+    #[bilrost(2)]
     pub crashes: u32,
     /// Number of attempts that ended through no fault of theirs: their worker was stopped, the engine could not
     /// serve them, or they were requeued.
+    #[bilrost(3)]
     pub stops: u32,
-    /// The latest attempt that counts among the crashes; 0 = none, or it was forgiven.
-    pub last_crash: u32,
+    /// The latest attempt that counts among the crashes, unless it was forgiven.
+    #[bilrost(4)]
+    pub last_crash: Option<u32>,
 }
 
 impl Tries {
-    pub const FIRST: Tries = Tries { attempt: 1, crashes: 0, stops: 0, last_crash: 0 };
+    pub const FIRST: Tries = Tries { attempt: 1, crashes: 0, stops: 0, last_crash: None };
 
     /// Number of earlier attempts that failed, not counting crashes and stops.
     pub fn failures(self) -> u32 {
@@ -31,8 +33,8 @@ impl Tries {
 }
 
 /// The tries of all chunks of a job. Chunks without a value are at `Tries::FIRST`.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TryMap(RangeMap<Tries>);
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct TryMap(#[bilrost(1)] RangeMap<Tries>);
 
 impl TryMap {
     pub fn of(&self, chunk: u32) -> Tries {
@@ -66,38 +68,25 @@ impl TryMap {
         self.0.iter()
     }
 
-    pub fn encode(&self, to: &mut Writer) {
-        encode_ranges(&self.0, to, |tries, to| {
-            to.varint(tries.attempt.into()).varint(tries.crashes.into());
-            to.varint(tries.stops.into()).varint(tries.last_crash.into())
-        });
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let decode = |from: &mut Reader<'_>| {
-            let (attempt, crashes) = (from.varint32()?, from.varint32()?);
-            let tries = Tries { attempt, crashes, stops: from.varint32()?, last_crash: from.varint32()? };
-            let is_valid = tries.attempt > 0 && tries.crashes < u32::MAX && tries != Tries::FIRST;
-            is_valid.then_some(tries).ok_or(DecodeError::Body { what: "the attempts of a range are invalid" })
-        };
-        decode_ranges(from, decode).map(Self)
+    pub fn is_valid(&self) -> bool {
+        let is_valid = |tries: Tries| tries.attempt > 0 && tries.crashes < u32::MAX && tries != Tries::FIRST;
+        self.0.is_valid() && self.iter().all(|(_, tries)| is_valid(tries))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use wire::Record;
 
     use super::*;
 
     #[test]
-    fn invalid_attempts_are_not_decoded() {
-        for (first, count, attempt, is_good) in
-            [(3, 2, 2, true), (3, 2, 0, false), (u32::MAX, 1, 2, false), (1, u32::MAX, 2, false)]
-        {
-            let mut to = Writer::new();
-            to.varint(1).varint(first.into()).varint(count.into()).varint(attempt).varint(0).varint(0).varint(0);
-            assert_eq!(TryMap::decode(&mut Reader::new(&to.bytes)).is_ok(), is_good, "{first} {count} {attempt}");
+    fn a_map_with_attempt_0_is_invalid() {
+        for (attempt, is_valid) in [(2, true), (0, false)] {
+            let mut map = TryMap::default();
+            map.set(ChunkRange::new(3, 2), Tries { attempt, ..Tries::FIRST });
+            assert_eq!(map.is_valid(), is_valid);
         }
     }
 
@@ -110,7 +99,7 @@ mod tests {
             let mut map = TryMap::default();
             let mut plain = [Tries::FIRST; 80];
             for (first, count, attempt) in sets {
-                let tries = Tries { attempt, crashes: attempt - 1, stops: 0, last_crash: attempt - 1 };
+                let tries = Tries { attempt, crashes: attempt - 1, stops: 0, last_crash: (attempt > 1).then(|| attempt - 1) };
                 map.set(ChunkRange::new(first, count), tries);
                 plain[first as usize..(first + count) as usize].fill(tries);
             }
@@ -123,9 +112,7 @@ mod tests {
                 pieces.iter().flat_map(|(range, tries)| range.chunks().map(|chunk| (chunk, *tries))).collect();
             let expected: Vec<_> = (asked.0..asked.0 + asked.1).map(|chunk| (chunk, plain[chunk as usize])).collect();
             prop_assert_eq!(chunks, expected);
-            let mut to = Writer::new();
-            map.encode(&mut to);
-            prop_assert_eq!(TryMap::decode(&mut Reader::new(&to.bytes)).unwrap(), map);
+            prop_assert_eq!(TryMap::from_record(&map.to_record()).unwrap(), map);
         }
     }
 }

@@ -4,18 +4,20 @@
 //! the number of ranges, not of chunks.
 
 use wire::job::Dependency;
-use wire::{ChunkRange, ChunkSet, ChunkState, DecodeError, DependencyKind, JobId, JobState, Reader, Writer};
+use wire::{ChunkRange, ChunkSet, ChunkState, DependencyKind, JobId, JobState};
 
 use super::{AcceptedJob, JobChanges, TERMINAL};
 
 /// The dependencies of a job that are still open.
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct Dependencies(Vec<OpenDependency>);
+#[derive(Clone, PartialEq, Debug, Default, bilrost::Message)]
+pub struct Dependencies(#[bilrost(1)] Vec<OpenDependency>);
 
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, bilrost::Message)]
 struct OpenDependency {
+    #[bilrost(1)]
     on: Dependency,
     /// Chunks that still wait for this dependency.
+    #[bilrost(2)]
     waiting: ChunkSet,
 }
 
@@ -123,23 +125,6 @@ impl Dependencies {
         settled.released = released.ranges().collect();
         settled
     }
-
-    pub fn encode(&self, to: &mut Writer) {
-        to.varint(self.0.len() as u64);
-        for OpenDependency { on, waiting } in &self.0 {
-            to.raw(&[on.kind as u8]).plain(&on.job).string(&waiting.to_bytes());
-        }
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let open = |from: &mut Reader<'_>| {
-            let unknown = DecodeError::Body { what: "unknown kind of a dependency" };
-            let kind = DependencyKind::from_number(from.raw(1)?[0]).ok_or(unknown)?;
-            let on = Dependency { kind, job: *from.plain()? };
-            Ok(OpenDependency { on, waiting: ChunkSet::from_bytes(from.string()?)? })
-        };
-        (0..from.varint()?).map(|_| open(from)).collect::<Result<_, _>>().map(Self)
-    }
 }
 
 #[cfg(test)]
@@ -197,8 +182,5 @@ mod tests {
         let others = EndedChunks { others: vec![r(5, 1)], finished: vec![r(4, 1), r(6, 4)], job: None };
         assert_eq!(waits.settle(job(1), &others), Settled { released: vec![r(4, 1), r(6, 4)], unmet: vec![r(5, 1)] });
         assert_eq!(waits.blocked().ranges().collect::<Vec<_>>(), [r(0, 2)]);
-        let mut to = Writer::new();
-        waits.encode(&mut to);
-        assert_eq!(Dependencies::decode(&mut Reader::new(&to.bytes)), Ok(waits));
     }
 }

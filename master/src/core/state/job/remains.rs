@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::result::ChunkResult;
 use wire::run::{Alike, Run};
-use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, NodeId, Reader, Writer};
+use wire::{Cause, ChunkRange, ChunkState, DecodeError, FileId, NodeId};
 
 use super::super::results::{AcceptedResult, ResultRuns};
 use super::AcceptedJob;
@@ -17,11 +17,13 @@ use super::AcceptedJob;
 const BYTES_MAX: u64 = 16 << 20;
 
 /// The remains of one job.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Remains {
     /// The records, by attempt. Each attempt of a chunk has at most one record.
+    #[bilrost(1)]
     by_attempt: BTreeMap<u32, ResultRuns>,
     /// The files that contain their outputs.
+    #[bilrost(tag(2), encoding(packed))]
     pub files: BTreeSet<FileId>,
 }
 
@@ -63,28 +65,16 @@ impl Remains {
         read
     }
 
-    pub fn encode(&self, to: &mut Writer) {
-        to.list(&self.files).varint(self.by_attempt.len() as u64);
-        for (attempt, runs) in &self.by_attempt {
-            runs.encode(to.varint((*attempt).into()));
-        }
-    }
-
-    pub fn decode(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let mut remains = Self { files: from.list()?.iter().copied().collect(), ..Self::default() };
-        for _ in 0..from.varint()? {
-            let attempt = from.varint32()?;
-            remains.by_attempt.insert(attempt, ResultRuns::decode(from)?);
-        }
-        Ok(remains)
+    /// Checks remains that were read from a snapshot.
+    pub fn restore(&mut self) -> Result<(), DecodeError> {
+        self.by_attempt.values_mut().try_for_each(ResultRuns::restore)
     }
 }
 
 /// True if `new` replaces the known record of the same attempt. The output of a running program is saved periodically,
 /// with the cause `WorkerLost`. A later save or the final record replaces it; the final record is never replaced.
 fn replaces(new: &ChunkResult, known: &ChunkResult) -> bool {
-    let end = |result: &ChunkResult| result.started_at.0.saturating_add(result.duration_us);
-    known.cause == Cause::WorkerLost && (new.cause != Cause::WorkerLost || end(new) > end(known))
+    known.cause == Cause::WorkerLost && (new.cause != Cause::WorkerLost || new.finished_at() > known.finished_at())
 }
 
 impl AcceptedJob {

@@ -1,0 +1,123 @@
+//! The records of chunks.
+
+use wire::query::{ChunkOfJob, ListRemains, ListRunning, Page, Paging};
+use wire::record::{ChunkRecord, StateRecord};
+use wire::segment::SegmentRecord;
+use wire::{Cause, ChunkRange, ChunkSet, ChunkState};
+
+use super::super::Core;
+use super::super::entry::RunningRange;
+use super::super::state::access::may_see;
+use super::super::state::{AcceptedJob, AcceptedResult, Caller, TrackedFile};
+use super::page::{by_position, limit_of, page_of};
+
+impl Core {
+    /// Lists the chunks that are not archived.
+    pub(super) fn chunks(&self, job: &AcceptedJob, paging: Paging) -> Page<ChunkRecord> {
+        let first = u32::try_from(paging.start.unwrap_or(0)).unwrap_or(u32::MAX);
+        let rest = ChunkRange::new(first, job.settings.chunk_count.saturating_sub(first));
+        let mut records = Vec::new();
+        // One chunk more than the page holds shows where the next page starts.
+        let mut wanted = limit_of(paging) + 1;
+        for gap in job.segments.gaps(rest) {
+            let range = ChunkRange::new(gap.first, gap.count.min(wanted));
+            self.add_chunks(job, range, &mut records);
+            wanted -= range.count;
+            if wanted == 0 {
+                break;
+            }
+        }
+        page_of(records.into_iter().map(|record| (record.chunk.into(), record)), paging)
+    }
+
+    fn add_chunks(&self, job: &AcceptedJob, range: ChunkRange, records: &mut Vec<ChunkRecord>) {
+        let running = self.presence.running_of(&self.state.epoch, job, range);
+        let mut running =
+            running.iter().flat_map(|item| item.range.chunks().map(move |chunk| (chunk, item))).peekable();
+        let accepted = job.results.read(range);
+        let mut accepted = accepted.iter().peekable();
+        for chunk in range.chunks() {
+            let result = accepted.next_if(|accepted| accepted.chunk == chunk).filter(|_| !job.is_hidden);
+            let running = running.next_if(|(of, _)| *of == chunk).map(|(_, item)| item);
+            records.push(chunk_record(job, chunk, result, running));
+        }
+    }
+
+    /// Lists the set of chunks in each state except waiting.
+    pub(super) fn states(&self, job: &AcceptedJob, paging: Paging) -> Page<StateRecord> {
+        let running = self.presence.running_of(&self.state.epoch, job, job.range());
+        let running: ChunkSet = running.iter().map(|item| item.range).collect();
+        let ended = job.ended_sets().map(|(state, chunks)| StateRecord { state, chunks: chunks.clone() });
+        by_position(std::iter::once(StateRecord { state: ChunkState::Running, chunks: running }).chain(ended), paging)
+    }
+
+    pub(super) fn segments(&self, job: &AcceptedJob, paging: Paging) -> Page<SegmentRecord> {
+        let segments = job.segments.iter().skip_while(|(range, _)| range.end() <= paging.start.unwrap_or(0));
+        let records = segments.map(|(range, file)| {
+            let TrackedFile { hash, length, .. } = *self.state.files.get(file).expect("a job references its segments");
+            (range.first.into(), SegmentRecord { range, file, hash, length })
+        });
+        page_of(records, paging)
+    }
+
+    pub(super) fn running_on(&self, by: Caller, list: &ListRunning) -> Page<ChunkOfJob> {
+        let worker = list.worker;
+        let running = self.presence.running_on(worker).filter_map(|(id, chunk, attempt, started_at)| {
+            let job = self.state.jobs.get(&id).filter(|job| job.open.contains(chunk) && may_see(by, job))?;
+            // The chunk may have been assigned to another worker since.
+            if job.tries.of(chunk).attempt != attempt {
+                return None;
+            }
+            let running = RunningRange { range: ChunkRange::one(chunk), attempt, worker, started_at: Some(started_at) };
+            Some(ChunkOfJob { job: id, chunk: chunk_record(job, chunk, None, Some(&running)) })
+        });
+        by_position(running, list.page)
+    }
+}
+
+/// Lists a job's remains. The key holds the chunk in its upper 32 bits and the attempt in its lower 32 bits.
+pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord> {
+    let key_of = |chunk: u32, attempt: u32| u64::from(chunk) << 32 | u64::from(attempt);
+    let start = list.page.start.unwrap_or(0).max(key_of(list.first_chunk, 0));
+    let first = (start >> 32) as u32;
+    let count = if job.is_hidden { 0 } else { job.settings.chunk_count.saturating_sub(first) };
+    let records = job.remains.read(ChunkRange::new(first, count)).into_iter().map(|kept| {
+        let AcceptedResult { chunk, attempt, worker, result } = kept;
+        let is_canceled = matches!(result.cause, Cause::None | Cause::Canceled);
+        let record = ChunkRecord {
+            chunk,
+            state: if is_canceled { ChunkState::Canceled } else { ChunkState::Failed },
+            attempt,
+            failures: 0,
+            node: Some(worker),
+            started_at: result.started_at,
+            finished_at: result.finished_at(),
+            result: Some(result),
+        };
+        (key_of(chunk, attempt), record)
+    });
+    page_of(records.filter(|(key, _)| *key >= start), list.page)
+}
+
+/// The record of a chunk that is not archived.
+fn chunk_record(
+    job: &AcceptedJob,
+    chunk: u32,
+    accepted: Option<&AcceptedResult>,
+    running: Option<&RunningRange>,
+) -> ChunkRecord {
+    if !job.open.contains(chunk) {
+        return job.ended_record(chunk, accepted);
+    }
+    let tries = job.tries.of(chunk);
+    ChunkRecord {
+        chunk,
+        state: if running.is_some() { ChunkState::Running } else { ChunkState::Waiting },
+        attempt: tries.attempt,
+        failures: tries.failures(),
+        node: running.map(|item| item.worker),
+        started_at: running.and_then(|item| item.started_at),
+        finished_at: None,
+        result: None,
+    }
+}

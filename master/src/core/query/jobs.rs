@@ -1,0 +1,145 @@
+//! The records of jobs and graphs.
+
+use std::collections::BTreeSet;
+
+use wire::ErrorCode;
+use wire::limit::BLOCK_SIZE;
+use wire::query::{DefinitionPlace, ListFileUsers, ListJobs, Page, Paging, StoredInput};
+use wire::record::{ChunkCounts, JobRecord};
+
+use super::super::Core;
+use super::super::event::ErrorReply;
+use super::super::state::access::{may_see, owns};
+use super::super::state::{AcceptedJob, Caller, JobGraph};
+use super::page::{after_previous, by_position, numbered, page_of};
+use super::select::JobOrGraph;
+
+impl Core {
+    /// Lists jobs and graphs.
+    pub(super) fn jobs(&self, by: Caller, list: &ListJobs) -> Page<JobRecord> {
+        let is_listed = |owner| list.of_all_users || owner == by.account();
+        let listed = numbered(&self.state.jobs_by_number, list.is_newest_first, list.page).filter_map(|id| {
+            let job = self.state.jobs.get(id).filter(|job| is_listed(job.owner) && (list.with_ended || job.is_live()));
+            let is_live = |graph: &&JobGraph| list.with_ended || self.state.jobs_of(graph).any(AcceptedJob::is_live);
+            let graph = || self.state.graphs.get(id).filter(|graph| is_listed(graph.owner)).filter(is_live);
+            let (mut record, is_seen) = match job {
+                Some(job) => (self.job_record(job), may_see(by, job)),
+                None => graph().map(|graph| (self.graph_record(graph), self.may_see_graph(by, graph)))?,
+            };
+            // Other accounts see the job, but neither its name nor its command.
+            if !is_seen {
+                record.name.clear();
+                record.command.clear();
+            }
+            Some((record.number, record))
+        });
+        page_of(after_previous(listed, list.page), list.page)
+    }
+
+    pub(super) fn file_users(&self, by: Caller, list: &ListFileUsers) -> Page<JobRecord> {
+        let files = self.state.files.with_trees(list.file);
+        let uses_it = |job: &&AcceptedJob| job.references().iter().any(|file| files.contains(file));
+        let users = self.state.jobs.values().filter(|job| may_see(by, job)).filter(uses_it);
+        by_position(users.map(|job| self.job_record(job)), list.page)
+    }
+
+    pub(super) fn record_of(&self, found: JobOrGraph<'_>) -> JobRecord {
+        match found {
+            JobOrGraph::Job(job) => self.job_record(job),
+            JobOrGraph::Graph(graph) => self.graph_record(graph),
+        }
+    }
+
+    /// Summarizes the jobs of a graph.
+    fn graph_record(&self, graph: &JobGraph) -> JobRecord {
+        let (counts, needed) = self.state.graph_counts(graph, |job| self.counts(job));
+        let parts: Vec<JobRecord> = self.state.jobs_of(graph).map(|job| self.job_record(job)).collect();
+        let started = parts.iter().filter_map(|job| job.started_at).min();
+        let ended =
+            parts.iter().filter_map(|job| job.finished_at).max().filter(|_| counts.waiting + counts.running == 0);
+        JobRecord {
+            state: needed.job_state(),
+            submitted_at: graph.submitted_at,
+            started_at: started,
+            finished_at: ended,
+            name: graph.name.clone(),
+            command: format!("{} jobs", graph.num_jobs).into_bytes(),
+            files_lost: parts.iter().map(|job| job.files_lost).sum(),
+            owner: graph.owner,
+            num_jobs: Some(graph.num_jobs),
+            ..JobRecord::new(graph.graph, graph.number, counts)
+        }
+    }
+
+    fn job_record(&self, job: &AcceptedJob) -> JobRecord {
+        let counts = self.counts(job);
+        let mut started_at = job.started_at;
+        // The log records the start time with the first result. Until then, take it from heartbeats.
+        if started_at.is_none() && counts.running > 0 {
+            let running = self.presence.running_of(&self.state.epoch, job, job.range());
+            started_at = running.iter().filter_map(|item| item.started_at).min();
+        }
+        let lost = &self.state.files.lost;
+        let files_lost =
+            if lost.is_empty() { 0 } else { job.references().iter().filter(|file| lost.contains(file)).count() };
+        let number_of = |other| Some(self.state.jobs.get(&other)?.number);
+        let waits_for: BTreeSet<u64> = job.dependencies.jobs().filter_map(number_of).collect();
+        JobRecord {
+            job: job.job,
+            number: job.number,
+            state: counts.job_state(),
+            counts,
+            submitted_at: job.submitted_at,
+            started_at,
+            finished_at: job.finished_at,
+            name: job.settings.name.clone(),
+            array: job.settings.array.clone(),
+            command: job.settings.command.clone(),
+            files_lost: files_lost as u64,
+            owner: job.owner,
+            control: job.control,
+            blocked: job.dependencies.blocked().ranges().map(|range| job.open.count_in(range)).sum(),
+            waits_for: waits_for.into_iter().collect(),
+            unmet: job.unmet,
+            cpus_milli: job.settings.limits.cpus_milli,
+            after: job.settings.after.iter().filter_map(|after| Some((after.kind, number_of(after.job)?))).collect(),
+            graph: self.state.graph_of(job).map(|graph| graph.number),
+            num_jobs: None,
+            payer: job.payer,
+            covered: job.covered,
+            copies: job.copies.iter().map(|copy| self.state.jobs[copy].number).collect(),
+        }
+    }
+
+    /// Number of chunks in each state, including running ones.
+    pub(super) fn counts(&self, job: &AcceptedJob) -> ChunkCounts {
+        let mut counts = job.counts();
+        // The primary's report may be slightly stale. If a reported chunk has ended, assume that the next one runs.
+        let running = |job| {
+            let reported = self.presence.reported_runs(&self.state.epoch, job);
+            reported.map(|(range, ..)| u64::from(range.count)).sum::<u64>()
+        };
+        let copies = job.copies.iter().copied();
+        counts.running = copies.chain([job.job]).map(running).max().unwrap_or(0).min(counts.waiting);
+        counts.waiting -= counts.running;
+        counts
+    }
+}
+
+pub(super) fn inputs(job: &AcceptedJob, paging: Paging) -> Page<StoredInput> {
+    by_position(job.described_inputs().into_iter().map(|(file, input)| StoredInput { file, input }), paging)
+}
+
+pub(super) fn definition(by: Caller, job: &AcceptedJob) -> Result<DefinitionPlace, ErrorReply> {
+    let refuse = |detail| Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
+    if !owns(by, job) {
+        return refuse(format!("only {} may see the whole definition of job {}", job.owner, job.number));
+    }
+    match (job.definition().filter(|definition| definition.len() < BLOCK_SIZE), job.definition_file) {
+        (Some(definition), _) => Ok(DefinitionPlace::Here(definition.to_vec())),
+        (None, Some(file)) => Ok(DefinitionPlace::Stored(file)),
+        (None, None) => {
+            refuse(format!("the definition of job {} is too large to be read before the job has ended", job.number))
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The records of nodes, and the status of the cluster.
+
+use wire::query::{Page, Paging};
+use wire::record::{NodeHealth, NodeRecord, StatusRecord};
+use wire::{Instant, NodeId, NodeState, Role};
+
+use super::super::Core;
+use super::super::raft::raft_id;
+use super::super::state::{Caller, Membership};
+use super::Asker;
+use super::page::by_position;
+
+impl Core {
+    pub(super) fn nodes(&self, asker: Asker, paging: Paging) -> Page<NodeRecord> {
+        let records = self.state.nodes.values().map(|record| {
+            let mut record = self.with_bulk_token(asker.node, self.node_record(record, asker.now));
+            // Accounts get only TCP addresses. Over a local socket or with a bulk token, the storage node could not
+            // identify the account.
+            if matches!(asker.by, Caller::Account(_)) && !record.bulk_endpoint.starts_with("tcp://") {
+                record.bulk_endpoint.clear();
+            }
+            record
+        });
+        by_position(records, paging)
+    }
+
+    /// Adds the token that admits `reader` to the bulk socket, if the record is that of a storage node.
+    pub(in crate::core) fn with_bulk_token(&self, reader: NodeId, record: NodeRecord) -> NodeRecord {
+        if record.role != Role::Storage {
+            return record;
+        }
+        let bulk_endpoint = content::bulk_address(&self.config.receipt_key, reader, &record.bulk_endpoint);
+        NodeRecord { bulk_endpoint, ..record }
+    }
+
+    fn node_record(&self, record: &NodeRecord, now: Instant) -> NodeRecord {
+        let is_leader = record.node == self.config.node;
+        let is_learner = self.state.members.get(&record.node) == Some(&Membership::Learner);
+        let grace = self.config.timings.grace_ms;
+        // A new leader gives a node time to send its first message before it reports the node as lost.
+        let has_no_contact = self.presence.last_contact(record.node).is_none()
+            && self.leading_since.is_some_and(|since| now.since(since) < grace);
+        let is_up = is_leader || has_no_contact || self.presence.is_alive(record.node, now, grace);
+        let epoch = &self.state.epoch;
+        NodeRecord {
+            state: if is_up { record.state } else { NodeState::Lost },
+            is_leader,
+            is_learner,
+            is_primary: record.role == Role::LoadBalancer
+                && (record.node, record.boot) == (epoch.load_balancer, epoch.boot),
+            health: if is_leader { NodeHealth::default() } else { self.health(record, now) },
+            ..record.clone()
+        }
+    }
+
+    fn health(&self, record: &NodeRecord, now: Instant) -> NodeHealth {
+        // Silence is measured from when this master became leader.
+        let contact = self.presence.last_contact(record.node).or(self.leading_since).unwrap_or(now);
+        let entries_behind = match record.role {
+            Role::Master => self.raft.lag(raft_id(record.node)),
+            Role::LoadBalancer => {
+                // Entries without events, such as those of the ledger, do not count.
+                let view = self.presence.balancer(record.node, record.boot);
+                self.watchers.last().saturating_sub(view.map_or(0, |view| view.index))
+            }
+            Role::Storage | Role::Worker | Role::Gateway | Role::Client => 0,
+        };
+        NodeHealth {
+            silent_ms: now.since(contact).as_millis() as u64,
+            entries_behind,
+            chunks_running: self.presence.running_count(record.node),
+        }
+    }
+
+    /// The record that `zg status` shows. Only a leader knows which chunks are running.
+    pub fn status(&self) -> StatusRecord {
+        let live = || self.state.jobs_live.iter().map(|id| self.counts(&self.state.jobs[id]));
+        StatusRecord {
+            leader: self.config.node,
+            term: self.raft.term(),
+            commit_index: self.raft.commit_index(),
+            epoch: self.state.epoch.number,
+            primary: (self.state.epoch.number > 0).then_some(self.state.epoch.load_balancer),
+            primary_index: self.presence.primary(&self.state.epoch).map_or(0, |view| view.index),
+            jobs_live: self.state.jobs_live.len() as u64,
+            jobs_total: self.state.jobs.len() as u64,
+            chunks_running: live().map(|counts| counts.running).sum(),
+            chunks_waiting: live().map(|counts| counts.waiting).sum(),
+            files: self.state.files.by_number.len() as u64,
+            log_first_index: self.raft.log().compacted_index() + 1,
+            snapshot_index: self.snapshots.index,
+            files_short: self.state.files.short.len() as u64,
+            files_lost: self.state.files.lost.len() as u64,
+            clocks_wrong: self.clocks.wrong(&self.state),
+            totals: self.state.totals.clone(),
+            full: self.presence.full().collect(),
+        }
+    }
+}

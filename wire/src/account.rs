@@ -1,0 +1,108 @@
+//! Accounts: who owns a job, a file or a key.
+
+use std::fmt;
+use std::str::FromStr;
+
+use crate::tagged::field_as;
+
+/// Maximum length of a user name, in bytes.
+const NAME_LENGTH_MAX: usize = 32;
+
+/// An account of the cluster. Names are never used again, so the name identifies the account.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub enum AccountId {
+    /// The one account that all operators share.
+    #[default]
+    Operators,
+    User(UserName),
+}
+
+/// 1 to 32 lower-case letters, digits, `.`, `_` and `-`, such as `s1234567` or `j.smith-2`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct UserName([u8; NAME_LENGTH_MAX]);
+
+/// A text that is not a valid user name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("'{0}' is not a user name: use 1 to 32 of a-z, 0-9, '.', '_' and '-', and do not begin with '-'")]
+pub struct UserNameError(String);
+
+impl UserName {
+    pub fn as_str(&self) -> &str {
+        let length = self.0.iter().position(|byte| *byte == 0).unwrap_or(NAME_LENGTH_MAX);
+        str::from_utf8(&self.0[..length]).expect("names are ASCII")
+    }
+}
+
+impl fmt::Debug for UserName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.as_str().fmt(f)
+    }
+}
+
+impl AccountId {
+    pub fn is_operators(self) -> bool {
+        self == Self::Operators
+    }
+
+    /// The user name. `None` for the operators.
+    pub fn name(&self) -> Option<&str> {
+        match self {
+            Self::Operators => None,
+            Self::User(name) => Some(name.as_str()),
+        }
+    }
+}
+
+/// Parses a user name.
+impl FromStr for AccountId {
+    type Err = UserNameError;
+
+    fn from_str(text: &str) -> Result<Self, UserNameError> {
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
+        // The ledger's names may begin with a dot, and each of them is a user name.
+        let has_valid_start = !text.starts_with('-') && !text.trim_start_matches('.').is_empty();
+        if !has_valid_start || text.len() > NAME_LENGTH_MAX || !text.bytes().all(is_allowed) {
+            return Err(UserNameError(text.into()));
+        }
+        let mut name = [0; NAME_LENGTH_MAX];
+        name[..text.len()].copy_from_slice(text.as_bytes());
+        Ok(Self::User(UserName(name)))
+    }
+}
+
+/// The name as messages show it.
+impl fmt::Display for AccountId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name().unwrap_or("an operator"))
+    }
+}
+
+field_as!(
+    AccountId, String, General,
+    empty AccountId::Operators,
+    to |account| account.name().unwrap_or_default().to_owned(),
+    from |name| if name.is_empty() { Some(AccountId::Operators) } else { name.parse().ok() }
+);
+
+/// Those with whom a job is shared.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Oneof, bilrost::Message)]
+pub enum Audience {
+    Everybody,
+    #[bilrost(1)]
+    Account(AccountId),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ordinary_user_names_are_accounts() {
+        for name in ["user7", "john_doe", "maximilian.mueller", "s1234567", "j.smith-2", &"a".repeat(32)] {
+            assert_eq!(name.parse::<AccountId>().expect("valid").to_string(), name);
+        }
+        for name in ["", ".", "..", "-rf", "Ann", "a b", "a/b", "an operator", "é", &"a".repeat(33)] {
+            assert!(name.parse::<AccountId>().is_err(), "{name}");
+        }
+    }
+}

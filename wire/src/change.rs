@@ -1,0 +1,195 @@
+//! The bodies of the requests that change jobs, files, nodes and access. Each is a record.
+
+use crate::job::JobControl;
+use crate::{AccountId, Audience, ClientKey, NodeId, Role, Scope, WallTime, choice_record};
+
+/// The body of `change_job`: a change of how the chunks of a job are started.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum JobStep {
+    /// Start nothing more.
+    #[bilrost(tag(1), message)]
+    Hold,
+    #[bilrost(tag(2), message)]
+    Release,
+    #[bilrost(3)]
+    SetPriority(i32),
+    /// Number of chunks that may run at the same time; `None` = no limit.
+    #[bilrost(tag(4), message)]
+    SetRunningMax(Option<u32>),
+    /// `None` = now.
+    #[bilrost(tag(5), message)]
+    BeginAt(Option<WallTime>),
+    /// In milliseconds; `None` = no limit.
+    #[bilrost(tag(6), message)]
+    SetTimeLimit(Option<u64>),
+    /// In bytes.
+    #[bilrost(7)]
+    SetMemory(u64),
+}
+
+choice_record!(JobStep, 1 - 7);
+
+impl JobStep {
+    pub fn apply(self, control: &mut JobControl) {
+        match self {
+            Self::Hold => control.is_held = true,
+            Self::Release => control.is_held = false,
+            Self::SetPriority(priority) => control.priority = priority,
+            Self::SetRunningMax(running_max) => control.running_max = running_max,
+            Self::BeginAt(at) => control.begin_at = at,
+            Self::SetTimeLimit(limit_ms) => control.time_limit_ms = limit_ms,
+            Self::SetMemory(memory) => control.memory = Some(memory),
+        }
+    }
+}
+
+/// The body of `share_job`: grants or withdraws read access to the command, logs and files of a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct Sharing {
+    #[bilrost(1)]
+    pub with: Audience,
+    #[bilrost(2)]
+    pub is_shared: bool,
+}
+
+/// The body of `pin_file`.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum PinStep {
+    /// Keeps the file for this long from now, even if it is unused.
+    #[bilrost(tag(1), message)]
+    Pin {
+        seconds: u64,
+        /// The name that `zg file ls` shows, at most 255 bytes; `None` = keep the current name.
+        #[bilrost(encoding(plainbytes))]
+        name: Option<Vec<u8>>,
+    },
+    #[bilrost(tag(2), message)]
+    Unpin,
+    /// Unpins the file, and deletes it at once if it is unreferenced.
+    #[bilrost(tag(3), message)]
+    Delete,
+}
+
+choice_record!(PinStep, 1 - 3);
+
+/// The body of `change_node`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum NodeStep {
+    /// The node gets no new work or files.
+    #[bilrost(tag(1), message)]
+    Drain,
+    /// The node gets work and files again.
+    #[bilrost(tag(2), message)]
+    Undrain,
+    /// Removes the node and revokes its key. Refused if it has the only copy of a file, unless `are_lost` accepts the
+    /// loss of such files.
+    #[bilrost(tag(3), message)]
+    Forget { are_lost: bool },
+    /// A worker has shut down and holds no chunks. It may come back.
+    #[bilrost(tag(4), message)]
+    Leave,
+}
+
+choice_record!(NodeStep, 1 - 4);
+
+/// The body of `change_master`.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum MasterStep {
+    /// Adds a learner, which is promoted once it has caught up.
+    #[bilrost(1)]
+    Add(NewMaster),
+    /// Makes a learner a voter. Only the leader proposes this.
+    #[bilrost(tag(2), message)]
+    Promote,
+    #[bilrost(tag(3), message)]
+    Remove,
+}
+
+choice_record!(MasterStep, 1 - 3);
+
+/// A master to add. These values are used until it registers itself.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct NewMaster {
+    #[bilrost(1)]
+    pub public_key: ClientKey,
+    #[bilrost(2)]
+    pub name: String,
+    /// Endpoint of the control socket; may be empty.
+    #[bilrost(3)]
+    pub endpoint: String,
+    /// Endpoint that other masters connect to.
+    #[bilrost(4)]
+    pub raft_endpoint: String,
+}
+
+/// The body of `change_access`: a change of who may use the cluster.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum AccessChange {
+    /// Creates an invitation, and the account if there is none.
+    #[bilrost(1)]
+    Invite(NewInvitation),
+    /// Registers a key of the invited person or node. The sender connects with the invitation's key.
+    #[bilrost(tag(2), message)]
+    Join { key: ClientKey, node: NodeId },
+    /// Removes an account and cancels its jobs. Without an heir, only operators can use its files.
+    #[bilrost(tag(3), message)]
+    Remove { account: AccountId, heir: Option<AccountId> },
+    /// Revokes a key, with the tokens and invitations that it made.
+    #[bilrost(tag(4), message)]
+    Revoke {
+        key: ClientKey,
+        /// Also revokes the keys that joined through it, except those of masters.
+        with_joined: bool,
+    },
+    #[bilrost(5)]
+    AddToken(NewToken),
+    /// Sets the Unix user that runs the programs of an account. `None` = the id that the cluster has allocated.
+    #[bilrost(tag(6), message)]
+    SetUnixUser { account: AccountId, user: Option<NamedUser> },
+}
+
+choice_record!(AccessChange, 1 - 6);
+
+/// An invitation to create.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct NewInvitation {
+    /// The account to join. Nodes that join the operators serve all accounts.
+    #[bilrost(1)]
+    pub account: AccountId,
+    #[bilrost(2)]
+    pub key: ClientKey,
+    /// Role of the invited process.
+    #[bilrost(3)]
+    pub role: Role,
+    /// Number of keys that can be registered with the invitation.
+    #[bilrost(4)]
+    pub uses: u32,
+    /// Time until it expires.
+    #[bilrost(5)]
+    pub seconds: u64,
+}
+
+/// An access token to create.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct NewToken {
+    #[bilrost(1)]
+    pub account: AccountId,
+    #[bilrost(2)]
+    pub key: ClientKey,
+    #[bilrost(3)]
+    pub scope: Scope,
+    /// Time until it expires; `None` = never.
+    #[bilrost(4)]
+    pub seconds: Option<u64>,
+    #[bilrost(5)]
+    pub note: String,
+}
+
+/// A Unix user that exists on the workers' machines.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct NamedUser {
+    #[bilrost(1)]
+    pub id: u32,
+    #[bilrost(2)]
+    pub name: String,
+}

@@ -1,0 +1,80 @@
+//! What the masters add to a job. It is a second record beside the spec, which stays as its owner sent it.
+
+use super::{Dependency, JobSpec};
+use crate::{AccountId, JobId, WallTime};
+
+/// Empty for a job that a client has submitted.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct JobAdditions {
+    #[bilrost(1)]
+    pub copy: Option<JobCopy>,
+    #[bilrost(2)]
+    pub service: Option<Service>,
+}
+
+impl JobAdditions {
+    /// Applies the values that override the owner's.
+    pub(super) fn apply(&self, spec: &mut JobSpec) {
+        let Some(copy) = &self.copy else { return };
+        let name = match copy.seller {
+            Some(seller) => format!("copy of job {} for {seller}", copy.original_number),
+            None => format!("copy {} of job {}", copy.number, copy.original_number),
+        };
+        spec.name = name.into_bytes();
+        spec.start.after = copy.after.clone();
+        spec.start.is_held = false;
+        spec.retry.max_fails = None;
+        spec.redundancy = None;
+    }
+}
+
+/// Makes a job a copy: it runs the chunks of another job, so that the outputs can be compared.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct JobCopy {
+    #[bilrost(1)]
+    pub original: JobId,
+    #[bilrost(2)]
+    pub original_number: u64,
+    /// Position among the copies, from 1.
+    #[bilrost(3)]
+    pub number: u32,
+    /// The account whose node runs the copy under an agreement.
+    #[bilrost(4)]
+    pub seller: Option<AccountId>,
+    /// The dependencies that were still open when the copy was made. The jobs of others may have been deleted.
+    #[bilrost(5)]
+    pub after: Vec<Dependency>,
+}
+
+/// A container that is reserved in the ledger. It is restarted whenever it fails, and its resources stay reserved on
+/// the node in between.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct Service {
+    /// The reservation in the ledger, and its workload.
+    #[bilrost(1)]
+    pub reservation: u32,
+    #[bilrost(2)]
+    pub workload: u32,
+    /// The container may listen on this port of its node.
+    #[bilrost(3)]
+    pub port: u32,
+    /// The end of the reservation.
+    #[bilrost(4)]
+    pub until: WallTime,
+    #[bilrost(5)]
+    pub volumes: Vec<Volume>,
+}
+
+/// A directory of limited size that the containers of a reservation share on a node. It persists when they exit.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct Volume {
+    /// The volume's workload number in the reservation.
+    #[bilrost(1)]
+    pub workload: u32,
+    /// Bytes.
+    #[bilrost(2)]
+    pub size: u64,
+    /// Absolute path in the container.
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub path: Vec<u8>,
+}

@@ -1,0 +1,366 @@
+//! The spec of a job: everything that its owner has asked for, grouped by subject.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, WallTime};
+
+/// Everything about a job except the bytes of its program and the uuids of its inputs.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct JobSpec {
+    /// Display name; may be empty.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub name: Vec<u8>,
+    #[bilrost(2)]
+    pub array: ArraySpec,
+    /// Lines of `--each-line`: none, or one for each chunk.
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub entries: Vec<Vec<u8>>,
+    #[bilrost(4)]
+    pub command: Invocation,
+    #[bilrost(5)]
+    pub inputs: JobInputs,
+    #[bilrost(6)]
+    pub outputs: JobOutputs,
+    #[bilrost(7)]
+    pub host: HostAccess,
+    #[bilrost(8)]
+    pub limits: ChunkLimits,
+    #[bilrost(9)]
+    pub retry: RetryPolicy,
+    #[bilrost(10)]
+    pub start: StartRules,
+    /// `None` = the job is unpaid.
+    #[bilrost(11)]
+    pub payment: Option<JobPayment>,
+    /// Number of copies, at least 2, that run on nodes of different owners, so that their outputs can be compared.
+    /// `None` = the job runs itself.
+    #[bilrost(12)]
+    pub redundancy: Option<u32>,
+}
+
+/// A job of one chunk, without a command.
+impl Default for JobSpec {
+    fn default() -> Self {
+        Self {
+            name: Vec::new(),
+            array: ArraySpec::plain(1),
+            entries: Vec::new(),
+            command: Invocation::default(),
+            inputs: JobInputs::default(),
+            outputs: JobOutputs::default(),
+            host: HostAccess::default(),
+            limits: ChunkLimits::default(),
+            retry: RetryPolicy::default(),
+            start: StartRules::default(),
+            payment: None,
+            redundancy: None,
+        }
+    }
+}
+
+impl JobSpec {
+    /// A job of one chunk that runs this command.
+    pub fn of_command<W: Into<Vec<u8>>>(words: impl IntoIterator<Item = W>) -> Self {
+        let mut spec = Self::default();
+        spec.command.arguments = words.into_iter().map(Into::into).collect();
+        spec
+    }
+
+    /// The settings that can be changed later, as they were submitted.
+    pub fn control(&self) -> JobControl {
+        JobControl {
+            is_held: self.start.is_held,
+            priority: self.start.priority,
+            running_max: self.array.running_max,
+            begin_at: self.start.begin_at,
+            time_limit_ms: self.limits.time_limit_ms,
+            memory: self.limits.memory,
+        }
+    }
+
+    /// Replaces the settings that can be changed later.
+    pub fn set_control(&mut self, control: JobControl) {
+        let JobControl { is_held, priority, running_max, begin_at, time_limit_ms, memory } = control;
+        self.start.is_held = is_held;
+        self.start.priority = priority;
+        self.array.running_max = running_max;
+        self.start.begin_at = begin_at;
+        self.limits.time_limit_ms = time_limit_ms;
+        self.limits.memory = memory;
+    }
+
+    /// True if the job asks for more access to the worker's file system than the default sandbox gives.
+    pub fn uses_machine(&self) -> bool {
+        self.host != HostAccess::default()
+    }
+}
+
+/// Environment variables, by name.
+pub type Variables = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The program of a job, and what it is started with.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Invocation {
+    /// The name of the program, then its arguments. The program is looked up on the worker unless it is in the body.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub arguments: Vec<Vec<u8>>,
+    /// Variables added to the base environment of the worker.
+    #[bilrost(tag(2), encoding(map<plainbytes, plainbytes>))]
+    pub environment: Variables,
+    /// Further variables, whose values may contain placeholders such as `%{CHUNK}`.
+    #[bilrost(tag(3), encoding(map<plainbytes, plainbytes>))]
+    pub chunk_environment: Variables,
+    /// Pattern to replace in the arguments. It is replaced by the chunk's line of `entries`, or by the chunk's number
+    /// if there are no entries. `None` = the arguments are literal.
+    #[bilrost(tag(4), encoding(plainbytes))]
+    pub replace: Option<Vec<u8>>,
+    /// Directory in which `zg submit` was called.
+    #[bilrost(tag(5), encoding(plainbytes))]
+    pub submit_dir: Option<Vec<u8>>,
+    /// Run no program: each chunk succeeds as soon as it could start.
+    #[bilrost(6)]
+    pub is_noop: bool,
+}
+
+/// The files that the programs of a job read.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct JobInputs {
+    /// Stored files, in the order of the uuids in the body.
+    #[bilrost(1)]
+    pub files: Vec<Input>,
+    /// Position in `files` of the file for standard input; `None` = /dev/null.
+    #[bilrost(2)]
+    pub stdin: Option<u32>,
+    /// Position in `files` of the program, if it is a stored file.
+    #[bilrost(3)]
+    pub program: Option<u32>,
+    /// Position in `files` of the container image in which the command runs; `None` = no container.
+    #[bilrost(4)]
+    pub image: Option<u32>,
+    /// Inputs produced by other jobs. These jobs are also in `uses`.
+    #[bilrost(5)]
+    pub results: Vec<ResultInput>,
+    /// Jobs whose results are inputs. They cannot be deleted before this job has ended.
+    #[bilrost(tag(6), encoding(packed))]
+    pub uses: Vec<JobId>,
+    /// Fetch inputs completely before the program starts, however large they are.
+    #[bilrost(7)]
+    pub prefetch: bool,
+}
+
+/// An input file, as the program sees it.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Input {
+    /// Hash of the whole file; nil if the client does not know it.
+    #[bilrost(1)]
+    pub hash: Hash,
+    /// Length of the whole file in bytes.
+    #[bilrost(2)]
+    pub file_length: u64,
+    /// The piece of the file to use, as `(offset, length)`; `None` = the whole file.
+    #[bilrost(3)]
+    pub piece: Option<(u64, u64)>,
+    /// Relative path under `$ZG_INPUT_DIR`.
+    #[bilrost(tag(4), encoding(plainbytes))]
+    pub path: Vec<u8>,
+    #[bilrost(5)]
+    pub executable: bool,
+    /// The file is a tree. The program finds its contents under `path`.
+    #[bilrost(6)]
+    pub is_tree: bool,
+}
+
+/// An input that consists of another job's results. The results only have to exist once a chunk that uses them starts.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ResultInput {
+    #[bilrost(1)]
+    pub job: JobId,
+    /// Only the results of the chunk with the same number.
+    #[bilrost(2)]
+    pub is_same_chunk: bool,
+    /// A file or directory in the results; empty = all of them.
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub path: Vec<u8>,
+    /// Relative path under `$ZG_INPUT_DIR`.
+    #[bilrost(tag(4), encoding(plainbytes))]
+    pub to: Vec<u8>,
+}
+
+/// What is kept of a chunk.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct JobOutputs {
+    /// Patterns of `--output`. Each must match at least one file in the working directory.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub patterns: Vec<Vec<u8>>,
+    /// Interval at which the output directory of running programs is saved, in milliseconds; `None` = never.
+    #[bilrost(2)]
+    pub save_every_ms: Option<u64>,
+    #[bilrost(3)]
+    pub keep: Keep,
+}
+
+/// The parts of the worker's machine that a job uses beyond its sandbox. Paths may contain placeholders.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct HostAccess {
+    /// Working directory; `None` = a private directory for each run.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub cwd: Option<Vec<u8>>,
+    /// File that standard output is appended to; `None` = the output is stored as a result.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub stdout: Option<Vec<u8>>,
+    /// The same for standard error.
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub stderr: Option<Vec<u8>>,
+    /// Run the program on the machine itself, without a sandbox.
+    #[bilrost(4)]
+    pub no_sandbox: bool,
+    /// Show the machine's /tmp instead of a private one.
+    #[bilrost(5)]
+    pub host_tmp: bool,
+}
+
+/// The resources and the time that each chunk gets.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ChunkLimits {
+    /// CPUs, in thousandths.
+    #[bilrost(1)]
+    pub cpus_milli: u32,
+    /// Bytes; `None` = not specified.
+    #[bilrost(2)]
+    pub memory: Option<u64>,
+    /// `None` = no limit.
+    #[bilrost(3)]
+    pub time_limit_ms: Option<u64>,
+    #[bilrost(4)]
+    pub signal: Option<EarlySignal>,
+    /// Time from SIGTERM to SIGKILL. A worker may allow less.
+    #[bilrost(5)]
+    pub grace_ms: u64,
+}
+
+impl Default for ChunkLimits {
+    fn default() -> Self {
+        Self { cpus_milli: 1000, memory: None, time_limit_ms: None, signal: None, grace_ms: 30_000 }
+    }
+}
+
+/// A signal that a program gets before its time limit, so that it can save its state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct EarlySignal {
+    /// Number of the signal in Linux, from 1 to 31.
+    #[bilrost(tag(1), encoding(varint))]
+    pub number: u8,
+    /// Time before the limit, in milliseconds.
+    #[bilrost(2)]
+    pub before_ms: u64,
+    /// The signal goes to the processes that the program has started, instead of the program itself.
+    #[bilrost(3)]
+    pub is_for_children: bool,
+}
+
+/// What happens after a chunk has failed.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct RetryPolicy {
+    /// Number of retries after a failure that `on` lists.
+    #[bilrost(1)]
+    pub count: u32,
+    #[bilrost(2)]
+    pub on: RetryOn,
+    /// Delay before the first retry. It doubles with each further retry.
+    #[bilrost(3)]
+    pub wait_ms: u64,
+    /// Number of lost attempts after which the chunk fails.
+    #[bilrost(4)]
+    pub crash_limit: u32,
+    /// The job is aborted if more chunks than this fail; `None` = never.
+    #[bilrost(5)]
+    pub max_fails: Option<u32>,
+}
+
+impl Default for RetryPolicy {
+    fn default() -> Self {
+        Self { count: 0, on: RetryOn::default(), wait_ms: 0, crash_limit: 3, max_fails: None }
+    }
+}
+
+/// The failures after which a chunk is retried.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct RetryOn {
+    #[bilrost(tag(1), encoding(packed))]
+    pub causes: BTreeSet<Cause>,
+    /// Limits `Cause::Exit` to these exit codes; `None` = all.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub exit_codes: Option<Vec<u8>>,
+}
+
+impl Default for RetryOn {
+    fn default() -> Self {
+        Self { causes: [Cause::Exit, Cause::Signal, Cause::Oom, Cause::Timeout].into(), exit_codes: None }
+    }
+}
+
+impl RetryOn {
+    pub fn lists(&self, cause: Cause, exit_code: Option<u8>) -> bool {
+        let has_code = |codes: &Vec<u8>| exit_code.is_some_and(|code| codes.contains(&code));
+        self.causes.contains(&cause) && (cause != Cause::Exit || self.exit_codes.as_ref().is_none_or(has_code))
+    }
+}
+
+/// When the chunks of a job may start.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct StartRules {
+    /// Jobs with a higher priority run first.
+    #[bilrost(1)]
+    pub priority: i32,
+    /// Jobs that have to end before this one starts.
+    #[bilrost(2)]
+    pub after: Vec<Dependency>,
+    /// Start nothing until the job is released.
+    #[bilrost(3)]
+    pub is_held: bool,
+    /// Start nothing before this time.
+    #[bilrost(4)]
+    pub begin_at: Option<WallTime>,
+}
+
+/// A job that has to end before another one starts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bilrost::Message)]
+pub struct Dependency {
+    #[bilrost(1)]
+    pub kind: DependencyKind,
+    #[bilrost(2)]
+    pub job: JobId,
+}
+
+/// Who pays for a job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct JobPayment {
+    #[bilrost(1)]
+    pub researcher: AccountId,
+    /// Owner of the ledger protocol that pays; `None` = the researcher's main protocol pays.
+    #[bilrost(2)]
+    pub protocol: Option<AccountId>,
+}
+
+/// The settings that decide when the chunks of a job start. They can be changed until it ends.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct JobControl {
+    /// No further chunks are started.
+    #[bilrost(1)]
+    pub is_held: bool,
+    #[bilrost(2)]
+    pub priority: i32,
+    /// Maximum number of chunks that run at the same time; `None` = no limit.
+    #[bilrost(3)]
+    pub running_max: Option<u32>,
+    /// No chunk starts before this time. Once the time has passed, the masters remove it.
+    #[bilrost(4)]
+    pub begin_at: Option<WallTime>,
+    /// Time limit for each chunk; `None` = no limit.
+    #[bilrost(5)]
+    pub time_limit_ms: Option<u64>,
+    /// Memory for each chunk, in bytes; `None` = not specified. It grows when a chunk is retried after running out of
+    /// memory.
+    #[bilrost(6)]
+    pub memory: Option<u64>,
+}

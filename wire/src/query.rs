@@ -1,0 +1,416 @@
+//! Queries to the masters. Each is a record that names the type of its answer.
+//!
+//! The table at the end of this file lists them all. An answer contains only what the sender may see.
+
+use crate::job::Input;
+use crate::record::{
+    AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord,
+};
+use crate::segment::SegmentRecord;
+use crate::{ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record, choice_record};
+
+/// Maximum number of items in a page.
+pub const PAGE_ITEMS_MAX: u32 = 10_000;
+
+/// A query whose answer has a known type.
+pub trait Question: Clone + Into<AnyQuestion> {
+    type Answer: for<'a> Record<'a>;
+
+    /// Builds the `query` message. The answer will include the log up to `index` at least.
+    fn frame(&self, sender: NodeId, request: u64, index: u64) -> Vec<u8> {
+        let question: AnyQuestion = self.clone().into();
+        Query { request, index, ..Query::DEFAULT }.frame(sender, &question.to_record())
+    }
+
+    /// Reads the body of the `answer` message.
+    fn read_answer(body: &[u8]) -> Result<Self::Answer, DecodeError> {
+        Self::Answer::from_record_lenient(body)
+    }
+}
+
+/// A query for a list, which is answered page by page.
+pub trait ListQuestion: Question<Answer = Page<Self::Item>> {
+    type Item;
+
+    fn paging(&mut self) -> &mut Paging;
+}
+
+/// Selects a page of a list.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Paging {
+    /// The key at which the page starts, usually `Page::next` of the page before; `None` = the first page.
+    #[bilrost(1)]
+    pub start: Option<u64>,
+    /// Maximum number of items; `None` = `PAGE_ITEMS_MAX`.
+    #[bilrost(2)]
+    pub limit: Option<u32>,
+}
+
+impl Paging {
+    pub fn new(start: u64, limit: u32) -> Self {
+        Self { start: Some(start), limit: Some(limit) }
+    }
+
+    pub fn starting_at(start: u64) -> Self {
+        Self { start: Some(start), limit: None }
+    }
+}
+
+/// A part of a list.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct Page<T> {
+    #[bilrost(1)]
+    pub items: Vec<T>,
+    /// The key of the next page; `None` = this is the last one.
+    #[bilrost(2)]
+    pub next: Option<u64>,
+}
+
+/// Lists jobs and graphs. The key is the number of the job before the page. Those of other accounts have neither name
+/// nor command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListJobs {
+    #[bilrost(1)]
+    pub with_ended: bool,
+    #[bilrost(2)]
+    pub of_all_users: bool,
+    #[bilrost(3)]
+    pub is_newest_first: bool,
+    #[bilrost(4)]
+    pub page: Paging,
+}
+
+/// Reads a job or a graph.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetJob {
+    #[bilrost(1)]
+    pub job: JobId,
+}
+
+/// Finds a job or a graph by a word: a uuid, a number or `last`, else the name of the sender's newest job or graph that
+/// has it, else the beginning of a uuid. `name:X` is always a name.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct FindJob {
+    #[bilrost(1)]
+    pub word: String,
+    /// Refuses a name that several unfinished jobs have.
+    #[bilrost(2)]
+    pub is_for_change: bool,
+}
+
+/// Lists the chunks of a job, except those whose records are in a segment. The key is the index of the first chunk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListChunks {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub page: Paging,
+}
+
+/// Lists the segments of a job. The key is the index of a chunk in the first segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListSegments {
+    #[bilrost(1)]
+    pub job: JobId,
+    /// Makes the masters start moving the records of all ended chunks to segments.
+    #[bilrost(2)]
+    pub wants_all: bool,
+    #[bilrost(3)]
+    pub page: Paging,
+}
+
+/// Lists the set of a job's chunks in each state except waiting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListStates {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub page: Paging,
+}
+
+/// Lists the runs that left outputs but did not become their chunk's result, by chunk and attempt: earlier attempts
+/// and canceled runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListRemains {
+    #[bilrost(1)]
+    pub job: JobId,
+    /// Index of the first chunk to list.
+    #[bilrost(2)]
+    pub first_chunk: u32,
+    #[bilrost(3)]
+    pub page: Paging,
+}
+
+/// Lists the input files of a job. The key is the number of files to skip.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListJobInputs {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub page: Paging,
+}
+
+/// An input of a job, with its stored file.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct StoredInput {
+    #[bilrost(1)]
+    pub file: FileId,
+    #[bilrost(2)]
+    pub input: Input,
+}
+
+/// Reads the `submit_job` message of a job, as its owner sent it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetDefinition {
+    #[bilrost(1)]
+    pub job: JobId,
+}
+
+/// Where the `submit_job` message of a job is.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum DefinitionPlace {
+    #[bilrost(tag(1), encoding(plainbytes))]
+    Here(Vec<u8>),
+    #[bilrost(2)]
+    Stored(FileId),
+}
+
+choice_record!(DefinitionPlace, 1 - 2);
+
+/// Lists the chunks that run on a worker, as of its last heartbeat, those of the newest jobs first. There is only one
+/// page.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListRunning {
+    #[bilrost(1)]
+    pub worker: NodeId,
+    #[bilrost(2)]
+    pub page: Paging,
+}
+
+/// A chunk, with its job.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ChunkOfJob {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub chunk: ChunkRecord,
+}
+
+/// Lists stored files in the order in which they were recorded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListFiles {
+    #[bilrost(1)]
+    pub is_newest_first: bool,
+    #[bilrost(2)]
+    pub page: Paging,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetFile {
+    #[bilrost(1)]
+    pub file: FileId,
+}
+
+/// Lists the jobs that use a file, directly or in a tree.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListFileUsers {
+    #[bilrost(1)]
+    pub file: FileId,
+    #[bilrost(2)]
+    pub page: Paging,
+}
+
+/// For storage nodes: checks what the holder of a key may do.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct CheckReadable {
+    #[bilrost(1)]
+    pub key: ClientKey,
+    /// The files to read. The nil uuid stands for storing a file.
+    #[bilrost(tag(2), encoding(packed))]
+    pub files: Vec<FileId>,
+}
+
+/// For workers: checks which files the trees among a job's inputs may show.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct CheckShown {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(tag(2), encoding(packed))]
+    pub files: Vec<FileId>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct FileVerdicts {
+    /// One for each file of the query, in order.
+    #[bilrost(tag(1), encoding(packed))]
+    pub are_allowed: Vec<bool>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListNodes {
+    #[bilrost(1)]
+    pub page: Paging,
+}
+
+/// Lists how the programs on each worker read their inputs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListInputCounts {
+    #[bilrost(1)]
+    pub page: Paging,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetStatus;
+
+/// Lists all accounts for an operator, starting with the operators' own. Others get only their own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListAccounts {
+    #[bilrost(1)]
+    pub page: Paging,
+}
+
+/// Reads the account of the sender.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetOwnAccount;
+
+/// Finds the account that owns an access token. The record lists only this key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct FindTokenOwner {
+    /// The public key of the token.
+    #[bilrost(1)]
+    pub key: ClientKey,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct TokenAccount {
+    /// `None` = there is no such token.
+    #[bilrost(1)]
+    pub account: Option<AccountRecord>,
+}
+
+/// Lists administrative changes and refused requests, newest first.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListEvents {
+    #[bilrost(1)]
+    pub page: Paging,
+}
+
+/// For storage nodes and masters: reads the key with which receipts are created and verified.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetReceiptKey;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ClusterSecret {
+    #[bilrost(1)]
+    pub key: Hash,
+}
+
+/// Reads a view of the ledger.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ViewLedger {
+    /// Such as `market/workers?idle=true`.
+    #[bilrost(1)]
+    pub path: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum LedgerAnswer {
+    /// The view as JSON, and the key of its next page.
+    #[bilrost(tag(1), message)]
+    View { json: String, next: Option<String> },
+    #[bilrost(tag(2), message)]
+    Rejected { code: String, message: String },
+}
+
+choice_record!(LedgerAnswer, 1 - 2);
+
+/// Reads the ledger's journal from this byte on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ReadJournal {
+    #[bilrost(1)]
+    pub position: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct JournalPart {
+    /// Empty at the end of the journal.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub bytes: Vec<u8>,
+}
+
+/// Implements the traits of the queries, and defines `AnyQuestion`. A list has the type of its items in brackets.
+macro_rules! questions {
+    (@answer $name:ident [$item:ty]) => {
+        questions!(@answer $name (Page<$item>));
+
+        impl ListQuestion for $name {
+            type Item = $item;
+
+            fn paging(&mut self) -> &mut Paging {
+                &mut self.page
+            }
+        }
+    };
+    (@answer $name:ident $answer:tt) => {
+        impl Question for $name {
+            #[allow(unused_parens, reason = "they make the type one token")]
+            type Answer = $answer;
+        }
+    };
+    ($($number:tt $name:ident $word:literal -> $answer:tt;)*) => {
+        /// The body of a `query`.
+        #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+        pub enum AnyQuestion { $(#[bilrost($number)] $name($name)),* }
+
+        choice_record!(AnyQuestion, $($number),*);
+
+        impl AnyQuestion {
+            /// The subject, for messages.
+            pub fn word(&self) -> &'static str {
+                match self { $(Self::$name(_) => $word),* }
+            }
+        }
+
+        /// The number, name and answer of each query, for doc/wire.md.
+        pub(crate) const QUESTIONS: &[(u32, &str, &str)] = &[$(($number, stringify!($name), stringify!($answer))),*];
+
+        $(
+            impl From<$name> for AnyQuestion {
+                fn from(question: $name) -> Self {
+                    Self::$name(question)
+                }
+            }
+
+            questions!(@answer $name $answer);
+        )*
+    };
+}
+
+// Numbers are never reused.
+questions! {
+    1 ListJobs "jobs" -> [JobRecord];
+    2 GetJob "job" -> JobRecord;
+    3 FindJob "find job" -> JobRecord;
+    4 ListChunks "chunks" -> [ChunkRecord];
+    5 ListSegments "segments" -> [SegmentRecord];
+    6 ListStates "states" -> [StateRecord];
+    7 ListRemains "remains" -> [ChunkRecord];
+    8 ListJobInputs "job inputs" -> [StoredInput];
+    9 GetDefinition "definition" -> DefinitionPlace;
+    10 ListRunning "running" -> [ChunkOfJob];
+    11 ListFiles "files" -> [FileRecord];
+    12 GetFile "file" -> FileRecord;
+    13 ListFileUsers "file users" -> [JobRecord];
+    14 CheckReadable "readable" -> FileVerdicts;
+    15 CheckShown "shown" -> FileVerdicts;
+    16 ListNodes "nodes" -> [NodeRecord];
+    17 ListInputCounts "inputs" -> [NodeInputs];
+    18 GetStatus "status" -> StatusRecord;
+    19 ListAccounts "accounts" -> [AccountRecord];
+    20 GetOwnAccount "own account" -> AccountRecord;
+    21 FindTokenOwner "token owner" -> TokenAccount;
+    22 ListEvents "events" -> [EventRecord];
+    23 GetReceiptKey "receipt key" -> ClusterSecret;
+    24 ViewLedger "ledger" -> LedgerAnswer;
+    25 ReadJournal "journal" -> JournalPart;
+}

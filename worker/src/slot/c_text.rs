@@ -1,0 +1,45 @@
+//! The encoding of C strings in records: their bytes without the NUL.
+
+use std::ffi::CString;
+
+use bilrost::DecodeErrorKind;
+use bilrost::encoding::{EmptyState, ForOverwrite, Proxiable};
+
+pub(super) struct CText;
+
+bilrost::encoding_implemented_via_value_encoding!(CText);
+bilrost::implement_core_empty_state_rules!(CText);
+bilrost::delegate_proxied_encoding!(
+    use encoding (bilrost::encoding::PlainBytes)
+    to encode proxied type (CString) using proxy tag (CText)
+    with encoding (CText)
+);
+
+impl Proxiable<CText> for CString {
+    type Proxy = Vec<u8>;
+
+    fn encode_proxy(&self) -> Vec<u8> {
+        self.as_bytes().to_vec()
+    }
+
+    fn decode_proxy(&mut self, bytes: Vec<u8>) -> Result<(), DecodeErrorKind> {
+        *self = CString::new(bytes).map_err(|_| DecodeErrorKind::InvalidValue)?;
+        Ok(())
+    }
+}
+
+impl ForOverwrite<CText, CString> for () {
+    fn for_overwrite() -> CString {
+        CString::default()
+    }
+}
+
+impl EmptyState<CText, CString> for () {
+    fn is_empty(text: &CString) -> bool {
+        text.is_empty()
+    }
+
+    fn clear(text: &mut CString) {
+        *text = CString::default();
+    }
+}
