@@ -33,6 +33,11 @@ pub enum ClientError {
     /// The request is invalid.
     #[error("{0}")]
     Request(String),
+    /// A field of a job's request has an invalid value. In a graph, the field's name begins with that of its job.
+    #[error("{field}: {why}")]
+    Field { field: String, why: String },
+    #[error("unknown field {field}")]
+    UnknownField { field: String },
     /// The address refers to bytes beyond the end of a file.
     #[error("{address} extends beyond the end of the file")]
     OutOfRange { address: FileAddress },
@@ -78,6 +83,8 @@ impl ClientError {
             Self::NoMaster { .. } => "no_leader",
             Self::NoStorage { .. } => "no_storage",
             Self::Request(_) | Self::OutOfRange { .. } => "invalid_request",
+            Self::Field { .. } => "field_invalid",
+            Self::UnknownField { .. } => "field_unknown",
             Self::NotFound(_) => "not_found",
             Self::Refused { code, .. } => code.word(),
             Self::Local { .. } | Self::NotStorable { .. } | Self::KeyOpen { .. } => "local_file",
@@ -91,6 +98,25 @@ impl ClientError {
     /// True if the same request for another file would fail too.
     pub(crate) fn affects_all(&self) -> bool {
         matches!(self, Self::Interrupted | Self::NoMaster { .. })
+    }
+
+    pub fn field(field: &str, why: impl std::fmt::Display) -> Self {
+        Self::Field { field: field.into(), why: why.to_string() }
+    }
+
+    /// A field has a value that `zg` would have replaced.
+    pub(crate) fn local_form(field: &str, what: impl std::fmt::Display, instead: &str) -> Self {
+        Self::field(field, format!("{what} is known only to zg on your own machine; {instead}"))
+    }
+
+    /// Says which job of a graph an error of a request is about.
+    pub fn at(self, place: &str) -> Self {
+        match self {
+            Self::Field { field, why } => Self::Field { field: format!("{place}: {field}"), why },
+            Self::UnknownField { field } => Self::UnknownField { field: format!("{field} in {place}") },
+            Self::Request(why) => Self::Request(format!("{place}: {why}")),
+            other => other,
+        }
     }
 
     /// An error of this machine: `what` could not be read or written.

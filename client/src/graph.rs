@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
 use wire::graph::GraphBody;
 use wire::job::{Dependency, ResultInput};
 use wire::record::JobRecord;
 use wire::{DependencyKind, ErrorCode, FixedPart, JobId, JobState, SubmitGraph, ToClient, bytes_text, limit};
 
-use crate::definition::definition;
-use crate::{ClientError, Connection, JobDraft, Submitted};
+use crate::{ClientError, Connection, JobDraft, JobRequest, Submitted};
 
 /// Jobs that have not been submitted. Each may depend only on earlier jobs of the graph and on existing jobs.
 #[derive(Debug, Clone)]
@@ -28,8 +26,15 @@ impl GraphDraft {
 
 impl Connection {
     /// Submits all jobs of a graph, or none. Returns when a majority of the masters has stored them. The jobs are
-    /// numbered consecutively after the graph.
+    /// numbered consecutively after the graph. A single job is submitted by itself.
     pub fn submit_graph(&mut self, draft: &GraphDraft) -> Result<Submitted, ClientError> {
+        if let [job] = &draft.jobs[..] {
+            let mut job = job.clone();
+            if job.spec.name.is_empty() {
+                job.spec.name = draft.name.clone();
+            }
+            return self.submit(&job);
+        }
         let sender = self.cluster.node;
         let jobs = draft.jobs.iter().map(|job| job.frame(sender, 0)).collect::<Result<Vec<_>, _>>()?;
         if jobs.len() > limit::GRAPH_JOBS_MAX {
@@ -63,9 +68,11 @@ impl Connection {
         Ok(jobs)
     }
 
-    /// Returns the job's definition in the format of `POST /api/v1/jobs`. `None` if the masters have not kept it, or if
-    /// only its owner may see it.
-    pub fn spec(&mut self, job: &JobRecord) -> Result<Option<Value>, ClientError> {
+    /// Returns the request that submits the same job. `None` for a graph, or if only the job's owner may see it.
+    pub fn request_of(&mut self, job: &JobRecord) -> Result<Option<JobRequest>, ClientError> {
+        if job.num_jobs.is_some() {
+            return Ok(None);
+        }
         let draft = match self.definition(job) {
             Ok(draft) => draft,
             Err(ClientError::Refused { code: ErrorCode::NotAllowed, .. }) => return Ok(None),
@@ -77,7 +84,7 @@ impl Connection {
             let known = self.job_by_id(other).map(|job| job.number.to_string());
             numbers.insert(other, known.unwrap_or_else(|_| other.to_string()));
         }
-        Ok(Some(definition(&draft, |job| numbers.get(&job).cloned().unwrap_or_else(|| job.to_string()))))
+        Ok(Some(JobRequest::of(&draft, |job| numbers.get(&job).cloned().unwrap_or_else(|| job.to_string()))))
     }
 
     /// Builds a graph that reruns the given chunks of `job` (`None` = all). `with_dependents` adds the jobs that were

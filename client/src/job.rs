@@ -1,7 +1,7 @@
 //! Submits and cancels jobs.
 
 use wire::change::JobStep;
-use wire::job::{Dependency, JobBody, JobSpec};
+use wire::job::{JobBody, JobSpec};
 use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
 use wire::{
@@ -10,9 +10,6 @@ use wire::{
 };
 
 use crate::{ClientError, Connection};
-
-/// Default delay before a failed chunk is retried.
-pub const RETRY_WAIT_MS: u64 = 1_000;
 
 /// A job that has not been submitted.
 #[derive(Debug, Clone)]
@@ -103,22 +100,20 @@ impl JobDraft {
     }
 }
 
-/// The value of `--after` that stands for all waiting and running jobs with the same account and name.
-pub const SINGLETON: &str = "singleton";
-
 impl Connection {
-    /// Returns the job ID for this account's idempotency key. A key that is a UUID is used as the ID.
-    pub fn job_of_key(&mut self, key: &str) -> Result<JobId, ClientError> {
+    /// Returns the ID for a new job or graph. It is derived from this account's idempotency key, if there is one. A key
+    /// that is a UUID is used as the ID.
+    pub fn new_job_id(&mut self, key: Option<&str>) -> Result<JobId, ClientError> {
+        let Some(key) = key.filter(|key| !key.is_empty()) else { return Ok(JobId::now()) };
         if let Ok(job) = key.parse() {
             return Ok(job);
         }
-        let account = self.own_account()?;
-        Ok(JobId::keyed(content::hash_bytes(key.as_bytes()), account))
+        Ok(JobId::keyed(content::hash_bytes(key.as_bytes()), self.own_account()?))
     }
 
     /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the begin time and,
     /// with `is_singleton`, the dependencies. A repeated request is then equal to the first one.
-    pub fn keep_first_times(&mut self, draft: &mut JobDraft, is_singleton: bool) -> Result<(), ClientError> {
+    pub(crate) fn keep_first_times(&mut self, draft: &mut JobDraft, is_singleton: bool) -> Result<(), ClientError> {
         let has_begin = draft.spec.start.begin_at.is_some();
         if !has_begin && !is_singleton {
             return Ok(());
@@ -136,15 +131,6 @@ impl Connection {
             draft.spec.start.after = first.start.after;
         }
         Ok(())
-    }
-
-    /// Returns dependencies on all waiting and running jobs of this account that have this name.
-    pub fn after_namesakes(&mut self, name: &[u8]) -> Result<Vec<Dependency>, ClientError> {
-        if name.is_empty() {
-            return Err(ClientError::Request("a singleton dependency requires a job name".into()));
-        }
-        let same = self.jobs(false)?.into_iter().filter(|other| other.num_jobs.is_none() && other.name == name);
-        Ok(same.map(|other| Dependency { kind: wire::DependencyKind::Any, job: other.job }).collect())
     }
 
     /// Fails if no connected worker can run a chunk of one of these jobs. The masters check this again.

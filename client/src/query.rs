@@ -83,6 +83,11 @@ impl Connection {
         self.ask(&FindJob { word: word.into(), is_for_change: false })
     }
 
+    /// Like `job_or_graph`, but refuses a name that several unfinished jobs have.
+    pub fn job_to_change(&mut self, word: &str) -> Result<JobRecord, ClientError> {
+        self.ask(&FindJob { word: word.into(), is_for_change: true })
+    }
+
     /// Reads the record of a job or a graph.
     pub fn job_by_id(&mut self, job: JobId) -> Result<JobRecord, ClientError> {
         self.ask(&GetJob { job })

@@ -14,8 +14,7 @@ use std::path::Path;
 use std::str::{FromStr, Utf8Chunk};
 use std::thread;
 
-use content::{DirectoryEntry, DirectoryHandle, Hasher, hash_bytes};
-use glob::{MatchOptions, Pattern};
+use content::{DirectoryEntry, DirectoryHandle, Hasher, PathPattern, hash_bytes};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
 use wire::{ChunkState, EntryKind, ErrorCode, FileAddress, Hash};
@@ -36,7 +35,7 @@ const FILES_PER_WRITER_MIN: usize = 32;
 pub struct ResultSelector {
     pub chunks: ChunkSelector,
     /// Selects files by their path, in the chunk's directory or that of the job. `None` = all.
-    pub pattern: Option<Pattern>,
+    pub pattern: Option<PathPattern>,
 }
 
 impl FromStr for ResultSelector {
@@ -49,17 +48,23 @@ impl FromStr for ResultSelector {
         };
         let wrong =
             |_| ParseError { value: text.into(), what: "a valid pattern", examples: "12.3/log.txt or '12/*.bam'" };
-        Ok(Self { chunks: chunks.parse()?, pattern: pattern.map(Pattern::new).transpose().map_err(wrong)? })
+        Ok(Self { chunks: chunks.parse()?, pattern: pattern.map(PathPattern::new).transpose().map_err(wrong)? })
     }
 }
 
-/// Returns the default name of the directory for a job's results. It is never a hidden one, such as `.ssh`.
-pub fn directory_name(job: &JobRecord) -> Vec<u8> {
-    match &job.name[..] {
-        [] | [b'.', ..] => format!("job-{}", job.number).into_bytes(),
-        // A name may contain anything.
-        name => name.iter().map(|byte| if matches!(byte, b'/' | 0) { b'_' } else { *byte }).collect(),
+/// The default name of the directory for the results of a job with this name. `None` if it is empty or would be a
+/// hidden one, such as `.ssh`.
+pub fn directory_name(name: &[u8]) -> Option<Vec<u8>> {
+    if matches!(name, [] | [b'.', ..]) {
+        return None;
     }
+    // A name may contain anything.
+    Some(name.iter().map(|byte| if matches!(byte, b'/' | b':' | 0) { b'_' } else { *byte }).collect())
+}
+
+/// Like `directory_name`, with `job-NUMBER` for a job whose name is unsuitable.
+pub fn directory_of(job: &JobRecord) -> Vec<u8> {
+    directory_name(&job.name).unwrap_or_else(|| format!("job-{}", job.number).into_bytes())
 }
 
 /// Converts a name to text without losing information: bytes that are not UTF-8 become private-use characters.
@@ -88,15 +93,14 @@ impl ResultSelector {
 
     /// True if the pattern can match several files.
     pub fn has_wildcard(&self) -> bool {
-        self.pattern.as_ref().is_some_and(|pattern| pattern.as_str().contains(['*', '?', '[']))
+        self.pattern.as_ref().is_some_and(|pattern| PathPattern::has_wildcard(pattern.as_str()))
     }
 
     /// Returns whether the pattern matches `path` itself or one of its parent directories, and `None` if neither.
     /// `directory` is the chunk's directory.
     fn select(&self, path: &[u8], directory: &str) -> Option<Match> {
         let Some(pattern) = &self.pattern else { return Some(Match::Below) };
-        let options = MatchOptions { require_literal_separator: true, ..MatchOptions::default() };
-        let matches = |text: &str| text == pattern.as_str() || pattern.matches_with(text, options);
+        let matches = |text: &str| text == pattern.as_str() || pattern.matches(text);
         // A name that is not UTF-8 matches both with its exact bytes and in the form in which `zg` prints it.
         let is_match = |path: &Path| matches(&exact_text(path.as_os_str())) || matches(&path.to_string_lossy());
         let path = Path::new(OsStr::from_bytes(path));

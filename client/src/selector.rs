@@ -1,4 +1,4 @@
-//! Parses selections of jobs, such as `5`, `1,3,5-8`, `2-10:2`, `all`, `last` or the beginning of a UUID, and of
+//! Parses selections of jobs, such as `5`, `1,3,5-8`, `2-10:2`, `all`, `last`, a name or the beginning of a UUID, and of
 //! chunks, such as `36.1` or `36.1-3`.
 
 use std::fmt;
@@ -11,7 +11,7 @@ use crate::ParseError;
 /// A selection of jobs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum JobSelector {
-    /// A number, a UUID, a unique prefix of one, or `last`. The masters resolve it.
+    /// A word that the masters resolve: see `wire::query::FindJob`.
     One(String),
     /// Job numbers.
     Numbers(ArraySpec),
@@ -39,33 +39,37 @@ impl FromStr for Selector {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        if text.contains('.') { text.parse().map(Self::Chunks) } else { text.parse().map(Self::Jobs) }
+        if split_job(text).1.is_some() { text.parse().map(Self::Chunks) } else { text.parse().map(Self::Jobs) }
     }
 }
 
-/// Minimum length of a UUID prefix, as required by the masters.
-const PREFIX_LENGTH_MIN: usize = 4;
+/// True if a word consists of digits and the signs of lists. Unless it is one number, it is not a name.
+fn is_numeric(word: &str) -> bool {
+    word.bytes().all(|byte| byte.is_ascii_digit() || b",-:%[]".contains(&byte))
+}
+
+/// Splits `JOB.CHUNKS` at its last dot, unless that is part of a name such as `train.py`. After `name:`, every dot is.
+pub fn split_job(text: &str) -> (&str, Option<&str>) {
+    let Some((job, chunks)) = text.rsplit_once('.').filter(|_| !text.starts_with("name:")) else { return (text, None) };
+    let is_chunks = is_numeric(chunks) || ChunkState::from_word(chunks).is_some();
+    if is_chunks || is_numeric(job) || job == "last" { (job, Some(chunks)) } else { (text, None) }
+}
 
 impl FromStr for JobSelector {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        match text {
-            "all" => return Ok(Self::All),
-            "last" => return Ok(Self::One(text.into())),
-            _ => {}
+        if text == "all" {
+            return Ok(Self::All);
         }
         let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         // Job UUIDs begin with a timestamp, whose first digit will be 0 for centuries. Job numbers never begin with 0.
         // So `0192-3` is a prefix, and `5-8` is a range.
-        let is_prefix = text.parse::<JobId>().is_ok()
-            || text.len() >= PREFIX_LENGTH_MIN
-                && text.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
-                && (text.starts_with('0') || text.bytes().any(|byte| byte.is_ascii_alphabetic()));
-        if is_number || is_prefix {
+        let is_prefix = text.starts_with('0') && text.len() >= 4 && !text.contains([',', ':']);
+        if is_number || is_prefix || !is_numeric(text) || text.parse::<JobId>().is_ok() {
             return Ok(Self::One(text.into()));
         }
-        let examples = "'5', '1,3,5-8', 'last', 'all', or the first 4 or more digits of a UUID";
+        let examples = "'5', '1,3,5-8', 'last', 'all', a name, or the first 4 or more digits of a UUID";
         let wrong = || ParseError { value: text.into(), what: "a valid job", examples };
         if text.contains('%') {
             return Err(wrong());
@@ -78,27 +82,22 @@ impl FromStr for ChunkSelector {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let examples = "36 (all of job 36), 36.1, 36.1-3,7, 36.failed or last.1";
+        let examples = "36 (all of job 36), 36.1, 36.1-3,7, 36.failed, last.1 or NAME.1";
         let wrong = || ParseError { value: text.into(), what: "a valid chunk", examples };
-        let is_single_job = |job: &str| matches!(job.parse(), Ok(JobSelector::One(_)));
-        let Some((job, chunks)) = text.split_once('.') else {
-            return if is_single_job(text) {
-                Ok(Self { job: text.into(), chunks: None, state: None })
-            } else {
-                Err(wrong())
-            };
-        };
-        if let Some(state) = ChunkState::from_word(chunks).filter(|_| is_single_job(job)) {
-            return Ok(Self { job: job.into(), chunks: None, state: Some(state) });
+        let (job, chunks) = split_job(text);
+        let Ok(JobSelector::One(job)) = job.parse() else { return Err(wrong()) };
+        let Some(chunks) = chunks else { return Ok(Self { job, chunks: None, state: None }) };
+        if let Some(state) = ChunkState::from_word(chunks) {
+            return Ok(Self { job, chunks: None, state: Some(state) });
         }
         let list = match chunks.strip_prefix('[') {
             Some(inside) => inside.strip_suffix(']').ok_or_else(wrong)?,
             None => chunks,
         };
-        if !is_single_job(job) || list.contains('%') {
+        if list.contains('%') {
             return Err(wrong());
         }
-        Ok(Self { job: job.into(), chunks: Some(ArraySpec::parse(list).map_err(|_| wrong())?), state: None })
+        Ok(Self { job, chunks: Some(ArraySpec::parse(list).map_err(|_| wrong())?), state: None })
     }
 }
 
@@ -140,8 +139,18 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_selected_by_number_uuid_prefix_or_last() {
-        for text in ["5", "12", "last", "0192", "0192-7", "01927a3e-0000-7000-8000-000000000001", "beef"] {
+    fn a_job_is_selected_by_number_name_uuid_prefix_or_last() {
+        for text in [
+            "5",
+            "12",
+            "last",
+            "0192",
+            "0192-7",
+            "01927a3e-0000-7000-8000-000000000001",
+            "beef",
+            "train.py",
+            "name:all",
+        ] {
             assert_eq!(text.parse(), Ok(JobSelector::One(text.into())), "{text}");
         }
         assert_eq!("all".parse(), Ok(JobSelector::All));
@@ -157,10 +166,18 @@ mod tests {
 
     #[test]
     fn an_error_contains_the_value_and_examples() {
-        for text in ["", "x", "1,,2", "8-5", "1-3%2", "beg", "-"] {
+        for text in ["", "1,,2", "8-5", "1-3%2", "-"] {
             let error = text.parse::<JobSelector>().unwrap_err().to_string();
             assert!(error.contains(&format!("'{text}' is not a valid job")) && error.contains("last"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_dot_belongs_to_a_name_unless_chunks_follow() {
+        assert_eq!(split_job("train.py"), ("train.py", None));
+        assert_eq!(split_job("train.py.failed"), ("train.py", Some("failed")));
+        assert_eq!(split_job("model.1"), ("model", Some("1")));
+        assert_eq!(split_job("name:model.1"), ("name:model.1", None));
     }
 
     #[test]
@@ -179,7 +196,7 @@ mod tests {
         assert!(all.includes(99, ChunkState::Failed) && all.job == "0192");
         let failed: ChunkSelector = "36.failed".parse().unwrap();
         assert!(failed.includes(1, ChunkState::Failed) && !failed.includes(1, ChunkState::Finished));
-        for text in ["36.", "36.[", "36.[1", "36.x", ".1", "36.[1%2]", "all", "1,2", "x.1"] {
+        for text in ["36.", "36.[", "36.[1", "36.x", ".1", "36.[1%2]", "all", "1,2", "last.x"] {
             assert!(text.parse::<ChunkSelector>().is_err(), "{text}");
         }
     }

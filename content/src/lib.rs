@@ -8,6 +8,7 @@ mod download;
 mod hash;
 mod holder;
 mod outline;
+mod pattern;
 mod put;
 mod quota;
 mod receipt;
@@ -22,6 +23,7 @@ pub use download::{Download, take_payload};
 pub use hash::{Expected, Hasher, hash_bytes, hash_file};
 pub use holder::{Holder, HolderAddress, Holders, LocalIdentity};
 pub use outline::{Outline, OutlineError, OutlineHasher, blocks, outline_file, outline_size};
+pub use pattern::{PathPattern, PatternError};
 pub use put::{Put, PutAction, PutContent, PutError, Source, SourcePart, temporary_file, upload_number};
 pub use quota::Quota;
 pub use receipt::{

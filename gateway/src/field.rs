@@ -1,5 +1,6 @@
 //! The types of parameters, bodies and responses, for the OpenAPI document, and typed access to the fields of a request.
 
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
 use crate::problem::Problem;
@@ -24,12 +25,18 @@ pub enum FieldType {
     /// An object with any names, and values of this type.
     Map(&'static FieldType),
     Object(&'static ObjectType),
+    /// A Rust type, which derives its schema: see `derived`.
+    Derived(fn(&mut SchemaGenerator) -> Schema),
     /// An object with any fields.
     AnyObject,
     /// A value of one of these types.
     Either(&'static [FieldType]),
     /// A value of this type, or null.
     Nullable(&'static FieldType),
+}
+
+pub const fn derived<T: JsonSchema>() -> FieldType {
+    FieldType::Derived(SchemaGenerator::subschema_for::<T>)
 }
 
 /// An object with known fields. Generated clients have a class with its name.

@@ -6,17 +6,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use axum::http::header::CONTENT_DISPOSITION;
+use client::request::{GraphJob, GraphRequest, Referents};
 use client::{
-    ClientError, Connection, OutputCursor, ReadOutcome, RemainsChoice, ResultPages, ResultSelector, Submitted, shape,
+    ClientError, Connection, GraphDraft, JobRequest, OutputCursor, ReadOutcome, RemainsChoice, ResultPages,
+    ResultSelector, Submitted, shape,
 };
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use wire::change::JobStep;
 use wire::query::{ListJobInputs, ListJobs, Page, StoredInput};
 use wire::record::{ChunkRecord, JobRecord};
 use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, JobId, OutputStream};
 
 use crate::call::Call;
-use crate::draft;
 use crate::pool::Pool;
 use crate::problem::Problem;
 use crate::reply::{self, ApiResult};
@@ -44,27 +45,44 @@ fn job(connection: &mut Connection, call: &Call) -> Result<JobRecord, Problem> {
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     let record = connection.job_or_graph(call.part("id"))?;
     let mut value = shape::job(&record);
-    value["spec"] = if record.num_jobs.is_none() { connection.spec(&record)?.unwrap_or_default() } else { Value::Null };
+    value["spec"] = connection.request_of(&record)?.map(|request| request.to_json()).into();
     reply::json(value)
 }
 
-pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
-    let mut fields = call.fields.clone();
-    if let Some(key) = call.idempotency_key() {
-        fields.0.entry("idempotency_key").or_insert(key.into());
-    }
-    if let Some(protocol) = fields.get("protocol").cloned() {
-        let own = if call.caller.is_operator { protocol } else { call.caller.account.to_string().into() };
-        fields.0.entry("researcher").or_insert(own);
-    }
+/// The body of a submission. Its idempotency key may be in a header.
+fn submission(call: &Call) -> Result<Map<String, Value>, Problem> {
     call.researcher()?;
-    let draft = draft::read(connection, &fields)?;
+    let mut fields = call.fields.0.clone();
+    if let Some(key) = call.idempotency_key() {
+        fields.entry("idempotency_key").or_insert(key.into());
+    }
+    Ok(fields)
+}
+
+pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
+    if call.fields.get("job").is_some() {
+        return Err(Problem::new("field_unknown", "unknown field job").hint("Send a graph to /api/v1/graphs"));
+    }
+    let request = JobRequest::from_json(submission(call)?)?;
+    let draft = connection.draft(&request, &mut Referents::default())?;
     connection.check_fit(std::slice::from_ref(&draft))?;
     submitted(&connection.submit(&draft).map_err(Problem::of_change)?)
 }
 
+pub fn submit_graph(connection: &mut Connection, call: &Call) -> ApiResult {
+    let request = GraphRequest::from_json(submission(call)?)?;
+    let graph = connection.new_job_id(request.shared.idempotency_key.as_deref())?;
+    let name = request.shared.name.clone().unwrap_or_default().0;
+    let (mut jobs, mut referents) = (Vec::new(), Referents::default());
+    for GraphJob { place, request } in request.ordered(graph)? {
+        jobs.push(connection.draft(&request, &mut referents).map_err(|error| error.at(&place))?);
+    }
+    connection.check_fit(&jobs)?;
+    submitted(&connection.submit_graph(&GraphDraft { graph, name, jobs }).map_err(Problem::of_change)?)
+}
+
 pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
-    let job = connection.job_or_graph(call.part("id"))?;
+    let job = connection.job_to_change(call.part("id"))?;
     let parts: Vec<(JobId, ChunkRange)> = match call.query.get("chunks") {
         Some(chunks) => {
             let numbers = ArraySpec::parse(chunks).map_err(|error| Problem::field("chunks", error))?;
@@ -93,11 +111,11 @@ pub fn release(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 fn change(connection: &mut Connection, call: &Call, step: JobStep) -> ApiResult {
-    let record = connection.job_or_graph(call.part("id"))?;
+    let record = connection.job_to_change(call.part("id"))?;
     for job in connection.jobs_in(&record)? {
         connection.change_job(job.job, step).map_err(Problem::of_change)?;
     }
-    reply::json(shape::job(&connection.job_or_graph(call.part("id"))?))
+    reply::json(shape::job(&connection.job_by_id(record.job)?))
 }
 
 pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -114,9 +132,7 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
         return Err(ClientError::NotFound(format!("job {} has no {state} chunks", job.number)).into());
     }
     let mut again = connection.again(&job, chunks.as_deref(), false)?;
-    if let Some(key) = call.idempotency_key() {
-        again.jobs[0].job = connection.job_of_key(&key)?;
-    }
+    again.jobs[0].job = connection.new_job_id(call.idempotency_key().as_deref())?;
     submitted(&connection.submit(&again.jobs[0]).map_err(Problem::of_change)?)
 }
 

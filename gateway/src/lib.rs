@@ -10,7 +10,6 @@ mod body;
 mod call;
 mod cluster;
 mod config;
-mod draft;
 mod events;
 mod field;
 mod files;

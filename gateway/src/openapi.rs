@@ -5,6 +5,10 @@ use std::collections::BTreeMap;
 use axum::http::StatusCode;
 use client::argument::describe;
 use ledger::{Kind, action};
+use schemars::generate::SchemaSettings;
+use schemars::json_schema;
+use schemars::transform::RecursiveTransform;
+use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use crate::call::{BodyKind, Route, Success};
@@ -15,7 +19,7 @@ use crate::{ledger as commands, route};
 
 /// `server` is the URL of the gateway as its users see it.
 pub fn document(server: &str) -> Value {
-    let (mut schemas, mut paths) = (Schemas::default(), Map::new());
+    let (mut schemas, mut paths) = (Schemas::new(), Map::new());
     for group in route::groups() {
         for route in group.routes {
             let methods = paths.entry(route.path).or_insert_with(|| json!({}));
@@ -35,16 +39,31 @@ pub fn document(server: &str) -> Value {
         "paths": paths,
         "components": {
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "From zg token new" } },
-            "schemas": schemas.0,
+            "schemas": schemas.finish(),
         },
     })
 }
 
 /// The named schemas that operations refer to.
-#[derive(Default)]
-struct Schemas(BTreeMap<String, Value>);
+struct Schemas {
+    /// Those of the seeds' JSON, which `objects!` describes.
+    written: BTreeMap<String, Value>,
+    derived: SchemaGenerator,
+}
 
 impl Schemas {
+    fn new() -> Self {
+        let mut settings = SchemaSettings::draft2020_12();
+        settings.definitions_path = "/components/schemas".into();
+        let settings = settings.with_transform(RecursiveTransform(simplify));
+        Self { written: BTreeMap::new(), derived: settings.into_generator() }
+    }
+
+    fn finish(mut self) -> BTreeMap<String, Value> {
+        self.written.extend(self.derived.take_definitions(true));
+        self.written
+    }
+
     fn operation(&mut self, route: &Route, tag: &str) -> Value {
         let mut responses = json!({});
         for success in route.success.iter().chain(route.others) {
@@ -118,7 +137,7 @@ impl Schemas {
     /// Adds a named schema and returns a reference to it.
     fn named(&mut self, name: String, schema: Value) -> Value {
         let reference = json!({ "$ref": format!("#/components/schemas/{name}") });
-        self.0.entry(name).or_insert(schema);
+        self.written.entry(name).or_insert(schema);
         reference
     }
 
@@ -137,6 +156,7 @@ impl Schemas {
             FieldType::Flag => json!({ "type": "boolean" }),
             FieldType::List(item) => json!({ "type": "array", "items": self.of(*item) }),
             FieldType::Map(value) => json!({ "type": "object", "additionalProperties": self.of(*value) }),
+            FieldType::Derived(schema) => schema(&mut self.derived).into(),
             FieldType::AnyObject => json!({ "type": "object", "additionalProperties": true }),
             FieldType::Either(kinds) => json!({ "anyOf": kinds.iter().map(|kind| self.of(*kind)).collect::<Value>() }),
             FieldType::Nullable(kind) => json!({ "anyOf": [self.of(*kind), { "type": "null" }] }),
@@ -155,7 +175,7 @@ impl Schemas {
     fn request(&mut self, kind: FieldType) -> Value {
         let reference = self.of(kind);
         if let FieldType::Object(object) = kind {
-            self.0.get_mut(object.name).expect("added above")["additionalProperties"] = false.into();
+            self.written.get_mut(object.name).expect("added above")["additionalProperties"] = false.into();
         }
         reference
     }
@@ -172,6 +192,26 @@ impl Schemas {
         let fields = results.iter().map(|(name, of)| (*name, argument(*of), "", true));
         schema["properties"]["result"] = self.named(class_name(route, "Result"), object_of(fields));
         self.named(class_name(route, "Reply"), schema)
+    }
+}
+
+/// Puts a derived schema into the form that generators of clients understand best.
+fn simplify(schema: &mut Schema) {
+    // They would send the defaults, and do not know Rust's formats of integers.
+    schema.remove("default");
+    if schema.get("format").and_then(Value::as_str).is_some_and(|format| format.contains("int")) {
+        schema.insert("format".into(), "int64".into());
+    }
+    let Some([kind, _null]) = schema.get("type").and_then(Value::as_array).map(Vec::as_slice) else { return };
+    let kind = kind.clone();
+    let description = schema.remove("description");
+    schema.insert("type".into(), kind);
+    if let Some(Value::Array(words)) = schema.get_mut("enum") {
+        words.retain(|word| !word.is_null());
+    }
+    *schema = json_schema!({ "anyOf": [schema.clone(), { "type": "null" }] });
+    if let Some(description) = description {
+        schema.insert("description".into(), description);
     }
 }
 

@@ -163,7 +163,10 @@ impl From<ClientError> for Problem {
                 return Self::new("no_leader", "no leader").header(RETRY_AFTER, "1");
             }
             ClientError::NoStorage { .. } => 503,
-            ClientError::Request(_) | ClientError::OutOfRange { .. } => 400,
+            ClientError::Request(_)
+            | ClientError::Field { .. }
+            | ClientError::UnknownField { .. }
+            | ClientError::OutOfRange { .. } => 400,
             ClientError::NotFound(_) => 404,
             ClientError::Refused { code, .. } => match code {
                 ErrorCode::UnknownJob | ErrorCode::FileUnknown | ErrorCode::UnknownNode => 404,

@@ -2,20 +2,22 @@
 //! descriptions and types.
 
 use axum::http::Method;
+use client::request::{GraphRequest, JobRequest};
 use wire::Scope;
 
 use crate::call::{BodyKind, Route, Success, get, post, stream};
 use crate::field::FieldType::{Flag, List, Pattern, Text, Word};
-use crate::field::{AFTER, ApiField, LAST, LIMIT, NUMBER, optional, required};
+use crate::field::{AFTER, ApiField, LAST, LIMIT, NUMBER, derived, optional, required};
 use crate::schema::engine::{
     CANCELED, CHUNK, CHUNK_STATE, DELETED, DRAINED, EXPLANATION, FILE, JOB, JOB_INPUT, NODE, PARTIAL_UPLOAD, STATUS,
     STORED_FILE, SUBMITTED,
 };
 use crate::schema::ledger::EVENT;
-use crate::{cluster, draft, files, jobs, ledger, mesos, metrics, tasks};
+use crate::{cluster, files, jobs, ledger, mesos, metrics, tasks};
 
 const NODE_ID: ApiField = required("id", Text, "Name or UUID of the node");
-const JOB_ID: ApiField = required("id", Text, "Number of the job, its UUID, the beginning of its UUID, or last");
+const JOB_ID: ApiField =
+    required("id", Text, "Number of the job, its name, its UUID, the beginning of its UUID, or last");
 const JOB_KEY: ApiField =
     optional("Idempotency-Key", Text, "Any text; requests with the same key submit the job only once");
 const CHUNK_NUMBER: ApiField = required("n", NUMBER, "Number of the chunk in the array");
@@ -77,7 +79,11 @@ static JOBS: &[Route] = &[
         .returns(List(&JOB)),
     post("submit_job", "/api/v1/jobs", "Submit a job", jobs::submit)
         .parameters(&[JOB_KEY])
-        .body(BodyKind::Json(draft::JOB_REQUEST))
+        .body(BodyKind::Json(derived::<JobRequest>()))
+        .creates(SUBMITTED),
+    post("submit_graph", "/api/v1/graphs", "Submit several jobs that depend on each other", jobs::submit_graph)
+        .parameters(&[JOB_KEY])
+        .body(BodyKind::Json(derived::<GraphRequest>()))
         .creates(SUBMITTED),
     get("get_job", "/api/v1/jobs/{id}", "Get a job", jobs::info).parameters(&[JOB_ID]).returns(JOB),
     get("explain_job", "/api/v1/jobs/{id}/explain", "Explain why a job waits and why its chunks failed", jobs::explain)

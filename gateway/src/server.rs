@@ -305,10 +305,12 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
     match call.body {
         BodyKind::Empty => {}
         BodyKind::Json(kind) => {
-            let FieldType::Object(ObjectType { fields, .. }) = kind else { unreachable!("a body is an object") };
             call.fields.0 = body::object(&body::read(body).await?)?;
             call.fields.0.values_mut().for_each(body::make_whole);
-            if let Some(name) = call.fields.0.keys().find(|name| fields.iter().all(|field| field.name != *name)) {
+            // A derived type refuses unknown fields itself.
+            if let FieldType::Object(ObjectType { fields, .. }) = kind
+                && let Some(name) = call.fields.0.keys().find(|name| fields.iter().all(|field| field.name != *name))
+            {
                 return Err(Problem::new("field_unknown", format!("unknown field {name}")));
             }
         }

@@ -62,7 +62,7 @@ fn canceled_chunks_are_killed() {
     let canceled = &cluster.master().core.state().jobs[&job].canceled;
     let running: Vec<_> = (0..6).filter_map(|chunk| canceled.of(chunk).map(|run| (chunk, run.started_at))).collect();
     assert!(running.iter().map(|(chunk, _)| *chunk).eq(0..2), "{running:?}");
-    assert!(running.iter().all(|(_, started_at)| *started_at.is_some()), "{running:?}");
+    assert!(running.iter().all(|(_, started_at)| started_at.is_some()), "{running:?}");
     cluster.until("no chunk is running or queued", |cluster| {
         cluster.worker(w1).core.running_count() == 0 && cluster.worker(w1).core.queued_count() == 0
     });

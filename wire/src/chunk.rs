@@ -325,7 +325,8 @@ impl ArraySpec {
             if last < first {
                 return Err(ArraySpecError::Empty { value: value.into() });
             }
-            parts.push((first, last, step));
+            // A single number has no step, so that it is read as it is printed.
+            parts.push((first, last, if first == last { 1 } else { step }));
         }
         let spec = Self { parts, running_max };
         let count: u128 = spec.parts.iter().map(|(first, last, step)| u128::from((last - first) / step) + 1).sum();

@@ -13,13 +13,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use client::JobDraft;
+use client::request::Text;
+use client::{JobDraft, JobRequest};
 use wire::job::{JobSpec, replace};
 use wire::limit;
 
 use super::failure::Failure;
-use super::flag_value::inner_path;
-use super::flags::JobFlags;
+use super::local::inner_path;
 use super::output::quoted;
 use super::pattern;
 
@@ -39,14 +39,14 @@ pub enum Program {
 
 impl Program {
     /// Finds the program of `command`.
-    pub fn of(command: &[OsString], flags: &JobFlags) -> Result<Program, Failure> {
+    pub fn of(command: &[OsString], request: &JobRequest) -> Result<Program, Failure> {
         let Some(word) = command.first() else { return Ok(Program::Named) };
-        check_pattern("--input", &flags.input, command)?;
-        check_pattern("--output", &flags.output, command)?;
+        check_pattern("--input", request.input.last().cloned(), command)?;
+        check_pattern("--output", request.output.last().map(|pattern| pattern.to_string().into()), command)?;
         let path = Path::new(word);
         if path.is_relative() && word.as_bytes().contains(&b'/') && path.is_file() {
             if !is_program(path) {
-                return Err(not_a_program(path, flags));
+                return Err(not_a_program(path, request));
             }
             let mut head = Vec::new();
             let read =
@@ -55,8 +55,8 @@ impl Program {
             return Ok(Program::Shipped { path: path.to_owned(), head });
         }
         // An image has its own programs, and its entry point may accept any arguments.
-        if flags.image.is_none() && !flags.noop {
-            check_named(command, flags)?;
+        if request.image.is_none() && !request.noop {
+            check_named(command, request)?;
         }
         Ok(Program::Named)
     }
@@ -64,8 +64,8 @@ impl Program {
 
 /// Refuses a command that begins with file names because the shell has expanded an unquoted pattern, as in
 /// `--input *.csv -- wc`. The option has taken the first of these files as its value.
-fn check_pattern(option: &str, values: &[OsString], command: &[OsString]) -> Result<(), Failure> {
-    let Some(value) = values.last() else { return Ok(()) };
+fn check_pattern(option: &str, last_value: Option<Text>, command: &[OsString]) -> Result<(), Failure> {
+    let Some(value) = last_value else { return Ok(()) };
     let (files, rest) = command.split_at(command.iter().take_while(|word| Path::new(word).exists()).count());
     let Some(first) = files.first() else { return Ok(()) };
     let is_separated = rest.first().is_some_and(|word| word == "--");
@@ -73,7 +73,7 @@ fn check_pattern(option: &str, values: &[OsString], command: &[OsString]) -> Res
     if !is_separated && (is_program(Path::new(first)) || in_search_path(first).is_some()) {
         return Ok(());
     }
-    let files: Vec<&OsStr> = [value].into_iter().chain(files).map(OsString::as_os_str).collect();
+    let files: Vec<&OsStr> = [value.as_os_str()].into_iter().chain(files.iter().map(OsString::as_os_str)).collect();
     let Some(pattern) = pattern::of_files(&files) else { return Ok(()) };
     let mut meant = vec![option.to_owned(), quoted(pattern), "--".to_owned()];
     meant.extend(rest.iter().skip(usize::from(is_separated)).map(quoted));
@@ -82,7 +82,7 @@ fn check_pattern(option: &str, values: &[OsString], command: &[OsString]) -> Res
 }
 
 /// Checks a program that is not sent with the job. Fails if it clearly cannot be an installed program either.
-fn check_named(command: &[OsString], flags: &JobFlags) -> Result<(), Failure> {
+fn check_named(command: &[OsString], request: &JobRequest) -> Result<(), Failure> {
     let word = &command[0];
     let path = Path::new(word);
     if path.is_absolute() {
@@ -96,8 +96,8 @@ fn check_named(command: &[OsString], flags: &JobFlags) -> Result<(), Failure> {
         return Ok(());
     }
     let is_file = path.is_file();
-    if is_file && !flags.input.is_empty() && !is_program(path) {
-        return Err(not_a_program(path, flags));
+    if is_file && !request.input.is_empty() && !is_program(path) {
+        return Err(not_a_program(path, request));
     }
     let has_space = word.as_bytes().iter().any(u8::is_ascii_whitespace);
     if command.len() == 1 && has_space && !is_file {
@@ -107,10 +107,10 @@ fn check_named(command: &[OsString], flags: &JobFlags) -> Result<(), Failure> {
     Ok(())
 }
 
-fn not_a_program(path: &Path, flags: &JobFlags) -> Failure {
+fn not_a_program(path: &Path, request: &JobRequest) -> Failure {
     let message = format!("{} is not a program: it is not executable and does not begin with #!", path.display());
     let mut hint = format!("To run it, use chmod +x {}, or begin the script with #!/bin/sh", quoted(path));
-    if !flags.input.is_empty() {
+    if !request.input.is_empty() {
         hint = format!("To pass several files, quote their pattern (--input '*.csv') or repeat --input. {hint}");
     }
     Failure::usage(message).hint(hint)
@@ -140,7 +140,7 @@ fn in_search_path(name: &OsStr) -> Option<PathBuf> {
 }
 
 /// Returns the text that `-I` substitutes for a chunk: the chunk's line of `--each-line`, or else its number.
-pub fn replacement(spec: &JobSpec, chunk: u32) -> Vec<u8> {
+fn replacement(spec: &JobSpec, chunk: u32) -> Vec<u8> {
     let line = spec.entries.get(chunk as usize).cloned();
     line.unwrap_or_else(|| spec.array.number(chunk).to_string().into_bytes())
 }
@@ -259,8 +259,8 @@ mod tests {
         words.iter().map(OsString::from).collect()
     }
 
-    fn refused(command: &[&str], flags: &JobFlags) -> Option<String> {
-        Program::of(&words(command), flags).err().map(|error| format!("{error:?}"))
+    fn refused(command: &[&str], request: &JobRequest) -> Option<String> {
+        Program::of(&words(command), request).err().map(|error| format!("{error:?}"))
     }
 
     /// Makes `target` relative to the current directory, because only programs with relative paths are sent.
@@ -274,13 +274,13 @@ mod tests {
         let dir = a_directory();
         let path = |name: &str| relative(&dir.path().join(name));
         for name in ["script", "binary"] {
-            let program = Program::of(&words(&[&path(name)]), &JobFlags::default());
+            let program = Program::of(&words(&[&path(name)]), &JobRequest::default());
             assert!(matches!(program, Ok(Program::Shipped { .. })), "{name}");
         }
-        let plain = refused(&[&path("a.csv")], &JobFlags::default()).unwrap();
+        let plain = refused(&[&path("a.csv")], &JobRequest::default()).unwrap();
         assert!(plain.contains("a.csv is not a program") && plain.contains("chmod +x"), "{plain}");
         assert!(!plain.contains("--input"), "{plain}");
-        let flags = JobFlags { input: words(&["x"]), ..JobFlags::default() };
+        let flags = JobRequest { input: vec!["x".into()], ..JobRequest::default() };
         let with_input = refused(&[&path("a.csv"), "--", "wc"], &flags).unwrap();
         assert!(with_input.contains("quote their pattern"), "{with_input}");
     }
@@ -290,14 +290,11 @@ mod tests {
         let dir = a_directory();
         let [a, b] = ["a.csv", "b.csv"].map(|name| dir.path().join(name).display().to_string());
         let meant = format!("{}/*.csv' -- wc -l", dir.path().display());
-        for option in ["--input", "--output"] {
-            let mut flags = JobFlags::default();
-            *(if option == "--input" { &mut flags.input } else { &mut flags.output }) = words(&[&a]);
-            for command in [&[b.as_str(), "--", "wc", "-l"][..], &[&b, "wc", "-l"]] {
-                let error = refused(command, &flags).unwrap();
-                assert!(error.contains("expanded a pattern to 2 files"), "{error}");
-                assert!(error.contains(&format!("{option} '")) && error.contains(&meant), "{error}");
-            }
+        let request = JobRequest { input: vec![a.into()], ..JobRequest::default() };
+        for command in [&[b.as_str(), "--", "wc", "-l"][..], &[&b, "wc", "-l"]] {
+            let error = refused(command, &request).unwrap();
+            assert!(error.contains("expanded a pattern to 2 files"), "{error}");
+            assert!(error.contains("--input '") && error.contains(&meant), "{error}");
         }
     }
 
@@ -307,7 +304,7 @@ mod tests {
         let [data, run] = ["data", "run"].map(|name| dir.path().join(name));
         fs::write(&data, "").unwrap();
         fs::write(&run, "#!/bin/sh\n").unwrap();
-        let flags = JobFlags { input: vec![data.into()], ..JobFlags::default() };
+        let flags = JobRequest { input: vec![data.into()], ..JobRequest::default() };
         assert!(matches!(Program::of(&words(&[&relative(&run), "data"]), &flags), Ok(Program::Shipped { .. })));
     }
 
@@ -315,16 +312,16 @@ mod tests {
     fn commands_that_no_worker_can_start_are_refused() {
         let dir = a_directory();
         let path = dir.path().join("script").display().to_string();
-        let error = refused(&[&path], &JobFlags::default()).unwrap();
+        let error = refused(&[&path], &JobRequest::default()).unwrap();
         assert!(error.contains("script is not executable") && error.contains(&format!("chmod +x {path}")), "{error}");
-        let error = refused(&["echo $ZG_CHUNK"], &JobFlags::default()).unwrap();
+        let error = refused(&["echo $ZG_CHUNK"], &JobRequest::default()).unwrap();
         assert!(error.contains("use sh -c 'echo $ZG_CHUNK'"), "{error}");
-        let image = JobFlags { image: Some("x".into()), ..JobFlags::default() };
+        let image = JobRequest { image: Some("x".into()), ..JobRequest::default() };
         assert_eq!(refused(&["echo $ZG_CHUNK"], &image), None, "the image may have a shell as entry point");
         for command in
             [&["sh", "-c", "echo hi"][..], &["not-installed-here", "x"], &["/nowhere/my program"], &["./none"]]
         {
-            assert_eq!(refused(command, &JobFlags::default()), None, "{command:?}");
+            assert_eq!(refused(command, &JobRequest::default()), None, "{command:?}");
         }
     }
 

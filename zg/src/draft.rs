@@ -1,56 +1,29 @@
-//! Builds a job from its flags and command: reads local files, looks up stored ones, then uploads what is missing.
+//! Builds jobs from requests that name things of this machine: replaces paths, variables, local times and `last` by
+//! stored files and plain values, lets the client library build the job, then uploads what is missing.
 //!
 //! In this order, mistakes are found before the first byte is uploaded.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use client::quantity::size_text;
-use client::{
-    Connection, FutureResults, InputSource, JobDraft, LocalTree, ParentJob, PathSet, RETRY_WAIT_MS, Staged, Trust,
-    shape, stage_reader,
-};
+use client::request::{After, Begin, FutureResults, Program as ProgramBytes, Referents, StoredSource, Text};
+use client::{Connection, InputSource, JobDraft, JobRequest, LocalTree, PathSet, Staged, Trust, shape, stage_reader};
 use content::Source;
-use wire::job::{Dependency, Input, JobPayment, replace};
-use wire::{ArraySpec, FileAddress, FileId, JobId, WallTime, bytes_text, limit};
+use wire::job::replace;
+use wire::{FileAddress, FileId, bytes_text, limit};
 
 use super::command::{self, Program};
 use super::failure::Failure;
-use super::flag_value::{absolute_pattern, environment, inner_path, inputs, is_stdin, lines, output_glob, source};
-use super::flags::{AfterJob, JobFlags};
+use super::local::{self, absolute_pattern, inner_path, inputs, is_stdin, lines, source};
 use super::output::Output;
 use super::{results, script};
 
-/// Reserved input names for the program, standard input and the container image.
-const PROGRAM_PATH: &[u8] = b".zg/program";
-const STDIN_PATH: &[u8] = b".zg/stdin";
-const IMAGE_PATH: &[u8] = b".zg/image";
-/// The placeholder command of a job that has no command.
-const NOOP_NAME: &[u8] = b":noop";
 /// Up to this many uploads are reported one by one.
 const NOTES_MAX: usize = 20;
-
-/// The flags, command and program from which a job is built.
-#[derive(Default)]
-pub struct JobSource {
-    pub flags: JobFlags,
-    pub command: Vec<OsString>,
-    /// The content of the program, instead of a local file.
-    pub program: Option<Vec<u8>>,
-    /// The program, if it is a stored file.
-    pub program_file: Option<FileAddress>,
-    /// One line for each chunk, given directly instead of with `--each-line`.
-    pub entries: Vec<Vec<u8>>,
-}
-
-/// Returns the UUID for a new job or graph. It is derived from the idempotency key, if there is one.
-pub fn job_id(connection: &mut Connection, key: Option<&str>) -> Result<JobId, Failure> {
-    Ok(key.map(|key| connection.job_of_key(key)).transpose()?.unwrap_or_else(JobId::now))
-}
 
 /// Builds jobs that are submitted together.
 pub struct DraftBuilder<'a> {
@@ -58,8 +31,7 @@ pub struct DraftBuilder<'a> {
     output: &'a Output,
     /// The jobs that have been added so far.
     drafts: Vec<JobDraft>,
-    /// The job that is being built.
-    draft: JobDraft,
+    referents: Referents,
     /// The sources read so far, so that each is read only once.
     contents: BTreeMap<InputSource, InputContent>,
     /// Local directories of which only some files are sent: those that `-I` has selected.
@@ -82,86 +54,115 @@ impl InputContent {
     }
 }
 
-/// Builds the job for `flags` and `command`, and stores its files.
-pub fn prepare(
-    connection: &mut Connection,
-    flags: JobFlags,
-    command: Vec<OsString>,
-    output: &Output,
-) -> Result<JobDraft, Failure> {
+/// Builds the job of a request, and stores its files.
+pub fn prepare(connection: &mut Connection, request: JobRequest, output: &Output) -> Result<JobDraft, Failure> {
     let mut builder = DraftBuilder::new(connection, output);
-    builder.add(JobSource { flags, command, ..JobSource::default() })?;
+    builder.add(request)?;
     Ok(builder.finish()?.pop().expect("a job was added"))
 }
 
-pub fn no_command() -> Failure {
-    Failure::usage("no command given").hint("Add it at the end: zg run [OPTIONS] -- COMMAND")
-}
-
-/// Converts the command to bytes. Its size is checked before anything is copied.
-fn arguments(command: &[OsString]) -> Result<Vec<Vec<u8>>, Failure> {
-    let size: usize = command.iter().map(|word| word.len() + 1).sum();
+fn check_command_size(command: &[Text]) -> Result<(), Failure> {
+    let size: usize = command.iter().map(|word| word.0.len() + 1).sum();
     if size > limit::ARGUMENTS_SIZE_MAX {
         let max = limit::ARGUMENTS_SIZE_MAX;
         return Err(Failure::usage(format!("the arguments total {size} bytes; the limit is {max}"))
             .hint("Pass them in a file with --input, or with --each-line to run one chunk for each line"));
     }
-    Ok(command.iter().map(|word| word.as_bytes().to_vec()).collect())
+    Ok(())
+}
+
+/// Fails if a job has too many inputs. It is called before further ones are read.
+fn check_count(count: usize, hint: &str) -> Result<(), Failure> {
+    if count > limit::INPUTS_MAX {
+        return Err(Failure::usage(format!("{count} inputs given, the limit is {}", limit::INPUTS_MAX)).hint(hint));
+    }
+    Ok(())
+}
+
+/// Replaces relative paths on the workers' machines, variables without a value, and local times.
+fn replace_local_values(request: &mut JobRequest) -> Result<(), Failure> {
+    let here = std::env::current_dir()
+        .map_err(|error| Failure::new("local_file", format!("cannot find the current directory: {error}")))?;
+    for path in [&mut request.cwd, &mut request.stdout, &mut request.stderr].into_iter().flatten() {
+        *path = Text(absolute_pattern(&here, path.as_path()));
+    }
+    request.submit_dir.get_or_insert(here.into());
+    for variable in request.env.iter_mut().chain(&mut request.chunk_env) {
+        local::fill(variable)?;
+    }
+    request.begin = request.begin.map(Begin::without_local_time).transpose()?;
+    Ok(())
+}
+
+fn read_entries(request: &mut JobRequest) -> Result<(), Failure> {
+    let Some(path) = request.each_line.take() else { return Ok(()) };
+    if is_stdin(path.as_path()) && request.stdin.as_ref().is_some_and(|stdin| is_stdin(stdin.as_path())) {
+        let message = "--each-line and --stdin cannot both read standard input";
+        return Err(Failure::usage(message).hint("Write one of them to a file first"));
+    }
+    let entries = lines(path.as_path())?;
+    if entries.is_empty() {
+        return Err(Failure::usage(format!("{path} has no lines, but a job needs at least one chunk")));
+    }
+    request.entries = Some(entries.into_iter().map(Text).collect());
+    Ok(())
+}
+
+/// `word` for each chunk, with the text of `-I` replaced by the chunk's line or number. `None` if it lacks that text.
+fn for_each_chunk<'a>(
+    request: &'a JobRequest,
+    word: &'a Text,
+) -> Result<Option<impl Iterator<Item = Text> + 'a>, Failure> {
+    let Some(text) = request.replace.as_ref().filter(|text| text.is_in(&word.0)) else { return Ok(None) };
+    let array = request.chunks()?;
+    let count = u32::try_from(array.count()).unwrap_or(u32::MAX);
+    Ok(Some((0..count).map(move |chunk| {
+        let line = request.entries.as_ref().and_then(|entries| entries.get(chunk as usize)).cloned();
+        let value = line.unwrap_or_else(|| array.number(chunk).to_string().into());
+        Text(replace(&word.0, &text.0, &value.0).into_owned())
+    })))
+}
+
+/// Selects a local file that `-I` has named.
+fn select(word: &Text, name: &Text, selected: &mut PathSet) -> Result<(), Failure> {
+    let inner = inner_path(name.as_path()).ok_or_else(|| {
+        let message = format!("--input {word}: '{}' is not below this directory", bytes_text(&name.0));
+        Failure::usage(message).hint("Run zg in the directory that contains the files, and use relative paths")
+    })?;
+    // Fails if the file does not exist.
+    source(name.as_os_str())?;
+    selected.add(&inner);
+    Ok(())
 }
 
 impl<'a> DraftBuilder<'a> {
     pub fn new(connection: &'a mut Connection, output: &'a Output) -> Self {
-        let draft = JobDraft::new(Vec::new());
-        let (drafts, contents, parts, stdin) = (Vec::new(), BTreeMap::new(), Vec::new(), None);
-        Self { connection, output, drafts, draft, contents, parts, stdin }
+        Self {
+            connection,
+            output,
+            drafts: Vec::new(),
+            referents: Referents::default(),
+            contents: BTreeMap::new(),
+            parts: Vec::new(),
+            stdin: None,
+        }
     }
 
     /// Adds a job, which may depend on those added earlier.
-    pub fn add(&mut self, source: JobSource) -> Result<(), Failure> {
-        let JobSource { flags, command, program: content, program_file, entries } = source;
-        let arguments = arguments(&command)?;
-        // A job without a command gets a placeholder that cannot be run by mistake, unless its image supplies the
-        // command.
-        let is_nameless = arguments.is_empty() && flags.image.is_none();
-        if is_nameless && !flags.noop {
-            return Err(no_command());
+    pub fn add(&mut self, mut request: JobRequest) -> Result<(), Failure> {
+        check_command_size(&request.command)?;
+        if request.program.is_none() && request.program_file.is_none() {
+            request = self.with_program(request)?;
         }
-        self.draft = JobDraft::new(if is_nameless { vec![NOOP_NAME.to_vec()] } else { arguments });
-        let is_given = content.is_some() || program_file.is_some();
-        let program = if is_given { Program::Named } else { Program::of(&command, &flags)? };
-        let flags = match &program {
-            Program::Shipped { path, head } => {
-                script::check_line_ends(path, head)?;
-                script::warn_of_unread(script::PREFIX, path, head);
-                flags.over(script::flags(path, head)?)
-            }
-            Program::Named => {
-                if !is_given {
-                    script::warn_of_unsent(&command);
-                }
-                flags
-            }
-        };
-        self.set_plain(&flags)?;
-        self.set_chunks(&flags, entries)?;
-        self.set_replaced(&flags)?;
-        if let Program::Shipped { path, head } = program {
-            self.set_program(path, head)?;
-        }
-        if let Some(address) = program_file {
-            self.add_program(InputSource::Stored(address))?;
-        }
-        self.draft.program = content.unwrap_or(std::mem::take(&mut self.draft.program));
-        self.set_inputs(&flags)?;
-        if flags.idempotency_key.is_some() {
-            let is_singleton = flags.after.iter().any(|after| after.job == client::SINGLETON);
-            self.connection.keep_first_times(&mut self.draft, is_singleton)?;
-        }
-        self.draft.check()?;
-        if let Some(note) = command::unsent_files(&self.draft.spec) {
+        replace_local_values(&mut request)?;
+        read_entries(&mut request)?;
+        self.replace_inputs(&mut request)?;
+        self.replace_single_files(&mut request)?;
+        let draft = self.connection.draft(&request, &mut self.referents)?;
+        if let Some(note) = command::unsent_files(&draft.spec) {
             self.output.note(&note);
         }
-        self.drafts.push(std::mem::replace(&mut self.draft, JobDraft::new(Vec::new())));
+        self.drafts.push(draft);
         Ok(())
     }
 
@@ -171,305 +172,210 @@ impl<'a> DraftBuilder<'a> {
         Ok(self.drafts)
     }
 
-    /// Finds a job that was added to this builder earlier, by its UUID.
-    fn earlier(&self, job: &str) -> Option<&JobDraft> {
-        let job = job.parse::<JobId>().ok()?;
-        self.drafts.iter().find(|draft| draft.job == job)
-    }
-
-    fn set_plain(&mut self, flags: &JobFlags) -> Result<(), Failure> {
-        let here = std::env::current_dir()
-            .map_err(|error| Failure::new("local_file", format!("cannot find the current directory: {error}")))?;
-        self.draft.job = job_id(self.connection, flags.idempotency_key.as_deref())?;
-        let spec = &mut self.draft.spec;
-        spec.name = flags.name.clone().unwrap_or_default().into_vec();
-        spec.command.environment = flags.env.iter().map(|pair| environment(pair)).collect::<Result<_, _>>()?;
-        spec.command.chunk_environment =
-            flags.chunk_env.iter().map(|pair| environment(pair)).collect::<Result<_, _>>()?;
-        let path = |path: &Option<PathBuf>| path.as_ref().map(|path| absolute_pattern(&here, path));
-        (spec.host.cwd, spec.host.stdout, spec.host.stderr) =
-            (path(&flags.cwd), path(&flags.stdout), path(&flags.stderr));
-        spec.command.submit_dir = Some(here.into_os_string().into_vec());
-        spec.outputs.patterns = flags.output.iter().map(|glob| output_glob(glob)).collect::<Result<_, _>>()?;
-        spec.limits.cpus_milli = flags.cpus.unwrap_or(spec.limits.cpus_milli);
-        spec.limits.memory = flags.mem;
-        spec.start.priority = flags.priority.unwrap_or(0);
-        spec.limits.time_limit_ms = flags.time_limit;
-        spec.limits.signal = flags.signal;
-        spec.retry.count = flags.retries.unwrap_or(0);
-        spec.retry.wait_ms = flags.retry_wait.unwrap_or(RETRY_WAIT_MS);
-        if let Some(retry_on) = &flags.retry_on {
-            spec.retry.on = retry_on.clone();
-        }
-        spec.retry.crash_limit = flags.crash_limit.unwrap_or(spec.retry.crash_limit);
-        spec.retry.max_fails = flags.max_fails;
-        spec.redundancy = flags.redundancy;
-        let researcher = match (flags.researcher, flags.protocol) {
-            (None, Some(protocol)) => {
-                Some(self.connection.own_account()?).filter(|own| !own.is_operators()).or(Some(protocol))
-            }
-            (researcher, _) => researcher,
+    /// If the program is a local file, adds it to the request, together with the options in its `#ZG` lines.
+    fn with_program(&mut self, request: JobRequest) -> Result<JobRequest, Failure> {
+        let command: Vec<OsString> = request.command.iter().map(|word| word.as_os_str().into()).collect();
+        let Program::Shipped { path, head } = Program::of(&command, &request)? else {
+            script::warn_of_unsent(&command);
+            return Ok(request);
         };
-        spec.payment = researcher.map(|researcher| JobPayment { researcher, protocol: flags.protocol });
-        spec.inputs.prefetch = flags.prefetch;
-        spec.host.no_sandbox = flags.no_sandbox;
-        spec.host.host_tmp = flags.host_tmp;
-        spec.command.is_noop = flags.noop;
-        spec.outputs.save_every_ms = flags.save_every;
-        spec.limits.grace_ms = flags.grace.unwrap_or(spec.limits.grace_ms);
-        spec.outputs.keep = flags.keep.unwrap_or(spec.outputs.keep);
-        spec.start.is_held = flags.hold;
-        if let Some(wait_ms) = flags.begin {
-            spec.start.begin_at = Some(WallTime(self.connection.clock().wall().0 + wait_ms * 1_000));
-        }
-        for AfterJob { kind, job } in &flags.after {
-            if job == client::SINGLETON {
-                let same = self.connection.after_namesakes(&self.draft.spec.name)?;
-                self.draft.spec.start.after.extend(same);
-                continue;
-            }
-            let job = match self.earlier(job) {
-                Some(earlier) => earlier.job,
-                None => self.connection.job(job)?.job,
-            };
-            let dependency = Dependency { kind: *kind, job };
-            if !self.draft.spec.start.after.contains(&dependency) {
-                self.draft.spec.start.after.push(dependency);
-            }
-        }
-        Ok(())
-    }
-
-    fn set_chunks(&mut self, flags: &JobFlags, entries: Vec<Vec<u8>>) -> Result<(), Failure> {
-        let spec = &mut self.draft.spec;
-        if !entries.is_empty() {
-            spec.array = ArraySpec::plain(u32::try_from(entries.len()).unwrap_or(u32::MAX));
-            spec.entries = entries;
-        }
-        if let Some(path) = &flags.each_line {
-            spec.entries = lines(path)?;
-            if spec.entries.is_empty() {
-                let message = format!("{} has no lines, but a job needs at least one chunk", path.display());
-                return Err(Failure::usage(message));
-            }
-            spec.array = ArraySpec::plain(u32::try_from(spec.entries.len()).unwrap_or(u32::MAX));
-        }
-        if let Some(array) = &flags.array {
-            spec.array = array.clone();
-        }
-        Ok(())
-    }
-
-    /// Sets the placeholder that `-I` replaces in the arguments. It stays unset if it occurs only in an `--input`.
-    fn set_replaced(&mut self, flags: &JobFlags) -> Result<(), Failure> {
-        let Some(text) = &flags.replace else { return Ok(()) };
-        let spec = &mut self.draft.spec;
-        if spec.command.arguments.iter().any(|argument| contains(argument, text)) {
-            spec.command.replace = Some(text.clone().into_bytes());
-        } else if !flags.input.iter().any(|word| contains(word.as_bytes(), text)) {
-            let message = format!("-I '{text}': no argument and no --input contains this text");
-            return Err(Failure::usage(message).hint(format!("Example: -I {text} --input {text} -- wc -l {text}")));
-        }
-        Ok(())
-    }
-
-    fn set_program(&mut self, path: PathBuf, head: Vec<u8>) -> Result<(), Failure> {
         if head.is_empty() {
             return Err(Failure::usage(format!("program {} is empty", path.display())));
         }
+        script::check_line_ends(&path, &head)?;
+        script::warn_of_unread(script::PREFIX, &path, &head);
+        let mut request = request.over(&script::flags(&path, &head)?)?;
         if head.len() <= limit::PROGRAM_SIZE_MAX {
-            self.draft.program = head;
+            request.program = Some(ProgramBytes(head));
+        } else {
+            request.program_file = Some(path.into());
+        }
+        Ok(request)
+    }
+
+    /// The number of the newest job if `word` is `last`.
+    fn last_job(&mut self, word: &str) -> Result<Option<String>, Failure> {
+        if word != "last" {
+            return Ok(None);
+        }
+        Ok(Some(self.connection.job_or_graph(word)?.number.to_string()))
+    }
+
+    /// Replaces `last`, and all inputs by stored files, except results that cannot be listed yet.
+    fn replace_inputs(&mut self, request: &mut JobRequest) -> Result<(), Failure> {
+        for condition in &mut request.after {
+            if let After::Job { job, .. } = condition
+                && let Some(number) = self.last_job(job)?
+            {
+                *job = number;
+            }
+        }
+        check_count(request.input.len(), "Put them into one directory: --input DIR")?;
+        let words = std::mem::take(&mut request.input);
+        let listed = request.uses.clone();
+        let (mut placed, mut selected) = (Vec::new(), PathSet::default());
+        for word in &words {
+            let is_results = FutureResults::parse(word).is_some();
+            let each: Option<Vec<Text>> = match for_each_chunk(request, word)? {
+                Some(names) if !is_results => {
+                    for name in names {
+                        select(word, &name, &mut selected)?;
+                    }
+                    continue;
+                }
+                Some(names) => Some(names.take(limit::INPUTS_MAX + 1).collect()),
+                None => None,
+            };
+            if is_results {
+                let mut each = each.unwrap_or_else(|| vec![word.clone()]);
+                check_count(each.len(), "Pass all results of the job: --input job:JOB")?;
+                each.sort_by(|one, other| one.0.cmp(&other.0));
+                each.dedup();
+                for word in each {
+                    self.add_results(word, &listed, request, &mut placed)?;
+                }
+            } else if StoredSource::parse(word).is_some() {
+                placed.push(word.clone());
+            } else {
+                let inputs = inputs(word.as_os_str())?;
+                check_count(placed.len() + inputs.len(), "Pass the directory that contains them: --input DIR")?;
+                for (source, path) in inputs {
+                    let staged = self.read(source)?;
+                    placed.push(self.input(staged, &path));
+                }
+            }
+        }
+        self.add_selected(selected, &mut placed)?;
+        request.input = placed;
+        // The text of `-I` may be meant only for the inputs.
+        if let Some(text) = request.replace.take_if(|text| !request.command.iter().any(|word| text.is_in(&word.0)))
+            && !words.iter().any(|word| text.is_in(&word.0))
+        {
+            let message = format!("-I '{text}': no argument and no --input contains this text");
+            return Err(Failure::usage(message).hint("Example: -I {} --input {} -- wc -l {}"));
+        }
+        Ok(())
+    }
+
+    /// Adds results of another job to `placed`. Existing results become stored files. The others stay as they are, and
+    /// so do those that each chunk reads from its counterpart, and those of the `listed` jobs of a printed request.
+    fn add_results(
+        &mut self,
+        mut word: Text,
+        listed: &[Text],
+        request: &mut JobRequest,
+        placed: &mut Vec<Text>,
+    ) -> Result<(), Failure> {
+        let wanted =
+            FutureResults::parse(&word).ok_or_else(|| Failure::usage(format!("--input {word} is not UTF-8")))?;
+        if let Some(number) = self.last_job(wanted.job)? {
+            word = wanted.with_job(&number);
+        }
+        let wanted = FutureResults::parse(&word).expect("it still begins with job:");
+        let needs = JobRequest {
+            name: request.name.clone(),
+            after: request.after.clone(),
+            input: vec![word.clone()],
+            ..JobRequest::default()
+        };
+        self.connection.look_up(&needs, &mut self.referents)?;
+        let parent = self.referents.job("input", wanted.job)?;
+        let is_awaited = self.referents.dependencies(&request.after)?.iter().any(|after| after.job == parent.job);
+        // `.finished` selects the chunks that have finished by now, unless this job waits for the other one anyway.
+        let do_exist = wanted.is_partial && !is_awaited || parent.has_ended && !wanted.is_same_chunk;
+        if !do_exist || listed.contains(&wanted.job.into()) {
+            placed.push(word);
             return Ok(());
         }
-        self.add_program(InputSource::Local(path))
-    }
-
-    /// Adds the program as an input, because it is too large for the request or is already stored.
-    fn add_program(&mut self, source: InputSource) -> Result<(), Failure> {
-        let position = self.add_input(source, PROGRAM_PATH.to_vec())?;
-        self.draft.spec.inputs.files[position as usize].executable = true;
-        self.draft.spec.inputs.program = Some(position);
-        Ok(())
-    }
-
-    fn set_inputs(&mut self, flags: &JobFlags) -> Result<(), Failure> {
-        // The program, standard input and the image are inputs too.
-        let further = usize::from(flags.stdin.is_some()) + usize::from(flags.image.is_some());
-        self.check_count(flags.input.len() + further, "Put them into one directory: --input DIR")?;
-        if let Some(word) = &flags.image {
-            let position = self.add_input(source(word)?, IMAGE_PATH.to_vec())?;
-            let input = &self.draft.spec.inputs.files[position as usize];
-            if input.is_tree || input.piece.is_some() {
-                let message = format!("--image {} is not an image archive", Path::new(word).display());
-                return Err(Failure::usage(message).hint("Create one: docker save IMAGE -o FILE.tar"));
-            }
-            self.draft.spec.inputs.image = Some(position);
+        let job = self.connection.job_by_id(parent.job)?;
+        let inputs = results::as_inputs(self.connection, &job, &wanted)?;
+        check_count(placed.len() + inputs.len(), "Pass all results of the job: --input job:JOB")?;
+        for (staged, path) in inputs {
+            placed.push(self.input(staged, &path));
         }
-        let mut selected = PathSet::default();
-        for word in &flags.input {
-            if let Some(word) = word.to_str().and_then(|word| word.strip_prefix("job:")) {
-                for word in self.for_each_chunk(word, flags.replace.as_deref())? {
-                    if self.add_future_results(&word)? {
-                        continue;
-                    }
-                    let (job, inputs) = results::as_inputs(self.connection, &word)?;
-                    self.check_count(inputs.len(), "Pass all results of the job: --input job:JOB")?;
-                    for (staged, path) in inputs {
-                        self.push(staged, path);
-                    }
-                    if !self.draft.spec.inputs.uses.contains(&job) {
-                        self.draft.spec.inputs.uses.push(job);
-                    }
-                }
-                continue;
-            }
-            if let Some(text) = flags.replace.as_ref().filter(|text| contains(word.as_bytes(), text)) {
-                self.select_for_each_chunk(word, text, &mut selected)?;
-                continue;
-            }
-            let inputs = inputs(word)?;
-            self.check_count(inputs.len(), "Pass the directory that contains them: --input DIR")?;
-            for (source, path) in inputs {
-                self.add_input(source, path)?;
-            }
-        }
-        self.add_selected(selected)?;
-        if let Some(word) = &flags.stdin {
-            // Standard input is read last, because the program that writes to the pipe may take a long time.
-            let position = match is_stdin(word) {
-                true => self.add_own_stdin(flags)?,
-                false => self.add_input(source(word)?, STDIN_PATH.to_vec())?,
-            };
-            if self.draft.spec.inputs.files[position as usize].is_tree {
-                let message = format!("--stdin {} is a directory", Path::new(word).display());
-                return Err(Failure::usage(message).hint("Pass it with --input, and read it in $ZG_INPUT_DIR"));
-            }
-            self.draft.spec.inputs.stdin = Some(position);
-        }
-        Ok(())
-    }
-
-    /// Adds results of another job as an input that is resolved later, and makes the new job wait for them. This is
-    /// needed if the results do not exist yet, or if each chunk reads those of the chunk with the same number. Returns
-    /// false, and adds nothing, if existing result files can be used directly.
-    fn add_future_results(&mut self, word: &str) -> Result<bool, Failure> {
-        let wanted = FutureResults::parse(word);
-        let parent = match self.earlier(wanted.job) {
-            Some(earlier) => ParentJob {
-                job: earlier.job,
-                name: earlier.spec.name.clone(),
-                array: earlier.spec.array.clone(),
-                has_ended: false,
-            },
-            None => ParentJob::of(&self.connection.job(wanted.job)?),
-        };
-        // `.finished` selects the chunks that have finished by now, unless this job waits for the other one anyway.
-        let is_awaited = self.draft.spec.start.after.iter().any(|after| after.job == parent.job);
-        if wanted.is_partial && !is_awaited || parent.has_ended && !wanted.is_same_chunk {
-            return Ok(false);
-        }
-        wanted.add_to(&mut self.draft.spec, &parent)?;
-        Ok(true)
-    }
-
-    /// Fails if the inputs so far, plus `further` ones that have not been read yet, exceed the limit.
-    fn check_count(&self, further: usize, hint: &str) -> Result<(), Failure> {
-        let (count, max) = (self.draft.inputs.len() + further, limit::INPUTS_MAX);
-        if count > max {
-            return Err(Failure::usage(format!("{count} inputs given, the limit is {max}")).hint(hint));
-        }
-        Ok(())
-    }
-
-    /// Expands `word` once for each chunk, by replacing the placeholder `text` of `-I`.
-    fn for_each_chunk(&self, word: &str, text: Option<&str>) -> Result<BTreeSet<String>, Failure> {
-        let Some(text) = text.filter(|text| word.contains(text)) else { return Ok(BTreeSet::from([word.into()])) };
-        let chunks = self.draft.chunk_count()?;
-        self.check_count(chunks as usize, "Pass all results of the job: --input job:JOB")?;
-        let value = |chunk| word.replace(text, &bytes_text(&command::replacement(&self.draft.spec, chunk)));
-        Ok((0..chunks).map(value).collect())
-    }
-
-    /// Selects the local files that `word` names when `text` is replaced for each chunk.
-    fn select_for_each_chunk(&self, word: &OsStr, text: &str, selected: &mut PathSet) -> Result<(), Failure> {
-        for chunk in 0..self.draft.chunk_count()? {
-            let value = command::replacement(&self.draft.spec, chunk);
-            let name = replace(word.as_bytes(), text.as_bytes(), &value);
-            let path = Path::new(OsStr::from_bytes(&name));
-            let inner = inner_path(path).ok_or_else(|| {
-                let message =
-                    format!("--input {}: '{}' is not below this directory", word.display(), bytes_text(&name));
-                Failure::usage(message).hint("Run zg in the directory that contains the files, and use relative paths")
-            })?;
-            // Fails if the file does not exist.
-            source(path.as_os_str())?;
-            selected.add(&inner);
-        }
+        request.uses.push(job.number.to_string().into());
         Ok(())
     }
 
     /// Adds local files that keep their relative paths. There may be more of them than a job can have inputs, so each
     /// top-level directory becomes a single input: a tree with only the selected files.
-    fn add_selected(&mut self, selected: PathSet) -> Result<(), Failure> {
-        self.check_count(
-            selected.0.len(),
-            "Run zg in the parent directory, so that all paths begin with the same directory",
-        )?;
+    fn add_selected(&mut self, selected: PathSet, placed: &mut Vec<Text>) -> Result<(), Failure> {
+        let hint = "Run zg in the parent directory, so that all paths begin with the same directory";
+        check_count(placed.len() + selected.0.len(), hint)?;
         for (name, below) in selected.0 {
             let path = PathBuf::from(OsString::from_vec(name.clone()));
-            if let Some(part) = below {
-                let tree = LocalTree::read_part(&path, part)?;
-                self.push(tree.staged(), name);
-                self.parts.push((path, tree));
-            } else {
-                self.add_input(source(path.as_os_str())?, name)?;
-            }
+            let staged = match below {
+                Some(part) => {
+                    let tree = LocalTree::read_part(&path, part)?;
+                    let staged = tree.staged();
+                    self.parts.push((path, tree));
+                    staged
+                }
+                None => self.read(source(path.as_os_str())?)?,
+            };
+            placed.push(self.input(staged, &name));
         }
         Ok(())
     }
 
-    /// Reads the standard input of this process to its end.
-    fn add_own_stdin(&mut self, flags: &JobFlags) -> Result<u32, Failure> {
-        if flags.each_line.as_ref().is_some_and(is_stdin) {
-            let message = "--each-line and --stdin cannot both read standard input";
-            return Err(Failure::usage(message).hint("Write one of them to a file first"));
+    /// Replaces the paths of the program, the image and standard input.
+    fn replace_single_files(&mut self, request: &mut JobRequest) -> Result<(), Failure> {
+        if let Some(word) = &mut request.program_file {
+            let staged = self.read(source(word.as_os_str())?)?;
+            *word = self.address(staged).to_string().into();
         }
-        let (content, staged) = stage_reader(io::stdin().lock())?;
-        self.stdin = Some((content, staged));
-        Ok(self.push(staged, STDIN_PATH.to_vec()))
-    }
-
-    /// Adds an input and returns its position.
-    fn add_input(&mut self, source: InputSource, path: Vec<u8>) -> Result<u32, Failure> {
-        let staged = match self.contents.get(&source) {
-            Some(content) => content.staged(),
-            None => {
-                let content = match &source {
-                    InputSource::Local(path) if path.is_dir() => InputContent::Tree(LocalTree::read(path)?),
-                    InputSource::Local(_) | InputSource::Stored(_) => {
-                        InputContent::File(self.connection.describe(&source)?)
-                    }
-                };
-                let staged = content.staged();
-                self.contents.insert(source, content);
-                staged
+        if let Some(word) = &mut request.image {
+            let staged = self.read(source(word.as_os_str())?)?;
+            if staged.is_tree {
+                let message = format!("--image {word} is not an image archive");
+                return Err(Failure::usage(message).hint("Create one: docker save IMAGE -o FILE.tar"));
             }
-        };
-        Ok(self.push(staged, path))
+            *word = self.address(staged).to_string().into();
+        }
+        // Standard input is read last, because the program that writes to the pipe may take a long time.
+        if let Some(word) = &mut request.stdin {
+            let staged =
+                if is_stdin(word.as_path()) { self.own_stdin()? } else { self.read(source(word.as_os_str())?)? };
+            if staged.is_tree {
+                let message = format!("--stdin {word} is a directory");
+                return Err(Failure::usage(message).hint("Pass it with --input, and read it in $ZG_INPUT_DIR"));
+            }
+            *word = self.address(staged).to_string().into();
+        }
+        Ok(())
     }
 
-    fn push(&mut self, staged: Staged, path: Vec<u8>) -> u32 {
-        let position = self.draft.inputs.len() as u32;
-        self.draft.inputs.push(staged.file);
-        self.draft.spec.inputs.files.push(Input {
-            hash: staged.hash,
-            file_length: staged.length,
-            piece: staged.piece,
-            path,
-            executable: staged.executable,
-            is_tree: staged.is_tree,
-        });
-        position
+    /// Reads the standard input of this process to its end, unless an earlier job has done that.
+    fn own_stdin(&mut self) -> Result<Staged, Failure> {
+        let (_, staged) = match &mut self.stdin {
+            Some(read) => read,
+            unread => unread.insert(stage_reader(io::stdin().lock())?),
+        };
+        Ok(*staged)
+    }
+
+    /// Hashes a local file or directory, or looks up a stored file.
+    fn read(&mut self, source: InputSource) -> Result<Staged, Failure> {
+        if let Some(content) = self.contents.get(&source) {
+            return Ok(content.staged());
+        }
+        let content = match &source {
+            InputSource::Local(path) if path.is_dir() => InputContent::Tree(LocalTree::read(path)?),
+            InputSource::Local(_) | InputSource::Stored(_) => InputContent::File(self.connection.describe(&source)?),
+        };
+        Ok(self.contents.entry(source).or_insert(content).staged())
+    }
+
+    /// The address of a file, which the request may then use even if the file is not stored yet.
+    fn address(&mut self, staged: Staged) -> FileAddress {
+        let address = FileAddress { file: staged.file, piece: staged.piece };
+        self.referents.files.insert(address, staged);
+        address
+    }
+
+    /// The value of `input` that puts a file at this path.
+    fn input(&mut self, staged: Staged, path: &[u8]) -> Text {
+        StoredSource::text(self.address(staged), path, staged.executable)
     }
 
     /// Uploads the files that are not stored yet.
@@ -519,8 +425,4 @@ impl<'a> DraftBuilder<'a> {
         self.connection.on_progress = None;
         Ok(())
     }
-}
-
-fn contains(word: &[u8], text: &str) -> bool {
-    matches!(replace(word, text.as_bytes(), b""), Cow::Owned(_))
 }

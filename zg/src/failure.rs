@@ -123,7 +123,9 @@ impl From<ClientError> for Failure {
                 (1, &*format!("Is the cluster running? Its logs may be in {dir}. Start it with zg dev --dir {dir}"))
             }
             ClientError::NoStorage { .. } => (1, "See: zg node list"),
-            ClientError::Request(_) => (2, "See: zg submit --help"),
+            ClientError::Request(_) | ClientError::Field { .. } | ClientError::UnknownField { .. } => {
+                (2, "See: zg submit --help")
+            }
             ClientError::OutOfRange { address } => (2, &*format!("See: zg file stat {}", address.file)),
             ClientError::NotFound(_) => (3, "See: zg job list --all"),
             ClientError::Refused { code, .. } => of_refusal(*code),

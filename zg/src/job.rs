@@ -6,22 +6,22 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use client::quantity::{age_text, cpus_text, parse_duration_ms, size_text};
+use client::request::{Begin, Memory};
 use client::{
-    ChunkSelector, Connection, JobSelector, OutputCursor, ReadError, ReadOutcome, Selector, array_text, reason, shape,
+    ChunkSelector, Connection, GraphDraft, JobSelector, OutputCursor, ReadError, ReadOutcome, Selector, array_text,
+    reason, shape,
 };
 use serde_json::{Value, json};
 use wire::change::JobStep;
 use wire::record::JobRecord;
 use wire::{Audience, ChunkRange, ChunkState, Duration, JobId, JobState, OutputStream, UserNameError, WallTime};
 
+use super::attend::Attendance;
 use super::chunk;
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
-use super::flag_value::begin_ms;
-use super::flags::parse_memory;
 use super::label::LineLabel;
 use super::output::{Output, eprint, fields, local_time, printable};
-use super::submit::submit_all;
 use super::{requeue, results, shell, timeline, wait};
 
 #[derive(Subcommand)]
@@ -40,13 +40,13 @@ pub enum JobCommand {
     },
     /// Show the details of jobs
     Info {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
     },
     /// Wait until jobs have ended, and show their progress; fail if a chunk failed
     #[command(visible_alias = "progress")]
     Wait {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
         /// Stop waiting after this time, and exit with code 124
         #[arg(long, value_name = "TIME", value_parser = parse_duration_ms)]
@@ -57,7 +57,7 @@ pub enum JobCommand {
     },
     /// Cancel jobs
     Cancel {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix; or chunks, e.g. 36.5-9
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix; or chunks, e.g. 36.5-9
         job: Selector,
     },
     /// Submit a job, or some of its chunks, again as a new job
@@ -70,6 +70,8 @@ pub enum JobCommand {
         /// Also resubmit the jobs that were aborted because of this one
         #[arg(long)]
         with_dependents: bool,
+        #[command(flatten)]
+        attendance: Attendance,
     },
     /// Stop running chunks and start them again, as a new attempt of the same job
     ///
@@ -81,17 +83,17 @@ pub enum JobCommand {
     },
     /// Hold jobs: start no new chunks, but let running ones continue
     Hold {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
     },
     /// Release held jobs
     Release {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
     },
     /// Change jobs that have not ended
     Set {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
         /// Priority; higher numbers run first
         #[arg(long, value_name = "N", allow_negative_numbers = true)]
@@ -100,14 +102,14 @@ pub enum JobCommand {
         #[arg(long, value_name = "N")]
         running_max: Option<u32>,
         /// Defer the start by a duration, e.g. 8h, or until a local time, e.g. 16:00; 0s = start now
-        #[arg(long, value_name = "TIME", value_parser = begin_ms)]
-        begin: Option<u64>,
+        #[arg(long, value_name = "TIME")]
+        begin: Option<Begin>,
         /// Maximum run time of a chunk, including running ones; 0s = no limit
         #[arg(short, long, value_name = "TIME", value_parser = parse_duration_ms)]
         time_limit: Option<u64>,
         /// Memory for each chunk that starts from now on, e.g. 4GiB
-        #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
-        mem: Option<u64>,
+        #[arg(long, value_name = "SIZE")]
+        mem: Option<Memory>,
     },
     /// Print a trace of when and where a job's chunks ran, for https://ui.perfetto.dev or chrome://tracing
     Timeline {
@@ -116,14 +118,14 @@ pub enum JobCommand {
     },
     /// Explain why a job is waiting, and summarize its failures
     Explain {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
     },
     /// Let other users read the command, output and files of a job
     ///
     /// They can use its files as inputs, but cannot change the job or see its environment.
     Share {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
         /// Accounts to share the job with, or `all`
         #[arg(required = true, value_parser = parse_reader)]
@@ -136,7 +138,7 @@ pub enum JobCommand {
     ///
     /// Output files that no other job uses are deleted within a minute.
     Forget {
-        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', or a UUID prefix
+        /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
     },
     /// List the result files of a job
@@ -193,8 +195,26 @@ pub enum JobCommand {
 }
 
 impl JobCommand {
-    pub fn execute(self, context: &Context) -> CommandResult {
+    /// The word that selects the job, if the verb changes one.
+    fn word_to_change(&mut self) -> Option<&mut String> {
+        match self {
+            Self::Cancel { job: Selector::Jobs(JobSelector::One(word)) }
+            | Self::Cancel { job: Selector::Chunks(ChunkSelector { job: word, .. }) }
+            | Self::Requeue { chunks: ChunkSelector { job: word, .. } }
+            | Self::Hold { job: JobSelector::One(word) }
+            | Self::Release { job: JobSelector::One(word) }
+            | Self::Set { job: JobSelector::One(word), .. }
+            | Self::Share { job: JobSelector::One(word), .. }
+            | Self::Forget { job: JobSelector::One(word) } => Some(word),
+            _ => None,
+        }
+    }
+
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         let mut connection = context.connect()?;
+        if let Some(word) = self.word_to_change() {
+            *word = connection.job_to_change(word)?.job.to_string();
+        }
         let output = &context.output;
         match self {
             Self::List { all, filter, all_users } => list(&mut connection, output, all, &filter, all_users),
@@ -203,20 +223,25 @@ impl JobCommand {
                 wait(&mut connection, output, &job, timeout, ignore_failures)
             }
             Self::Cancel { job } => cancel(&mut connection, output, &job),
-            Self::Resubmit { chunks, with_dependents } => resubmit(&mut connection, output, &chunks, with_dependents),
+            Self::Resubmit { chunks, with_dependents, attendance } => {
+                attendance.check()?;
+                let graph = again(&mut connection, &chunks, with_dependents)?;
+                attendance.submit(&mut connection, output, graph)
+            }
             Self::Requeue { chunks } => requeue::execute(&mut connection, output, &chunks),
             Self::Hold { job } => change(&mut connection, output, &job, &[JobStep::Hold], "held"),
             Self::Release { job } => change(&mut connection, output, &job, &[JobStep::Release], "released"),
             Self::Set { job, priority, running_max, begin, time_limit, mem } => {
-                let now = connection.clock().wall().0;
+                let now = connection.clock().wall();
                 let mut changes = Vec::new();
                 changes.extend(priority.map(JobStep::SetPriority));
                 changes.extend(running_max.map(|max| JobStep::SetRunningMax((max > 0).then_some(max))));
-                changes.extend(
-                    begin.map(|wait_ms| JobStep::BeginAt((wait_ms > 0).then(|| WallTime(now + wait_ms * 1_000)))),
-                );
+                if let Some(begin) = begin {
+                    let at = begin.without_local_time()?.time(now)?;
+                    changes.push(JobStep::BeginAt((at > now).then_some(at)));
+                }
                 changes.extend(time_limit.map(|limit_ms| JobStep::SetTimeLimit((limit_ms > 0).then_some(limit_ms))));
-                changes.extend(mem.map(JobStep::SetMemory));
+                changes.extend(mem.map(|memory| JobStep::SetMemory(memory.bytes())));
                 if changes.is_empty() {
                     return Err(Failure::usage("nothing to change")
                         .hint("Use --priority, --running-max, --begin, --time-limit or --mem"));
@@ -233,7 +258,15 @@ impl JobCommand {
             Self::Shell { chunk, attempt, command } => shell::open(&mut connection, output, &chunk, attempt, &command),
             Self::Logs { chunks, stderr, follow, label, attempt } => {
                 let stream = if stderr { OutputStream::Error } else { OutputStream::Output };
-                logs(&mut connection, output, &chunks, stream, follow, label, attempt)
+                let is_whole = chunks.chunks.is_none() && chunks.state.is_none();
+                let found =
+                    if is_whole { connection.job_or_graph(&chunks.job)? } else { connection.job(&chunks.job)? };
+                let mut exit = 0;
+                for job in connection.jobs_in(&found)? {
+                    let options = LogOptions { stream, follow, is_labeled: label, attempt };
+                    exit = exit.max(logs(&mut connection, output, &job, &chunks, options)?);
+                }
+                Ok(exit)
             }
         }
     }
@@ -375,9 +408,9 @@ fn info(connection: &mut Connection, output: &Output, selector: &JobSelector) ->
     let jobs = connection.select_jobs(selector, true)?;
     let (mut values, mut texts) = (Vec::new(), Vec::new());
     for job in &jobs {
-        let spec = if job.num_jobs.is_none() { connection.spec(job)? } else { None };
+        let spec = connection.request_of(job)?.map(|request| request.to_json());
         let mut text = info_text(output, job);
-        let options = spec.iter().filter_map(Value::as_object).flatten();
+        let options = spec.iter().flatten().filter(|(_, value)| *value != "");
         // `info_text` has already printed these options.
         let is_new = |name: &str| !matches!(name, "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after");
         for (name, value) in options.filter(|(name, _)| is_new(name)) {
@@ -391,7 +424,7 @@ fn info(connection: &mut Connection, output: &Output, selector: &JobSelector) ->
         }
         texts.push(text);
         let mut value = shape::job(job);
-        value["spec"] = spec.unwrap_or_default();
+        value["spec"] = spec.into();
         values.push(value);
     }
     let (key, value) = one_or_all(selector, values);
@@ -510,21 +543,15 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
     Ok(0)
 }
 
-fn resubmit(
-    connection: &mut Connection,
-    output: &Output,
-    selector: &ChunkSelector,
-    with_dependents: bool,
-) -> CommandResult {
+/// Builds the jobs that `zg job resubmit` submits.
+fn again(connection: &mut Connection, selector: &ChunkSelector, with_dependents: bool) -> Result<GraphDraft, Failure> {
     let job = connection.job(&selector.job)?;
     let is_whole = selector.chunks.is_none() && selector.state.is_none();
     let chunks: Option<Vec<u32>> = match is_whole {
         true => None,
         false => Some(chunk::select(connection, &job, selector)?.iter().map(|chunk| chunk.chunk).collect()),
     };
-    let graph = connection.again(&job, chunks.as_deref(), with_dependents)?;
-    submit_all(connection, output, graph)?;
-    Ok(0)
+    Ok(connection.again(&job, chunks.as_deref(), with_dependents)?)
 }
 
 fn forget(connection: &mut Connection, output: &Output, selector: &JobSelector) -> CommandResult {
@@ -551,17 +578,22 @@ fn canceled_json(job: &JobRecord, count: u64) -> Value {
     json!({ "id": job.job.to_string(), "number": job.number, "canceled": count })
 }
 
-fn logs(
-    connection: &mut Connection,
-    output: &Output,
-    selector: &ChunkSelector,
+struct LogOptions {
     stream: OutputStream,
     follow: bool,
     is_labeled: bool,
     attempt: Option<u32>,
+}
+
+fn logs(
+    connection: &mut Connection,
+    output: &Output,
+    job: &JobRecord,
+    selector: &ChunkSelector,
+    options: LogOptions,
 ) -> CommandResult {
-    let job = connection.job(&selector.job)?;
-    let chunks = chunk::select(connection, &job, selector)?;
+    let LogOptions { stream, follow, is_labeled, attempt } = options;
+    let chunks = chunk::select(connection, job, selector)?;
     if follow {
         wait::survive_restarts(connection, output, job.number);
     }

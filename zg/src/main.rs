@@ -1,6 +1,7 @@
 //! The `zg` command line. Each group of commands, such as `zg job`, has its own module. All of them use `context`,
 //! `output` and `failure`.
 
+mod attend;
 mod audit;
 mod chunk;
 mod cluster;
@@ -10,8 +11,6 @@ mod dev;
 mod draft;
 mod failure;
 mod file;
-mod flag_value;
-mod flags;
 mod graph_file;
 mod job;
 mod json_text;
@@ -19,6 +18,7 @@ mod key;
 mod label;
 mod layout;
 mod ledger;
+mod local;
 mod node;
 mod output;
 mod pattern;
@@ -78,11 +78,13 @@ struct GlobalFlags {
 #[derive(Subcommand)]
 enum TopLevelCommand {
     /// Submit a job: an array of chunks that run the same command
+    #[command(after_help = submit::SUBMIT_EXAMPLES)]
     Submit(submit::SubmitCommand),
     /// Submit a job, stream its output, and exit with its exit code
     ///
     /// The output of a single chunk is printed as it is written. If there are several chunks, the output of each is
     /// printed when it ends; --label shows which chunk wrote a line. Ctrl-C cancels the job.
+    #[command(after_help = submit::RUN_EXAMPLES)]
     Run(submit::RunCommand),
     /// Manage jobs, and print their output
     #[command(subcommand)]
@@ -251,7 +253,7 @@ mod tests {
             let cli = Cli::try_parse_from(words).unwrap();
             assert!(!cli.global.json);
             let TopLevelCommand::Submit(submit) = cli.command else { panic!("not a submit") };
-            assert_eq!(submit.job.command, ["ls", "--json"]);
+            assert_eq!(submit.job.command, ["ls".into(), "--json".into()]);
         }
     }
 }

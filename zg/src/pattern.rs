@@ -9,40 +9,36 @@ use std::fs::{self, DirEntry};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use glob::Pattern;
+use content::PathPattern;
 
 use super::failure::Failure;
 
 /// Returns the files that match a pattern, sorted. `None` if `word` contains no wildcard or names an existing file.
 pub fn expand(word: &OsStr) -> Result<Option<Vec<PathBuf>>, Failure> {
-    let Some(pattern) = word.to_str().filter(|text| has_wildcard(text) && !Path::new(text).exists()) else {
+    let Some(pattern) = word.to_str().filter(|text| PathPattern::has_wildcard(text) && !Path::new(text).exists())
+    else {
         return Ok(None);
     };
     let files = find(pattern)?;
     if files.is_empty() { Err(Failure::no_match(pattern)) } else { Ok(Some(files)) }
 }
 
-fn has_wildcard(text: &str) -> bool {
-    text.contains(['*', '?', '['])
-}
-
-/// Finds all files that match `pattern`. `glob::glob` would leave out names that are not UTF-8.
+/// Finds all files that match `pattern`.
 fn find(pattern: &str) -> Result<Vec<PathBuf>, Failure> {
-    let components = Path::new(pattern).iter().map(|component| Pattern::new(&component.to_string_lossy()));
-    let components: Vec<Pattern> = components
-        .collect::<Result<_, _>>()
-        .map_err(|error| Failure::usage(format!("'{pattern}': {error}")).hint("Write [[] for the character '['"))?;
+    let components = Path::new(pattern).iter().map(|component| PathPattern::new(&component.to_string_lossy()));
+    let components: Vec<PathPattern> =
+        components.collect::<Result<_, _>>().map_err(|error| Failure::usage(error.to_string()))?;
     let mut found = Vec::new();
     find_below(Path::new(""), &components, &mut found)?;
     Ok(found)
 }
 
-fn find_below(directory: &Path, components: &[Pattern], found: &mut Vec<PathBuf>) -> Result<(), Failure> {
+fn find_below(directory: &Path, components: &[PathPattern], found: &mut Vec<PathBuf>) -> Result<(), Failure> {
     let Some((first, rest)) = components.split_first() else {
         found.push(directory.to_owned());
         return Ok(());
     };
-    if !has_wildcard(first.as_str()) {
+    if !PathPattern::has_wildcard(first.as_str()) {
         let path = directory.join(first.as_str());
         return if path.exists() { find_below(&path, rest, found) } else { Ok(()) };
     }
@@ -64,7 +60,7 @@ fn find_below(directory: &Path, components: &[Pattern], found: &mut Vec<PathBuf>
         let text = name.to_string_lossy();
         // As in a shell, wildcards do not match a leading dot.
         let is_hidden = text.starts_with('.') && !first.as_str().starts_with('.');
-        if is_hidden || !first.matches(&text) {
+        if is_hidden || !first.matches(&name) {
             continue;
         }
         if !is_recursive {
@@ -89,7 +85,7 @@ pub fn of_files(files: &[&OsStr]) -> Option<String> {
     };
     let end = names.iter().map(shared_end).min()?;
     let (begin, end) = (first.get(..begin)?, first.get(first.len() - end..)?);
-    let pattern = format!("{}*{}", Pattern::escape(begin), Pattern::escape(end));
+    let pattern = format!("{}*{}", PathPattern::escape(begin), PathPattern::escape(end));
     let found: BTreeSet<PathBuf> = find(&pattern).ok()?.into_iter().collect();
     (found == names.iter().map(PathBuf::from).collect()).then_some(pattern)
 }

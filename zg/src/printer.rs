@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use client::reason::logged_reason;
 use client::{ClientError, Connection, JobDraft, OUTPUT_INTERVAL, OutputCursor, ReadError, ReadOutcome, Submitted};
 use wire::record::ChunkRecord;
-use wire::{ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, OutputStream};
+use wire::{ArraySpec, Cause, ChunkRange, ChunkSet, ChunkState, Duration, FileAddress, JobId, OutputStream};
 
 use super::failure::Failure;
 use super::label::LineLabel;
@@ -197,24 +197,26 @@ impl<'a> Printer<'a> {
         }
         Ok(())
     }
+}
 
-    /// Cancels the job if the user pressed Ctrl-C or closed the output. After any other error, the job keeps running.
-    pub fn stop(&mut self, error: ReadError) -> Failure {
-        let number = self.submitted.number;
-        let failure = match error {
-            ReadError::Client(error) if !matches!(error, ClientError::Interrupted) => {
-                return wait::wait_failure(error, number);
-            }
-            ReadError::Client(_) | ReadError::Output(_) => Failure::from(error),
-        };
-        self.connection.ignore_signals();
-        self.connection.timeout = CANCEL_TIMEOUT;
-        match self.connection.cancel(self.submitted.job, None) {
-            Ok(0) => failure.hint(format!("Job {number} had already ended. See: zg job info {number}")),
-            Ok(_) => failure.hint(format!("Job {number} was canceled")),
-            Err(error) => {
-                failure.hint(format!("Job {number} could not be canceled ({error}). Try: zg job cancel {number}"))
-            }
+/// Cancels the jobs of submission `number` if the user pressed Ctrl-C or closed the output. After any other error, they
+/// keep running.
+pub fn stop(connection: &mut Connection, error: ReadError, number: u64, jobs: &[JobId]) -> Failure {
+    let failure = match error {
+        ReadError::Client(error) if !matches!(error, ClientError::Interrupted) => {
+            return wait::wait_failure(error, number);
+        }
+        ReadError::Client(_) | ReadError::Output(_) => Failure::from(error),
+    };
+    connection.ignore_signals();
+    connection.timeout = CANCEL_TIMEOUT;
+    // Cancel the last job first. Otherwise, canceling a job could start one that waits for it to end.
+    let ranges: Vec<_> = jobs.iter().rev().map(|job| (*job, ChunkRange::new(0, u32::MAX))).collect();
+    match connection.cancel_each(&ranges).map(|counts| counts.iter().sum::<u64>()) {
+        Ok(0) => failure.hint(format!("Job {number} had already ended. See: zg job info {number}")),
+        Ok(_) => failure.hint(format!("Job {number} was canceled")),
+        Err(error) => {
+            failure.hint(format!("Job {number} could not be canceled ({error}). Try: zg job cancel {number}"))
         }
     }
 }

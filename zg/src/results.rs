@@ -9,15 +9,16 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use client::quantity::size_text;
+use client::request::FutureResults;
 use client::{
-    ClientError, Connection, Fetched, ReadError, RemainsChoice, ResultEntry, ResultPages, ResultSelector, Staged,
-    array_text, directory_name, shape,
+    ChunkSelector, ClientError, Connection, Fetched, ReadError, RemainsChoice, ResultEntry, ResultPages,
+    ResultSelector, Staged, array_text, directory_of, shape,
 };
-use content::DirectoryHandle;
+use content::{DirectoryHandle, PathPattern};
 use serde_json::json;
 use wire::limit::INPUTS_MAX;
 use wire::record::JobRecord;
-use wire::{EntryKind, JobId, WallTime};
+use wire::{EntryKind, JobState, WallTime};
 
 use super::context::CommandResult;
 use super::failure::Failure;
@@ -37,6 +38,13 @@ pub struct Selection {
 }
 
 impl Selection {
+    /// The selected job. A graph can be selected only as a whole.
+    fn find(&self, connection: &mut Connection) -> Result<JobRecord, ClientError> {
+        let ChunkSelector { job, chunks, state } = &self.results.chunks;
+        let is_whole = chunks.is_none() && state.is_none() && self.attempt.is_none();
+        if is_whole { connection.job_or_graph(job) } else { connection.job(job) }
+    }
+
     fn remains(&self) -> RemainsChoice {
         RemainsChoice::Attempt(self.attempt)
     }
@@ -60,26 +68,58 @@ fn pages<'a>(
 }
 
 pub fn list(connection: &mut Connection, output: &Output, selection: &Selection) -> CommandResult {
-    let job = connection.job(&selection.results.chunks.job)?;
-    let mut pages = pages(&job, &selection.results, selection.remains())?;
+    let found = selection.find(connection)?;
     let mut values = Vec::new();
-    let mut stdout = io::stdout().lock();
-    let mut count = 0;
-    while let Some(page) = pages.next(connection)? {
-        count += page.len();
-        if output.is_json() {
-            values.extend(page.iter().map(shape::result));
-            continue;
+    let mut exit = None;
+    for (job, directory) in parts(connection, &found)? {
+        let mut pages = pages(&job, &selection.results, selection.remains())?;
+        let mut count = 0;
+        while let Some(page) = pages.next(connection)? {
+            count += page.len();
+            let mut stdout = io::stdout().lock();
+            for mut result in page {
+                if let Some(directory) = &directory {
+                    result.path = [directory, &b"/"[..], &result.path].concat();
+                }
+                match output.is_json() {
+                    true => values.push(shape::result(&result)),
+                    false => writeln!(stdout, "{}", line(&result)).map_err(ReadError::Output)?,
+                }
+            }
         }
-        for result in &page {
-            writeln!(stdout, "{}", line(result)).map_err(ReadError::Output)?;
+        if count > 0 || directory.is_none() || !pages.damaged.is_empty() {
+            exit = exit.max(Some(report(output, &job, &pages, count, selection.results.pattern.is_some())?));
         }
     }
-    drop(stdout);
     if output.is_json() {
         output.value("results", values.into(), String::new);
     }
-    report(output, &job, &pages, count, selection.results.pattern.is_some())
+    exit.map_or_else(|| report_empty_graph(output, &found, selection), Ok)
+}
+
+/// A job, and the directory of its results if it was selected as a part of a graph.
+type Part = (JobRecord, Option<Vec<u8>>);
+
+/// The job itself, or the jobs of a graph.
+fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<Part>, Failure> {
+    let mut parts: Vec<Part> = Vec::new();
+    for job in connection.jobs_in(found)? {
+        let mut directory = found.num_jobs.map(|_| directory_of(&job));
+        while let Some(name) = directory.as_mut().filter(|name| parts.iter().any(|(_, it)| it.as_ref() == Some(name))) {
+            name.extend(format!("-{}", job.number).bytes());
+        }
+        parts.push((job, directory));
+    }
+    Ok(parts)
+}
+
+fn report_empty_graph(output: &Output, graph: &JobRecord, selection: &Selection) -> CommandResult {
+    if selection.results.pattern.is_some() {
+        let message = format!("graph {} has no such result", graph.number);
+        return Err(Failure::not_found("not_found", message).hint(format!("See: zg job ls {}", graph.number)));
+    }
+    output.note(&format!("zg: graph {0} has no files. See: zg job info {0}", graph.number));
+    Ok(u8::from(graph.state != JobState::Finished))
 }
 
 /// Size, time and name of a result, as in `ls -l`.
@@ -192,41 +232,60 @@ pub fn get(
     selection: &Selection,
     directory: Option<PathBuf>,
 ) -> CommandResult {
-    let job = connection.job(&selection.results.chunks.job)?;
+    let found = selection.find(connection)?;
     let is_chosen = directory.is_some();
-    let is_own = job.owner == connection.own_account()?;
+    let is_own = found.owner == connection.own_account()?;
     // Another account must not decide who may use this person's files either.
     let masked = if is_own { 0 } else { umask() };
     let directory = match directory {
         Some(directory) => directory,
         // Another account must not decide which directory of this person is written to.
-        None if !is_own => format!("job-{}", job.number).into(),
-        None => OsStr::from_bytes(&directory_name(&job)).into(),
+        None if !is_own => format!("job-{}", found.number).into(),
+        None => OsStr::from_bytes(&directory_of(&found)).into(),
     };
     let open_directory = || match is_chosen {
         true => std::fs::create_dir_all(&directory).and_then(|()| DirectoryHandle::open(&directory)),
         false => DirectoryHandle::open(Path::new("."))?.entry(directory.as_os_str().as_bytes())?.create_directory(),
     };
-    let mut pages = pages(&job, &selection.results, selection.remains())?;
     let mut fetched = Fetched::default();
     connection.catch_signals();
     let mut progress = output.transfer_progress(connection.clock());
-    let mut count = 0;
-    while let Some(mut page) = pages.next(connection)? {
-        count += page.len();
-        page.iter_mut().for_each(|result| result.entry.mode &= !masked);
-        if !page.is_empty() {
-            let root = open_directory().map_err(|error| ClientError::local(directory.display(), error))?;
-            connection.fetch_results(&page, &root, &mut fetched)?;
+    let mut total = 0;
+    for (job, below) in parts(connection, &found)? {
+        let mut pages = pages(&job, &selection.results, selection.remains())?;
+        let mut count = 0;
+        while let Some(mut page) = pages.next(connection)? {
+            count += page.len();
+            for result in &mut page {
+                result.entry.mode &= !masked;
+            }
+            if !page.is_empty() {
+                let root = open_directory().and_then(|root| match &below {
+                    Some(name) => root.entry(name)?.create_directory(),
+                    None => Ok(root),
+                });
+                let root = root.map_err(|error| ClientError::local(directory.display(), error))?;
+                connection.fetch_results(&page, &root, &mut fetched)?;
+            }
+            if let Some(progress) = &mut progress {
+                progress(fetched.bytes, None);
+            }
         }
-        progress.iter_mut().for_each(|progress| progress(fetched.bytes, None));
+        if count == 0 && below.is_none() {
+            return report(output, &job, &pages, count, selection.results.pattern.is_some());
+        }
+        total += count;
+        fetched.failed.append(&mut pages.damaged);
+        if count > 0 {
+            note_unfinished(output, &job, &pages);
+        } else if pages.unfinished > 0 {
+            output.note(&format!("zg: skipped job {}, which has not finished", job.number));
+        }
     }
-    if count == 0 {
-        return report(output, &job, &pages, count, selection.results.pattern.is_some());
-    }
-    fetched.failed.append(&mut pages.damaged);
     report_failures(&fetched.failed);
-    note_unfinished(output, &job, &pages);
+    if total == 0 && fetched.failed.is_empty() {
+        return report_empty_graph(output, &found, selection);
+    }
     let value = json!({
         "path": directory.to_string_lossy(),
         "files": fetched.files,
@@ -240,7 +299,7 @@ pub fn get(
     Ok(u8::from(!fetched.failed.is_empty()))
 }
 
-/// Fetches all results of a job that has ended.
+/// Fetches all results of a job or a graph that has ended.
 pub fn get_all(connection: &mut Connection, output: &Output, number: u64, directory: &Path) -> CommandResult {
     let results = number.to_string().parse().expect("a number selects a job");
     get(connection, output, &Selection { results, attempt: None }, Some(directory.to_owned()))
@@ -256,30 +315,16 @@ const DIRECTORIES_HERE_MAX: usize = 100;
 /// Inputs with the paths at which the program finds them.
 type PlacedInputs = Vec<(Staged, Vec<u8>)>;
 
-/// Parses the rest of `--input job:RESULTS[:DST]`. Returns the job and the inputs.
-pub fn as_inputs(connection: &mut Connection, word: &str) -> Result<(JobId, PlacedInputs), Failure> {
-    let (text, target) = match word.rsplit_once(':') {
-        Some((text, target)) => (text, Some(target)),
-        None => (word, None),
-    };
-    let (text, is_partial) = match text.split_once(".finished") {
-        Some((job, rest)) => (format!("{job}{rest}"), true),
-        None => (text.to_owned(), false),
-    };
-    let results: ResultSelector =
-        text.parse().map_err(|error: client::ParseError| Failure::usage(error.to_string()))?;
-    let job = connection.job(&results.chunks.job)?;
-    Ok((job.job, find_inputs(connection, word, &job, &results, target, is_partial)?))
-}
-
-fn find_inputs(
+/// The existing results that `--input job:RESULTS[:DST]` selects.
+pub fn as_inputs(
     connection: &mut Connection,
-    word: &str,
     job: &JobRecord,
-    results: &ResultSelector,
-    target: Option<&str>,
-    is_partial: bool,
+    wanted: &FutureResults<'_>,
 ) -> Result<PlacedInputs, Failure> {
+    let FutureResults { word, path, target, is_partial, .. } = *wanted;
+    let chunks = wanted.chunk.filter(|_| !is_partial).map(|chunks| format!(".{chunks}")).unwrap_or_default();
+    let selector = format!("{}{chunks}/{path}", job.number).parse();
+    let results: &ResultSelector = &selector.map_err(|error: client::ParseError| Failure::usage(error.to_string()))?;
     let is_here = matches!(target, Some("." | "./"));
     let path = target.filter(|_| !is_here).map(|target| target.trim_end_matches('/').as_bytes().to_vec());
     let is_whole = results.pattern.is_none() && results.chunks.chunks.is_none();
@@ -289,7 +334,7 @@ fn find_inputs(
         && job.counts.finished == job.counts.total()
         && let Some(staged) = connection.refer_to_results(job)?
     {
-        return Ok(vec![(staged, path.unwrap_or_else(|| directory_name(job)))]);
+        return Ok(vec![(staged, path.unwrap_or_else(|| directory_of(job)))]);
     }
     let mut pages = pages(job, results, RemainsChoice::Nothing)?;
     let mut found = Vec::new();
@@ -317,7 +362,7 @@ fn find_inputs(
     }
     let exact = pattern.filter(|_| !results.has_wildcard());
     let last = pattern.and_then(|pattern| pattern.rsplit('/').next());
-    let own_name = last.filter(|last| !last.contains(['*', '?', '['])).map(|name| name.as_bytes().to_vec());
+    let own_name = last.filter(|last| !PathPattern::has_wildcard(last)).map(|name| name.as_bytes().to_vec());
     let matches: Vec<&ResultEntry> = found.iter().filter(|result| result.is_match).collect();
     let are_files = !matches.is_empty() && matches.iter().all(|result| result.entry.kind == EntryKind::File);
     let names_file = target.is_none_or(|target| !is_here && !target.ends_with('/'));
@@ -351,7 +396,7 @@ fn find_inputs(
         }
         _ => connection.compose_results(&found)?,
     };
-    Ok(vec![(staged, path.unwrap_or_else(|| directory_name(job)))])
+    Ok(vec![(staged, path.unwrap_or_else(|| directory_of(job)))])
 }
 
 /// Makes an input of each result, which the program finds in its working directory under the result's own name.

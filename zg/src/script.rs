@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use clap::Parser;
+use client::JobRequest;
 
 use super::failure::Failure;
-use super::flags::JobFlags;
 use super::output::{eprint, quoted};
 
 pub const PREFIX: &str = "#ZG";
@@ -22,7 +22,7 @@ const SEARCHED_SIZE_MAX: u64 = 64 * 1024;
 #[command(name = "#ZG", no_binary_name = true, disable_help_flag = true)]
 struct ScriptLine {
     #[command(flatten)]
-    flags: JobFlags,
+    flags: JobRequest,
 }
 
 /// The lines of the leading comment, with their numbers. Only scripts have one. As in Slurm, it ends at
@@ -124,19 +124,19 @@ pub fn options(prefix: &str, path: &Path, program: &[u8]) -> Result<Vec<OsString
 }
 
 /// The flags in the leading comment of `program`, which was read from `path`.
-pub fn flags(path: &Path, program: &[u8]) -> Result<JobFlags, Failure> {
-    let mut flags = JobFlags::default();
+pub fn flags(path: &Path, program: &[u8]) -> Result<JobRequest, Failure> {
+    let mut flags = JobRequest::default();
     for (number, line) in comment(program) {
         let Some(text) = option_text(line, PREFIX) else { continue };
         let place = format!("{}:{number}", path.display());
         let words = words(text).ok_or_else(|| Failure::usage(format!("{place}: unclosed quote")))?;
-        flags = parse(&place, words)?.over(flags);
+        flags = parse(&place, words)?.over(&flags)?;
     }
     Ok(flags)
 }
 
 /// Parses the flags of a job. `place` is their location in a file, for error messages.
-pub fn parse(place: &str, words: Vec<OsString>) -> Result<JobFlags, Failure> {
+fn parse(place: &str, words: Vec<OsString>) -> Result<JobRequest, Failure> {
     let read = ScriptLine::try_parse_from(words).map_err(|error| {
         // Keep only the first paragraph; the rest is usage advice for a command line.
         let message = error.to_string();
@@ -174,7 +174,7 @@ fn words(line: &[u8]) -> Option<Vec<OsString>> {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<JobFlags, Failure> {
+    fn read(text: &str) -> Result<JobRequest, Failure> {
         flags(Path::new("job.sh"), text.as_bytes())
     }
 
@@ -183,9 +183,9 @@ mod tests {
         let text =
             "#!/bin/sh\n# counts\n#ZG --cpus 2 -J 'two words'\n\n#ZG --env 'A=x y' --env B=\\ z\necho\n#ZG --cpus 9\n";
         let flags = read(text).unwrap_or_else(|error| panic!("{error:?}"));
-        assert_eq!(flags.cpus, Some(2000));
+        assert_eq!(flags.cpus, "2".parse().ok());
         assert_eq!(flags.name, Some("two words".into()));
-        assert_eq!(flags.env, ["A=x y", "B= z"]);
+        assert_eq!(flags.env, ["A=x y".into(), "B= z".into()]);
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
         };
         let spaced = "#!/bin/sh\n#ZG --cpus 2\n \n  # a comment\n#ZG\t--retries 3\n";
         let read = flags(Path::new("job.sh"), spaced.as_bytes()).unwrap_or_else(|_| panic!("valid"));
-        assert_eq!((read.retries, warned(PREFIX, spaced).len()), (Some(3), 0));
+        assert_eq!((read.retries, warned(PREFIX, spaced).len()), ("3".parse().ok(), 0));
         let late = "#!/bin/sh\nset -e\n#ZG --cpus 2\n#ZG --retries 3\n";
         assert_eq!(warned(PREFIX, late), ["3: #ZG lines after the first command are ignored"]);
         assert_eq!(warned(PREFIX, "#!/bin/sh\n#ZG -a 1-2\n#SBATCH -c 2\n"), ["3: #SBATCH lines are ignored"]);

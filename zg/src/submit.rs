@@ -1,25 +1,33 @@
-//! `zg submit` and `zg run`: submit a job, and follow it if asked to.
+//! `zg submit` and `zg run`: submit a job or a graph, and follow it if asked to.
 
-use std::ffi::OsString;
 use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
-use client::{ClientError, Connection, GraphDraft, JobDraft, Submitted};
-use serde_json::json;
+use client::request::Text;
+use client::{Connection, GraphDraft, JobRequest};
 
+use super::attend::{self, Attendance, HEADING};
 use super::context::{CommandResult, Context};
-use super::draft;
 use super::failure::Failure;
-use super::flags::JobFlags;
-use super::output::Output;
-use super::printer::Printer;
-use super::{graph_file, ledger, results, unread, wait};
+use super::printer::{self, Printer};
+use super::{draft, graph_file, ledger, unread, wait};
+
+pub const SUBMIT_EXAMPLES: &str = "\
+Examples:
+  zg submit --name sim --array 1-1000 -- ./simulate.sh
+  zg submit --after sim --input job:sim:runs --get plots -- ./plot.sh runs
+  zg submit --file graph.toml --wait";
+
+pub const RUN_EXAMPLES: &str = "\
+Examples:
+  zg run -- hostname
+  zg run --array 1-10 -- sh -c 'echo chunk $ZG_CHUNK'
+  zg run --input data.csv --output sorted.csv --get . -- sort -o sorted.csv data.csv
+  ls *.csv | zg run --each-line - -I {} --input {} -- wc -l {}";
 
 #[derive(Args)]
 pub struct JobCommandLine {
-    #[command(flatten)]
-    flags: JobFlags,
     /// Command to run; its arguments reach the program as typed
     ///
     /// A program with a relative path, such as ./PROGRAM, is sent to the workers. Any other program must be installed
@@ -28,16 +36,32 @@ pub struct JobCommandLine {
     /// The program starts in a directory of its own, /zg/work, which contains the inputs. $ZG_CHUNK is the number of
     /// the chunk. Files in $ZG_OUTPUT_DIR are kept, and /tmp is private. For pipes and variables, use sh -c '...'.
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
-    pub command: Vec<OsString>,
+    pub command: Vec<Text>,
+    #[command(flatten)]
+    request: JobRequest,
+    /// Submit several jobs and their dependencies from a TOML or JSON file; see doc/jobs.md
+    ///
+    /// Either all jobs are accepted or none. Options on the command line apply to all of them.
+    #[arg(long, value_name = "FILE", conflicts_with = "command", help_heading = "Command and environment")]
+    file: Option<PathBuf>,
 }
 
 impl JobCommandLine {
     /// Refuses a missing command before connecting to the cluster.
     fn check(&self) -> Result<(), Failure> {
-        match self.command.is_empty() && !self.flags.noop && self.flags.image.is_none() {
-            true => Err(draft::no_command()),
-            false => Ok(()),
+        if self.command.is_empty() && !self.request.noop && self.request.image.is_none() && self.file.is_none() {
+            return Err(Failure::usage("no command given").hint("Add it at the end: zg run [OPTIONS] -- COMMAND"));
         }
+        Ok(())
+    }
+
+    /// Builds the jobs, and stores their files.
+    fn prepare(self, connection: &mut Connection, context: &Context) -> Result<GraphDraft, Failure> {
+        if let Some(file) = &self.file {
+            return graph_file::prepare(connection, file, self.request, &context.output);
+        }
+        let request = JobRequest { command: self.command, ..self.request };
+        Ok(GraphDraft::new(Vec::new(), vec![draft::prepare(connection, request, &context.output)?]))
     }
 }
 
@@ -45,193 +69,103 @@ impl JobCommandLine {
 pub struct SubmitCommand {
     #[command(flatten)]
     pub job: JobCommandLine,
-    /// Submit several jobs and their dependencies from a TOML file; see doc/jobs.md
-    ///
-    /// Either all jobs are accepted or none. Options on the command line apply to all of them.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["command", "follow", "get"])]
-    file: Option<PathBuf>,
     /// Run the job on the workers of an agreement; see `zg market buy`
-    #[arg(long, value_name = "ADDRESS", conflicts_with = "file")]
+    #[arg(long, value_name = "ADDRESS", conflicts_with = "file", help_heading = "Payment and verification")]
     agreement: Option<String>,
-    /// Wait until the job has ended; fail if a chunk failed
-    #[arg(long)]
-    wait: bool,
-    /// Wait like --wait, and print the output of the chunks
-    #[arg(long)]
-    follow: bool,
-    /// With --follow, print the number of the chunk before each line
-    #[arg(long, requires = "follow")]
-    label: bool,
-    /// Wait like --wait, then copy the job's result files to this directory
-    #[arg(long, value_name = "DIR")]
-    get: Option<PathBuf>,
+    #[command(flatten)]
+    attendance: Attendance,
 }
 
 #[derive(Args)]
+#[command(mut_arg("wait", |wait| wait.hide(true)), mut_arg("follow", |follow| follow.hide(true)))]
 pub struct RunCommand {
     #[command(flatten)]
     job: JobCommandLine,
+    // `--wait` and `--follow` are implied.
+    #[command(flatten)]
+    attendance: Attendance,
     /// Exit with 0 even if a chunk failed
-    #[arg(long)]
+    #[arg(long, help_heading = HEADING)]
     ignore_failures: bool,
-    /// Print the number of the chunk before each line
-    #[arg(long)]
-    label: bool,
-    /// When the job has ended, copy its result files to this directory
-    #[arg(long, value_name = "DIR")]
-    get: Option<PathBuf>,
-}
-
-/// Prints the number of a new job, or of a graph with `num_jobs` jobs.
-pub fn print_submitted(output: &Output, submitted: &Submitted, num_jobs: usize) {
-    let job = json!({ "id": submitted.job.to_string(), "number": submitted.number });
-    output.value("job", job, || match output.is_quiet() {
-        true => submitted.number.to_string(),
-        false if num_jobs > 1 => format!("graph {} with {num_jobs} jobs ({})", submitted.number, submitted.job),
-        false => format!("job {} ({})", submitted.number, submitted.job),
-    });
-}
-
-/// Submits a single job, or several as a graph, and prints the number.
-pub fn submit_all(
-    connection: &mut Connection,
-    output: &Output,
-    mut graph: GraphDraft,
-) -> Result<Submitted, ClientError> {
-    let submitted = match &mut graph.jobs[..] {
-        [job] => {
-            if job.spec.name.is_empty() {
-                job.spec.name = graph.name;
-            }
-            connection.submit(job)?
-        }
-        _ => connection.submit_graph(&graph)?,
-    };
-    print_submitted(output, &submitted, graph.jobs.len());
-    Ok(submitted)
 }
 
 impl SubmitCommand {
-    fn submit_file(self, file: &Path, context: &Context) -> CommandResult {
-        let mut connection = context.connect()?;
-        let graph = graph_file::prepare(&mut connection, file, self.job.flags, &context.output)?;
-        let submitted = submit_all(&mut connection, &context.output, graph)?;
-        if !self.wait {
-            return Ok(0);
-        }
-        let record = connection.job_by_id(submitted.job)?;
-        let ended = wait::wait_all(&mut connection, &context.output, &record, None)?;
-        wait::report_ended(&context.output, &[ended], false)
-    }
-
-    pub fn execute(self, context: &Context) -> CommandResult {
-        if let Some(file) = self.file.clone() {
-            return self.submit_file(&file, context);
-        }
+    pub fn execute(mut self, context: &Context) -> CommandResult {
         self.job.check()?;
+        self.attendance.check()?;
         let mut connection = context.connect()?;
-        let agreement = self.agreement;
-        let client = agreement.as_ref().map(|agreement| ledger::client_of(&mut connection, agreement)).transpose()?;
-        let flags = JobFlags { hold: self.job.flags.hold || client.is_some(), ..self.job.flags };
-        let draft = draft::prepare(&mut connection, flags, self.job.command, &context.output)?;
-        let submitted = connection.submit(&draft)?;
-        if let Some((client, agreement)) = client.zip(agreement.as_ref()) {
+        let agreement = self.agreement.as_deref();
+        let client = agreement.map(|agreement| ledger::client_of(&mut connection, agreement)).transpose()?;
+        self.job.request.hold |= client.is_some();
+        let graph = self.job.prepare(&mut connection, context)?;
+        let submitted = connection.submit_graph(&graph)?;
+        if let Some((client, agreement)) = client.zip(agreement) {
             ledger::attach(&mut connection, &client, agreement, submitted)?;
         }
-        print_submitted(&context.output, &submitted, 1);
-        if !self.wait && !self.follow && self.get.is_none() {
-            return Ok(0);
-        }
-        wait::survive_restarts(&mut connection, &context.output, submitted.number);
-        if self.follow {
-            let mut printer = Printer::new(&mut connection, submitted, draft, &context.output, self.label)?;
-            let mut served = Ok(());
-            let printed = printer.print_while(|connection| {
-                served = agreement.as_ref().map_or(Ok(()), |it| ledger::check_served(connection, it, submitted));
-                served.is_ok()
-            });
-            printed.map_err(|error| match error {
-                client::ReadError::Client(error) => wait::wait_failure(error, submitted.number),
-                client::ReadError::Output(_) => error.into(),
-            })?;
-            served?;
-        }
-        let ended = match agreement {
-            Some(agreement) => ledger::wait_served(&mut connection, &agreement, submitted)?,
-            None => wait::wait_job(&mut connection, &context.output, submitted.job, submitted.number, None)?,
-        };
-        let mut missing = 0;
-        if let Some(directory) = self.get.filter(|_| ended.counts.finished > 0 || ended.counts.total() == 1) {
-            missing = results::get_all(&mut connection, &context.output, submitted.number, &directory)?;
-        }
-        let exit = wait::report_ended(&context.output, &[ended], false)?;
-        Ok(exit.max(missing))
+        self.attendance.attend(&mut connection, &context.output, submitted, graph.jobs, agreement)
     }
+}
+
+/// Runs a job like `zg run`.
+pub fn run(context: &Context, mut request: JobRequest, label: bool) -> CommandResult {
+    let job = JobCommandLine { command: std::mem::take(&mut request.command), request, file: None };
+    RunCommand { job, attendance: Attendance { label, ..Attendance::default() }, ignore_failures: false }
+        .execute(context)
 }
 
 impl RunCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         self.job.check()?;
-        let mut connection = context.connect()?;
-        let draft = draft::prepare(&mut connection, self.job.flags, self.job.command, &context.output)?;
-        run_draft(connection, draft, context, self.label, self.get, self.ignore_failures)
-    }
-}
-
-/// Runs a job like `zg run`.
-pub fn run(context: &Context, flags: JobFlags, command: Vec<OsString>, label: bool) -> CommandResult {
-    let mut connection = context.connect()?;
-    let draft = draft::prepare(&mut connection, flags, command, &context.output)?;
-    run_draft(connection, draft, context, label, None, false)
-}
-
-fn run_draft(
-    mut connection: Connection,
-    draft: JobDraft,
-    context: &Context,
-    label: bool,
-    get: Option<PathBuf>,
-    ignore_failures: bool,
-) -> CommandResult {
-    connection.catch_signals();
-    let submitted = connection.submit(&draft)?;
-    let number = submitted.number;
-    // A script may read the program's standard error, so `zg` adds this note only on a terminal.
-    if io::stderr().is_terminal() {
-        context.output.note(&format!("job {number} ({})", submitted.job));
-    }
-    wait::survive_restarts(&mut connection, &context.output, number);
-    let mut is_note_settled = draft.spec.inputs.stdin.is_some();
-    let mut note_unread = || {
-        if !is_note_settled && unread::has_data() {
-            context.output.note("zg: standard input is not passed to the program; to pass it, add --stdin -");
-            is_note_settled = true;
+        let (mut connection, output) = (context.connect()?, &context.output);
+        let graph = self.job.prepare(&mut connection, context)?;
+        connection.catch_signals();
+        let submitted = connection.submit_graph(&graph)?;
+        let number = submitted.number;
+        let is_graph = graph.jobs.len() > 1;
+        // A script may read the program's standard error, so `zg` adds this note only on a terminal.
+        if io::stderr().is_terminal() {
+            output.note(&format!("{} {number} ({})", if is_graph { "graph" } else { "job" }, submitted.job));
         }
-    };
-    note_unread();
-    let mut printer = Printer::new(&mut connection, submitted, draft, &context.output, label)?;
-    if let Err(error) = printer.print_all() {
-        return Err(printer.stop(error));
-    }
-    // Data may have arrived in the pipe after the first check.
-    note_unread();
-    let Printer { unfinished, chunk_count, exit, reason, .. } = printer;
-    let mut missing = 0;
-    if let Some(directory) =
-        get.filter(|_| u64::from(unfinished) < u64::from(chunk_count) || u64::from(chunk_count) == 1)
-    {
-        missing = results::get_all(&mut connection, &context.output, number, &directory)?;
-    }
-    if unfinished > 0 {
-        let message = format!("{unfinished} of {chunk_count} chunks did not finish");
-        let hint = format!("See: zg chunk list {number}");
-        if context.output.is_json() && !ignore_failures {
-            let message = format!("{message}: {}", reason.unwrap_or_default());
-            return Err(Failure::new("chunks_failed", message).exit(exit).hint(hint));
+        wait::survive_restarts(&mut connection, output, number);
+        let mut is_note_settled = graph.jobs.iter().any(|job| job.spec.inputs.stdin.is_some());
+        let mut note_unread = || {
+            if !is_note_settled && unread::has_data() {
+                output.note("zg: standard input is not passed to the program; to pass it, add --stdin -");
+                is_note_settled = true;
+            }
+        };
+        note_unread();
+        let jobs = attend::numbered(submitted, graph.jobs);
+        let ids: Vec<_> = jobs.iter().map(|(job, _)| job.job).collect();
+        let (mut unfinished, mut chunk_count, mut exit, mut reason) = (0, 0, 0, None);
+        for (job, draft) in jobs {
+            let mut printer = Printer::new(&mut connection, job, draft, output, self.attendance.label)?;
+            if let Err(error) = printer.print_all() {
+                return Err(printer::stop(&mut connection, error, number, &ids));
+            }
+            unfinished += u64::from(printer.unfinished);
+            chunk_count += u64::from(printer.chunk_count);
+            exit = exit.max(if is_graph { printer.exit.min(1) } else { printer.exit });
+            reason = reason.or(printer.reason);
         }
-        if chunk_count > 1 {
-            context.output.note(&format!("zg: {message}. {hint}"));
+        // Data may have arrived in the pipe after the first check.
+        note_unread();
+        let mut missing = 0;
+        if self.attendance.get.is_some() {
+            let ended = connection.job_by_id(submitted.job)?;
+            missing = self.attendance.get_results(&mut connection, output, &ended)?;
         }
+        if unfinished > 0 {
+            let message = format!("{unfinished} of {chunk_count} chunks did not finish");
+            let hint = format!("See: zg {} {number}", if is_graph { "job info" } else { "chunk list" });
+            if output.is_json() && !self.ignore_failures {
+                let message = format!("{message}: {}", reason.unwrap_or_default());
+                return Err(Failure::new("chunks_failed", message).exit(exit).hint(hint));
+            }
+            if chunk_count > 1 {
+                output.note(&format!("zg: {message}. {hint}"));
+            }
+        }
+        Ok(if self.ignore_failures { missing } else { exit.max(missing) })
     }
-    Ok(if ignore_failures { missing } else { exit.max(missing) })
 }

@@ -1,8 +1,9 @@
 //! Jobs, chunks, files and nodes, as `client::shape` builds them.
 
-use crate::draft::JOB_REQUEST;
+use client::JobRequest;
+
 use crate::field::FieldType::{self, Flag, Float, Integer, List, Nullable, Text, Time, Word};
-use crate::field::{TEXTS, objects};
+use crate::field::{TEXTS, derived, objects};
 
 const JOB_STATE: FieldType = Word(&["waiting", "running", "finished", "failed", "canceled", "aborted"]);
 pub const CHUNK_STATE: FieldType = JOB_STATE;
@@ -44,7 +45,7 @@ objects! {
         "graph": Nullable(&Integer), "Number of the graph that the job is part of";
         "jobs": Nullable(&Integer), "For a graph, the number of its jobs";
         "protocol": Nullable(&Text), "Owner of the research protocol that pays";
-        "spec"?: Nullable(&JOB_REQUEST), "The request that submits the same job. Only get_job returns it";
+        "spec"?: Nullable(&derived::<JobRequest>()), "The request that submits the same job. Only get_job returns it";
     }
     CHUNK_COUNTS "ChunkCounts" {
         "total": Integer, "All chunks";

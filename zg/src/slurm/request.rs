@@ -1,4 +1,4 @@
-//! Turns the options of `sbatch` and `srun` into the flags of a job.
+//! Turns the options of `sbatch` and `srun` into the request for a job.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -6,15 +6,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
-use client::SINGLETON;
-use client::definition::parse_signal;
+use client::JobRequest;
 use client::quantity::parse_size;
+use client::request::{After, Array, Begin, Count, Cpus, Delay, Interval, Memory, Priority, Signal, Text, Variable};
 use wire::job::EarlySignal;
 use wire::{ArraySpec, DependencyKind};
 
 use super::super::failure::Failure;
-use super::super::flag_value::begin_ms;
-use super::super::flags::{AfterJob, JobFlags};
 use super::id::{ELEMENT_ID, SlurmId};
 use super::options::{check_nodes, count, text};
 use super::{CLUSTER, PARTITION, user_name};
@@ -32,8 +30,8 @@ pub enum DefaultStreams {
     Kept,
 }
 
-/// Converts the options to job flags. `name` is the default job name.
-pub fn flags(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Result<JobFlags, Failure> {
+/// Converts the options to a request. `name` is the default job name.
+pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Result<JobRequest, Failure> {
     check_nodes(matches)?;
     let here = current_directory()?;
     let directory = text(matches, "chdir").map_or_else(|| here.clone(), |directory| here.join(directory));
@@ -59,27 +57,27 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Resu
     let stderr = text(matches, "error").map(pattern).transpose()?.or(stdout.clone());
     let nice = text(matches, "nice").map(|value| if value.is_empty() { "100" } else { value }.parse::<i32>());
     let nice = nice.transpose().map_err(|error| usage("nice", error.to_string()))?;
-    let mut flags = JobFlags {
-        time_limit: text(matches, "time").map(time_limit).transpose()?.flatten(),
+    let mut request = JobRequest {
+        time_limit: text(matches, "time").map(time_limit).transpose()?.flatten().map(Interval),
         signal: text(matches, "signal").map(signal).transpose()?,
         after: text(matches, "dependency").map(dependencies).transpose()?.unwrap_or_default(),
         begin: text(matches, "begin").map(begin).transpose()?,
-        stdin: text(matches, "input").map(OsString::from),
+        stdin: text(matches, "input").map(Text::from),
         // Priorities above 0 are for operators.
-        priority: nice.map(|nice| 0.max(nice).saturating_neg()),
-        crash_limit: matches.get_flag("no-requeue").then_some(1),
+        priority: nice.map(|nice| Priority(0.max(nice).saturating_neg())),
+        crash_limit: matches.get_flag("no-requeue").then_some(Count(1)),
         hold: matches.get_flag("hold"),
-        cpus: Some(cpus.saturating_mul(1_000)),
-        cwd: Some(escaped(&directory)),
-        env: inherited(text(matches, "export").unwrap_or("ALL")),
+        cpus: Some(Cpus(cpus.saturating_mul(1_000))),
+        cwd: Some(escaped(&directory).into()),
+        env: inherited(text(matches, "export").unwrap_or("ALL")).into_iter().map(Variable::from).collect(),
         host_tmp: true,
         name: Some(name.clone().into()),
-        mem,
-        stdout,
-        stderr,
-        ..JobFlags::default()
+        mem: mem.map(Memory::new).transpose().map_err(|why| usage("mem", why))?,
+        stdout: stdout.map(Text::from),
+        stderr: stderr.map(Text::from),
+        ..JobRequest::default()
     };
-    let mut set = |name: &str, value: String| flags.env.push(format!("{name}={value}").into());
+    let mut set = |name: &str, value: String| request.env.push(format!("{name}={value}").into());
     for (name, value) in [
         ("SLURM_JOB_NAME", name),
         ("SLURM_SUBMIT_DIR", here.to_string_lossy().into_owned()),
@@ -114,7 +112,7 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Resu
         set("SLURM_ARRAY_TASK_STEP", array.parts.first().map_or(1, |part| part.2).to_string());
     }
     let id = if array.is_some() { ELEMENT_ID } else { "%{JOB}" };
-    let mut set = |name: &str, value: &str| flags.chunk_env.push(format!("{name}={value}").into());
+    let mut set = |name: &str, value: &str| request.chunk_env.push(format!("{name}={value}").into());
     ["SLURM_JOB_ID", "SLURM_JOBID"].into_iter().for_each(|name| set(name, id));
     ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "SLURMD_NODENAME"].into_iter().for_each(|name| set(name, "%{NODE}"));
     set("SLURM_RESTART_COUNT", "%{RESTARTS}");
@@ -122,8 +120,8 @@ pub fn flags(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Resu
         set("SLURM_ARRAY_JOB_ID", "%{JOB}");
         set("SLURM_ARRAY_TASK_ID", "%{CHUNK}");
     }
-    flags.array = array;
-    Ok(flags)
+    request.array = array.map(Array);
+    Ok(request)
 }
 
 /// The current directory, preferably from `$PWD`: inside a job, `getcwd` returns another path for directories below
@@ -173,32 +171,33 @@ fn time_limit(value: &str) -> Result<Option<u64>, Failure> {
         _ => None,
     };
     let seconds = seconds.ok_or_else(wrong)?.saturating_add(days.unwrap_or(0).saturating_mul(86_400));
-    Ok(Some(seconds.saturating_mul(1_000)))
+    Ok(Some(seconds.saturating_mul(1_000)).filter(|limit| *limit > 0))
 }
 
 /// Parses `USR1@60` or `B:USR1@60`. Only with `B:` does the script itself get the signal. `R:`, which concerns Slurm's
 /// reservations, is ignored.
-fn signal(value: &str) -> Result<EarlySignal, Failure> {
+fn signal(value: &str) -> Result<Signal, Failure> {
     let (letters, signal) = value.split_once(':').unwrap_or(("", value));
-    let signal = parse_signal(signal).ok().filter(|_| letters.chars().all(|letter| "BRbr".contains(letter)));
+    let signal = signal.parse::<Signal>().ok().filter(|_| letters.chars().all(|letter| "BRbr".contains(letter)));
     let wrong =
         || Failure::usage(format!("--signal: '{value}' is not a signal and a time such as USR1@60 or B:TERM@60"));
-    Ok(EarlySignal { is_for_children: !letters.contains(['B', 'b']), ..signal.ok_or_else(wrong)? })
+    Ok(Signal(EarlySignal { is_for_children: !letters.contains(['B', 'b']), ..signal.ok_or_else(wrong)?.0 }))
 }
 
-/// Parses `now+1hour`, `16:00` or `2027-01-31T08:00:00`, and returns milliseconds from now.
-fn begin(value: &str) -> Result<u64, Failure> {
+/// Parses `now+1hour`, `16:00` or `2027-01-31T08:00:00`.
+fn begin(value: &str) -> Result<Begin, Failure> {
     let later = value.strip_prefix("now").map(|later| later.trim_start_matches('+'));
     let units = [("week", 604_800), ("day", 86_400), ("hour", 3_600), ("minute", 60), ("second", 1), ("", 1)];
     let parsed = match later {
-        Some("") => Some(0),
+        Some("") => Some(Begin::After(Delay(0))),
         Some(later) => {
             let end = later.find(|character: char| !character.is_ascii_digit()).unwrap_or(later.len());
             let (number, unit) = later.split_at(end);
             let unit = units.into_iter().find(|(name, _)| *name == unit.trim_end_matches('s'));
-            unit.zip(number.parse::<u64>().ok()).map(|((_, seconds), number)| number.saturating_mul(seconds * 1_000))
+            let seconds = unit.zip(number.parse::<u64>().ok()).map(|((_, unit), number)| number.saturating_mul(unit));
+            seconds.and_then(|seconds| format!("{seconds}s").parse().ok())
         }
-        None => begin_ms(value).ok(),
+        None => value.parse().ok(),
     };
     parsed.ok_or_else(|| {
         Failure::usage(format!("--begin: '{value}' is not a time such as now+1hour, 16:00 or 2027-01-31T08:00:00"))
@@ -206,7 +205,7 @@ fn begin(value: &str) -> Result<u64, Failure> {
 }
 
 /// Parses `afterok:12:13,afterany:14` or `singleton`.
-fn dependencies(value: &str) -> Result<Vec<AfterJob>, Failure> {
+fn dependencies(value: &str) -> Result<Vec<After>, Failure> {
     let wrong = |why: String| Failure::usage(format!("--dependency: {why}"));
     if value.contains('?') {
         return Err(wrong("alternatives with '?' are not supported: use ',' to require all conditions".into()));
@@ -216,7 +215,7 @@ fn dependencies(value: &str) -> Result<Vec<AfterJob>, Failure> {
         let (kind, jobs) = part.split_once(':').unwrap_or((part, ""));
         let kind = match kind {
             "singleton" => {
-                after.push(AfterJob { kind: DependencyKind::Any, job: SINGLETON.into() });
+                after.push(After::Singleton);
                 continue;
             }
             "afterok" => DependencyKind::Ok,
@@ -230,7 +229,7 @@ fn dependencies(value: &str) -> Result<Vec<AfterJob>, Failure> {
             if id.elements.is_some() {
                 return Err(wrong(format!("{job} is an array element; depend on the whole array instead: {}", id.job)));
             }
-            after.push(AfterJob { kind, job: id.job.to_string() });
+            after.push(After::Job { kind, job: id.job.to_string() });
         }
     }
     Ok(after)
@@ -302,16 +301,17 @@ mod tests {
     use super::super::options::parse;
     use super::*;
 
-    fn flags_of(line: &str) -> Result<JobFlags, String> {
+    fn flags_of(line: &str) -> Result<JobRequest, String> {
         let matches = parse("sbatch", line.split_whitespace().map(OsString::from).collect());
-        matches.and_then(|matches| flags(&matches, "run.sh", &DefaultStreams::File)).map_err(|error| error.message)
+        matches.and_then(|matches| request(&matches, "run.sh", &DefaultStreams::File)).map_err(|error| error.message)
     }
 
     #[test]
     fn resources_are_those_of_all_tasks_together() {
         let flags = flags_of("-n 4 -c 2 --mem-per-cpu 500 -t 90").unwrap();
-        assert_eq!((flags.cpus, flags.mem, flags.time_limit), (Some(8_000), Some(4_000 << 20), Some(5_400_000)));
-        assert_eq!(flags_of("--mem=4G").unwrap().mem, Some(4 << 30));
+        assert_eq!((flags.cpus, flags.time_limit), (Some(Cpus(8_000)), Some(Interval(5_400_000))));
+        assert_eq!(flags.mem.map(Memory::bytes), Some(4_000 << 20));
+        assert_eq!(flags_of("--mem=4G").unwrap().mem.map(Memory::bytes), Some(4 << 30));
         assert_eq!(flags_of("--mem=0").unwrap().mem, None);
     }
 
@@ -324,7 +324,7 @@ mod tests {
         }
         assert_eq!(limit("UNLIMITED"), Ok(None));
         assert!(limit("1h").is_err() && limit("1:2:3:4").is_err());
-        assert_eq!(begin("now+2hours").unwrap(), 7_200_000);
+        assert_eq!(begin("now+2hours").unwrap(), Begin::After(Delay(7_200_000)));
         assert!(begin("soon").is_err());
     }
 
@@ -344,10 +344,10 @@ mod tests {
     fn jobs_can_depend_on_others() {
         let after = |text: &str| {
             let after = dependencies(text).map_err(|error| error.message)?;
-            Ok::<_, String>(after.iter().map(|after| format!("{}:{}", after.kind, after.job)).collect::<Vec<_>>())
+            Ok::<_, String>(after.iter().map(After::to_string).collect::<Vec<_>>())
         };
         assert_eq!(after("afterok:12:13,afterany:14").unwrap(), ["ok:12", "ok:13", "any:14"]);
-        assert_eq!(after("singleton").unwrap(), ["any:singleton"]);
+        assert_eq!(after("singleton").unwrap(), ["singleton"]);
         for text in ["afterok:1?afterok:2", "after:3", "afterok:1_2", "afterok"] {
             assert!(after(text).is_err(), "{text}");
         }
@@ -355,9 +355,9 @@ mod tests {
 
     #[test]
     fn arrays_and_single_jobs_have_different_ids() {
-        let id = |line: &str| flags_of(line).unwrap().chunk_env[0].to_string_lossy().into_owned();
-        assert_eq!(id("run.sh"), "SLURM_JOB_ID=%{JOB}");
-        assert_eq!(id("--array 0 run.sh"), "SLURM_JOB_ID=%{JOB}%{CHUNK:10}");
-        assert_eq!(flags_of("--array 0").unwrap().array.unwrap().running_max, Some(1));
+        let id = |line: &str| flags_of(line).unwrap().chunk_env[0].value.clone().unwrap().to_string();
+        assert_eq!(id("run.sh"), "%{JOB}");
+        assert_eq!(id("--array 0 run.sh"), "%{JOB}%{CHUNK:10}");
+        assert_eq!(flags_of("--array 0").unwrap().array.unwrap().0.running_max, Some(1));
     }
 }

@@ -4,16 +4,17 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use client::{Connection, JobDraft, Submitted};
+use client::request::{Program, Text};
+use client::{Connection, JobRequest, Submitted};
 use wire::record::JobRecord;
 
 use super::super::context::{CommandResult, Context};
-use super::super::draft::{DraftBuilder, JobSource};
+use super::super::draft;
 use super::super::failure::Failure;
 use super::super::output::{eprint, print};
 use super::super::{script, wait};
 use super::options::{parse, text};
-use super::request::{DefaultStreams, flags};
+use super::request::{DefaultStreams, request};
 
 const PROGRAM: &str = "sbatch";
 const PREFIX: &str = "#SBATCH";
@@ -67,12 +68,12 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     // Later options override earlier ones.
     let matches = parse(PROGRAM, [of_script, variables.collect(), words].concat())?;
     let name = path.file_name().unwrap_or(STDIN_NAME.as_ref()).to_os_string();
-    let flags = flags(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
+    let request = request(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
     let mut connection = context.connect()?;
     let command = [&[[OsString::from("./"), name].join("".as_ref())], arguments].concat();
-    let mut builder = DraftBuilder::new(&mut connection, &context.output);
-    builder.add(JobSource { flags, command, program: Some(content), ..JobSource::default() })?;
-    let draft: JobDraft = builder.finish()?.pop().expect("a job was added");
+    let command = command.into_iter().map(Text::from).collect();
+    let request = JobRequest { command, program: Some(Program(content)), ..request };
+    let draft = draft::prepare(&mut connection, request, &context.output)?;
     if matches.get_flag("test-only") {
         connection.check_fit(std::slice::from_ref(&draft))?;
         eprint("sbatch: the job can run\n");

@@ -13,7 +13,7 @@ use super::super::failure::Failure;
 use super::super::output::print;
 use super::super::submit;
 use super::options::{check_nodes, parse, text};
-use super::request::{DefaultStreams, flags, inherited, tasks};
+use super::request::{DefaultStreams, inherited, request, tasks};
 use super::user_name;
 
 pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
@@ -25,13 +25,14 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     if std::env::var_os("SLURM_JOB_ID").is_some() {
         return run_step(&matches, &command);
     }
-    let flags = flags(&matches, &program.to_string_lossy(), &DefaultStreams::Kept)?;
+    let mut request = request(&matches, &program.to_string_lossy(), &DefaultStreams::Kept)?;
     let tasks = tasks(&matches)?.unwrap_or(1);
     let command = match tasks {
         1 => command,
         _ => ["sh", "-c", TASKS, "srun", &tasks.to_string()].into_iter().map(OsString::from).chain(command).collect(),
     };
-    submit::run(context, flags, command, matches.get_flag("label"))
+    request.command = command.into_iter().map(Into::into).collect();
+    submit::run(context, request, matches.get_flag("label"))
 }
 
 /// A shell script that runs a command once for each task, in parallel, and exits with the highest exit code.

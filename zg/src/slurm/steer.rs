@@ -123,8 +123,8 @@ pub fn scontrol(context: &Context, words: Vec<OsString>) -> CommandResult {
             let mut texts = Vec::new();
             for row in &rows {
                 // The definition of another account's job is not readable.
-                let spec = connection.spec(&row.job).ok().flatten().unwrap_or_default();
-                texts.push(job_text(row, &spec, now, is_one_line));
+                let spec = connection.request_of(&row.job).ok().flatten().unwrap_or_default();
+                texts.push(job_text(row, &spec.to_json().into(), now, is_one_line));
             }
             print(texts.join(if is_one_line { "\n" } else { "\n\n" }).trim_end());
         }

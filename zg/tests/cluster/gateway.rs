@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::containers::{an_image, can_run_containers};
 use crate::dev::{Dev, cases, run, run_cases, until};
 use crate::processes::{Process, address, processes_of};
-use crate::{access, openapi};
+use crate::{access, openapi, requests};
 
 #[test]
 fn on_one_cluster() {
@@ -25,6 +25,10 @@ fn on_one_cluster() {
         the_sample_script_succeeds_only_if_every_run_does,
         openapi::every_option_of_a_job_is_a_field_of_its_request,
         openapi::all_lists_match_the_openapi_document,
+        requests::a_printed_request_gives_the_same_job_by_zg_and_by_rest,
+        requests::rest_submits_a_graph_once,
+        requests::a_name_selects_a_job_in_every_verb,
+        requests::accounts_have_ordinary_user_names,
         access::a_token_allows_its_scope_until_it_is_revoked_or_expires,
         access::status_is_answered_while_storage_is_silent,
     ];

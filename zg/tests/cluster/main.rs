@@ -29,6 +29,7 @@ mod monitoring;
 mod openapi;
 mod processes;
 mod release;
+mod requests;
 mod reservations;
 mod results;
 mod segments;

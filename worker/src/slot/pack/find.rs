@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::PathBuf;
 
-use globset::GlobBuilder;
+use content::PathPattern;
 use wire::limit::PATH_SIZE_MAX;
 use wire::result::OutputEntry;
 use wire::{EntryKind, Hash, bytes_text};
@@ -211,14 +211,13 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         return Ok(Vec::new());
     }
     let text = text.trim_start_matches("./").trim_end_matches('/');
-    let glob = GlobBuilder::new(text).literal_separator(true).backslash_escape(true).build();
-    let matcher = glob.map_err(|error| io::Error::other(error.kind().to_string()))?.compile_matcher();
+    let matcher = PathPattern::new(text).map_err(io::Error::other)?;
     // A pattern without `**` cannot match below its own depth.
     let names: Vec<&str> = text.split('/').collect();
     let depth_max = if text.contains("**") { DEPTH_MAX } else { names.len() };
     // Start in the directory that the pattern names without wildcards: the working directory may be a large home
     // directory.
-    let is_literal = |name: &&str| !name.contains(['*', '?', '[', '{', '\\']);
+    let is_literal = |name: &&str| !PathPattern::has_wildcard(name);
     let start = names[..names.len() - 1].iter().copied().take_while(is_literal).collect::<Vec<_>>().join("/");
     if area.is_disposable {
         // Listing a directory restores the permissions that the next one needs.
@@ -239,7 +238,7 @@ fn matches(area: &Area, pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
         for name in names {
             check_time()?;
             let name = joined(&directory, &name?);
-            if matcher.is_match(OsStr::from_bytes(&name)) {
+            if matcher.matches(OsStr::from_bytes(&name)) {
                 if !area.metadata(&name).is_ok_and(|metadata| is_deleted_input(&metadata)) {
                     found.push(name);
                 }

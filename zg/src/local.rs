@@ -1,4 +1,4 @@
-//! Parses the values of job flags that refer to files and variables of this machine.
+//! Reads the files and variables of this machine that the options of a job name.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -7,36 +7,12 @@ use std::io::{self, Read};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 
-use chrono::{Days, Local, NaiveDate, NaiveDateTime, NaiveTime};
 use client::InputSource;
-use client::quantity::parse_wait_ms;
-use wire::{FileAddress, bytes_text, limit};
+use client::request::Variable;
+use wire::{FileAddress, limit};
 
 use super::failure::Failure;
 use super::pattern;
-
-/// Parses a delay or a local start time. Returns milliseconds from now.
-pub fn begin_ms(text: &str) -> Result<u64, String> {
-    let now = Local::now();
-    let time = ["%H:%M", "%H:%M:%S"].iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok());
-    let formats = ["%Y-%m-%dT%H:%M", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%d %H:%M"];
-    let date = formats.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok());
-    let day = || Some(NaiveDate::parse_from_str(text, "%Y-%m-%d").ok()?.and_time(NaiveTime::MIN));
-    let at = match (time, date.or_else(day)) {
-        (Some(time), _) => {
-            let today = now.date_naive().and_time(time);
-            if today < now.naive_local() { today + Days::new(1) } else { today }
-        }
-        (None, Some(date)) => date,
-        (None, None) => {
-            let wrong =
-                |error: client::ParseError| format!("{error}; or a local time such as 16:00 or 2027-01-31T08:00");
-            return parse_wait_ms(text).map_err(wrong);
-        }
-    };
-    let at = at.and_local_timezone(Local).earliest().ok_or("this local time is skipped by a clock change")?;
-    Ok(u64::try_from((at - now).num_milliseconds()).unwrap_or(0))
-}
 
 /// True if a value names the standard input of this process.
 pub fn is_stdin(path: impl AsRef<Path>) -> bool {
@@ -57,56 +33,16 @@ pub fn inner_path(path: &Path) -> Option<PathBuf> {
     inner.filter(|path| !path.as_os_str().is_empty())
 }
 
-/// Checks the pattern of `--output`. It must be able to match a file in the working directory.
-pub fn output_glob(glob: &OsStr) -> Result<Vec<u8>, Failure> {
-    let bytes = glob.as_bytes();
-    let refused = |why: &str, hint: &str| {
-        Err(Failure::usage(format!("--output '{}': {why}", bytes_text(bytes)))
-            .hint(format!("{hint}, e.g. --output '*.txt'")))
-    };
-    let inside = "Use a path in the working directory";
-    if bytes.is_empty() {
-        return refused("the pattern is empty", inside);
+/// Gives a variable without a value the one that it has in this process.
+pub fn fill(variable: &mut Variable) -> Result<(), Failure> {
+    if variable.value.is_none() && !variable.name.0.is_empty() {
+        let value = std::env::var_os(variable.name.as_os_str()).ok_or_else(|| {
+            Failure::usage(format!("--env {}: the variable is not set", variable.name))
+                .hint("Set it, or use --env NAME=VALUE")
+        })?;
+        variable.value = Some(value.into());
     }
-    if bytes.starts_with(b"/") || bytes.split(|byte| *byte == b'/').any(|component| component == b"..") {
-        return refused("the path leaves the working directory", inside);
-    }
-    if bytes.split(|byte| *byte == b'/').any(has_open_bracket) {
-        return refused("unclosed '['", "Close it, or write [[] to match the character itself");
-    }
-    Ok(bytes.to_vec())
-}
-
-/// True if a character class is not closed. As in a shell, a `]` at its beginning is a member of the class.
-fn has_open_bracket(component: &[u8]) -> bool {
-    let mut rest = component;
-    while let Some(open) = rest.iter().position(|byte| *byte == b'[') {
-        rest = &rest[open + 1..];
-        rest = rest.strip_prefix(b"!").or(rest.strip_prefix(b"^")).unwrap_or(rest);
-        match rest.iter().skip(1).position(|byte| *byte == b']') {
-            Some(close) => rest = &rest[close + 2..],
-            None => return true,
-        }
-    }
-    false
-}
-
-/// Parses `NAME=VALUE`, or `NAME` for a variable of this process.
-pub fn environment(pair: &OsStr) -> Result<(Vec<u8>, Vec<u8>), Failure> {
-    let bytes = pair.as_bytes();
-    if matches!(bytes.first(), None | Some(b'=')) {
-        return Err(
-            Failure::usage(format!("--env '{}' has no variable name", bytes_text(bytes))).hint("Use --env NAME=VALUE")
-        );
-    }
-    if let Some(at) = bytes.iter().position(|byte| *byte == b'=') {
-        return Ok((bytes[..at].to_vec(), bytes[at + 1..].to_vec()));
-    }
-    let value = std::env::var_os(pair).ok_or_else(|| {
-        Failure::usage(format!("--env {}: the variable is not set", bytes_text(bytes)))
-            .hint("Set it, or use --env NAME=VALUE")
-    })?;
-    Ok((bytes.to_vec(), value.into_vec()))
+    Ok(())
 }
 
 /// The text of a small file, or of standard input if `path` is `-`.
@@ -218,21 +154,6 @@ mod tests {
     const ADDRESS: &str = "ffffffff-ffff-8fff-bfff-ffffffffffff@1+2";
 
     #[test]
-    fn a_job_begins_after_a_while_or_at_a_local_time() {
-        const DAY_MS: u64 = 86_400_000;
-        assert_eq!(begin_ms("8h"), Ok(DAY_MS / 3));
-        assert_eq!(begin_ms("2001-01-31T08:00"), Ok(0), "a time in the past");
-        let soon = (Local::now() + chrono::TimeDelta::hours(1)).format("%H:%M").to_string();
-        // An hour from now, minus the seconds that the format drops.
-        assert!((DAY_MS / 24 - 60_000..=DAY_MS / 24).contains(&begin_ms(&soon).expect("a time")), "{soon}");
-        let past = (Local::now() - chrono::TimeDelta::hours(1)).format("%H:%M").to_string();
-        assert!(begin_ms(&past).expect("a time") > 20 * DAY_MS / 24, "tomorrow");
-        for text in ["25:00", "2027-02-31", "noon"] {
-            assert!(begin_ms(text).unwrap_err().contains("16:00"), "{text}");
-        }
-    }
-
-    #[test]
     fn an_input_is_named_after_its_file_by_default() {
         let dir = tempfile::tempdir().unwrap();
         let plain = dir.path().join("a b");
@@ -285,28 +206,6 @@ mod tests {
         assert!(format!("{error:?}").contains("no file /nowhere/x"), "{error:?}");
         assert!(format!("{error:?}").contains("See: ls -la /\""), "{error:?}");
         assert!(source(OsStr::new("/dev/null")).is_err(), "neither a file nor a directory");
-    }
-
-    #[test]
-    fn patterns_that_cannot_match_are_refused() {
-        let refused = |glob: &str| output_glob(OsStr::new(glob)).err().map(|error| format!("{error:?}"));
-        for glob in ["*.txt", "a/[0-9]*", "[!]x]", "[[]", "a..b", "[]]", "]"] {
-            assert_eq!(refused(glob), None, "{glob}");
-        }
-        for glob in ["", "[", "a/[!", "[]", "[a]/[b", "/etc/passwd", "../x", "a/.."] {
-            let error = refused(glob).unwrap_or_else(|| panic!("'{glob}' is accepted"));
-            assert!(error.contains(&format!("'{glob}'")), "{error}");
-        }
-    }
-
-    #[test]
-    fn a_variable_needs_a_name() {
-        let named = environment(OsStr::new("A=b=c")).unwrap_or_else(|error| panic!("{error:?}"));
-        assert_eq!(named, (b"A".to_vec(), b"b=c".to_vec()));
-        for pair in ["", "=", "=x"] {
-            let error = format!("{:?}", environment(OsStr::new(pair)).unwrap_err());
-            assert!(error.contains(&format!("--env '{pair}' has no variable name")), "{error}");
-        }
     }
 
     #[test]

@@ -1,0 +1,479 @@
+//! The request for a job: the one definition of its options. Flags, `#ZG` lines, graph files, `sbatch`, REST and Python
+//! all fill it, and its comments are the help text and the OpenAPI description.
+//!
+//! A request becomes a job in three steps:
+//! 1. `zg` replaces what is local to its machine, such as paths, by stored files and plain values.
+//! 2. `Connection::draft` looks up the files and jobs that the request names.
+//! 3. `JobRequest::to_draft` builds the spec. It reads no file, variable or clock, and refuses what is still local.
+//!
+//! `JobRequest::of` is the reverse of the last step. Both functions name every field of the request and of the spec, so
+//! a new field does not compile until both handle it.
+
+mod graph;
+mod input;
+mod json;
+mod lookup;
+mod value;
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wire::job::{
+    ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, RetryPolicy, StartRules,
+};
+use wire::{ArraySpec, JobId};
+
+pub use graph::{GraphJob, GraphRequest};
+pub use input::{FutureResults, StoredSource};
+pub use lookup::{ParentJob, Referents};
+pub use value::{
+    Account, After, Array, Begin, Causes, Count, Cpus, Delay, Interval, Kept, Memory, OutputPattern, Priority, Program,
+    Signal, Text, Variable,
+};
+
+use crate::{ClientError, JobDraft};
+
+// The headings of `--help`.
+const COMMON: &str = "Common options";
+const COMMAND: &str = "Command and environment";
+const FAILURES: &str = "Failures";
+const START: &str = "When to start";
+const MACHINE: &str = "Files of the worker's machine";
+const PAYMENT: &str = "Payment and verification";
+
+/// Default delay before a failed chunk is retried.
+const RETRY_WAIT_MS: u64 = 1_000;
+/// The command of a job that runs nothing. It cannot be run by mistake.
+const NOOP_NAME: &[u8] = b":noop";
+
+// clap would show a doc comment here as the description of each command that takes these options.
+#[derive(Args, Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(description = "The options of `zg submit`. Files are addresses of stored files, and paths are absolute.")]
+pub struct JobRequest {
+    /// The program, which is looked up on the worker, and its arguments
+    #[arg(skip)]
+    pub command: Vec<Text>,
+    /// Text of a script to run as the program. For a binary: the prefix base64: and its encoded bytes
+    #[arg(skip)]
+    pub program: Option<Program>,
+    /// Address of a stored file to run as the program
+    #[arg(skip)]
+    pub program_file: Option<Text>,
+    /// Run one chunk for each entry; $ZG_ENTRY contains it
+    #[arg(skip)]
+    pub entries: Option<Vec<Text>>,
+    /// Jobs whose results are among the inputs. They cannot be deleted before this job has ended
+    #[arg(skip)]
+    #[serde(deserialize_with = "value::list")]
+    pub uses: Vec<Text>,
+    /// Value of $ZG_SUBMIT_DIR; zg sets it to its current directory
+    #[arg(skip)]
+    pub submit_dir: Option<Text>,
+
+    /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
+    ///
+    /// Add %N to run at most N chunks at the same time, e.g. 1-1000%50.
+    #[arg(short, long, value_name = "LIST", allow_hyphen_values = true, help_heading = COMMON)]
+    pub array: Option<Array>,
+    /// Run one chunk for each line of a file; $ZG_ENTRY contains the line
+    ///
+    /// FILE can be - for standard input.
+    #[arg(long, value_name = "FILE", help_heading = COMMON)]
+    #[schemars(skip)]
+    pub each_line: Option<Text>,
+    /// File or directory that each chunk finds in its working directory; can be repeated
+    ///
+    /// SRC is a local path, the UUID of a stored file, or a quoted pattern such as '*.csv'. DST is the path that the
+    /// program uses [default: the name of SRC]; for a pattern, DST is the directory in which the files appear.
+    /// $ZG_INPUT_DIR contains the same files, read-only. With executable:UUID, a stored file can be run.
+    ///
+    /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by `zg job ls`. If DST is `.`,
+    /// the results are placed directly in the working directory. A quoted pattern such as 'job:JOB/*/part.txt'
+    /// concatenates the files in chunk order.
+    ///
+    /// If the other job has not ended, this one waits for it. 'job:JOB.%{CHUNK}' selects the results of the chunk with
+    /// the same number: each chunk starts when its counterpart has finished, as with --after each:JOB.
+    #[arg(long, value_name = "SRC[:DST]", help_heading = COMMON)]
+    #[serde(deserialize_with = "value::list")]
+    pub input: Vec<Text>,
+    /// Files to keep from the working directory, e.g. '*.txt'; can be repeated
+    ///
+    /// A chunk fails if a pattern matches no file. `zg --json chunk list` shows the UUIDs of the stored files.
+    #[arg(long, value_name = "GLOB", help_heading = COMMON)]
+    #[serde(deserialize_with = "value::list")]
+    pub output: Vec<OutputPattern>,
+    /// CPUs that each chunk needs, e.g. 2 or 0.5 [default: 1]
+    #[arg(short, long, value_name = "N", help_heading = COMMON)]
+    pub cpus: Option<Cpus>,
+    /// Memory that each chunk needs, e.g. 4GiB
+    #[arg(long, value_name = "SIZE", help_heading = COMMON)]
+    pub mem: Option<Memory>,
+    /// Maximum run time of a chunk, e.g. 90s, 1h30m or HH:MM:SS
+    #[arg(short, long, value_name = "TIME", help_heading = COMMON)]
+    pub time_limit: Option<Interval>,
+    /// Name of the job, by which other commands can select it
+    #[arg(short = 'J', long, help_heading = COMMON)]
+    pub name: Option<Text>,
+
+    /// Replace STR in the arguments with the line of --each-line, or else with the chunk's number
+    ///
+    /// As in xargs. STR is also replaced in --input, once for each chunk: `-I {} --input {}` sends the files that the
+    /// lines name, and every chunk finds them under the same relative paths. Without this option, arguments reach the
+    /// program as they were typed.
+    #[arg(short = 'I', long, value_name = "STR", help_heading = COMMAND)]
+    pub replace: Option<Text>,
+    /// Set an environment variable; without a value, copy it from this shell
+    #[arg(long, value_name = "NAME[=VALUE]", help_heading = COMMAND)]
+    #[serde(with = "value::variables")]
+    #[schemars(with = "BTreeMap<String, Text>")]
+    pub env: Vec<Variable>,
+    /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
+    ///
+    /// The value may contain %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), and %{NODE}, the name of
+    /// the worker. %{CHUNK:4} is padded with zeros to four digits, and %% is a percent sign.
+    #[arg(long, value_name = "NAME=VALUE", help_heading = COMMAND)]
+    #[serde(with = "value::variables")]
+    #[schemars(with = "BTreeMap<String, Text>")]
+    pub chunk_env: Vec<Variable>,
+    /// File for the program's standard input: a local path, or the UUID of a stored file
+    ///
+    /// If FILE is -, the standard input of this command is used. It is read to its end before the job starts, and every
+    /// chunk gets all of it.
+    #[arg(long, value_name = "FILE", help_heading = COMMAND)]
+    pub stdin: Option<Text>,
+    /// Container image to run the command in
+    ///
+    /// An archive from `docker save`, or the UUID of a stored one. Without COMMAND, the image's own command runs. The
+    /// container has no network.
+    #[arg(long, value_name = "FILE", help_heading = COMMAND)]
+    pub image: Option<Text>,
+    /// Fetch all inputs completely, instead of only the parts that are read
+    #[arg(long, help_heading = COMMAND)]
+    pub prefetch: bool,
+    /// Run nothing: each chunk succeeds as soon as it could start
+    #[arg(long, help_heading = COMMAND)]
+    pub noop: bool,
+
+    /// Number of times to retry a failed chunk [default: 0]
+    #[arg(long, value_name = "N", help_heading = FAILURES)]
+    pub retries: Option<Count>,
+    /// Delay before the first retry; doubles with each retry [default: 1s]
+    #[arg(long, value_name = "TIME", help_heading = FAILURES)]
+    pub retry_wait: Option<Delay>,
+    /// Failures to retry: exit, exit=CODE, signal, oom, timeout, input_missing [default: all]
+    #[arg(long, value_name = "CAUSES", help_heading = FAILURES)]
+    pub retry_on: Option<Causes>,
+    /// Fail a chunk after it has lost its worker this many times [default: 3]
+    #[arg(long, value_name = "N", help_heading = FAILURES)]
+    pub crash_limit: Option<Count<1>>,
+    /// Abort the job when more than N chunks have failed
+    #[arg(long, value_name = "N", help_heading = FAILURES)]
+    pub max_fails: Option<Count>,
+    /// Send a signal to the program some time before its time limit, e.g. USR1@60s
+    ///
+    /// The program can then save its state. With children:USR1@60s, its child processes get the signal instead. The
+    /// signal is sent only if the time limit is longer than the given time. Cannot be used with --image.
+    #[arg(long, value_name = "SIGNAL@TIME", help_heading = FAILURES)]
+    pub signal: Option<Signal>,
+    /// Time from SIGTERM to SIGKILL after a cancel or the time limit [default: 30s]
+    ///
+    /// All processes of the chunk get this time. Workers allow at most two minutes, unless their settings say otherwise.
+    #[arg(long, value_name = "TIME", help_heading = FAILURES)]
+    pub grace: Option<Delay>,
+    /// Save the files in $ZG_OUTPUT_DIR at this interval while the program runs, e.g. 10m
+    ///
+    /// If the worker is lost, the next attempt finds them in $ZG_PREVIOUS_DIR. Without this option, only standard
+    /// output and error are saved, every 30 s.
+    #[arg(long, value_name = "TIME", help_heading = FAILURES)]
+    pub save_every: Option<Interval>,
+    /// Outputs to keep if a chunk fails or is canceled: all, streams (stdout and stderr) or none [default: all]
+    #[arg(long, value_name = "WHAT", help_heading = FAILURES)]
+    pub keep: Option<Kept>,
+
+    /// Start when other jobs have ended, e.g. 36, prepare or ok:36,any:last
+    ///
+    /// ok:JOB, or just JOB, waits until all chunks of JOB have finished successfully. any:JOB waits until JOB has ended
+    /// in any state, and fail:JOB until it has failed. With each:JOB, each chunk waits until the chunk of JOB with the
+    /// same number has finished; both jobs need the same --array. singleton waits until your earlier jobs with the same
+    /// --name have ended. If a condition can no longer be met, the chunks that wait for it are aborted.
+    #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = START)]
+    #[serde(deserialize_with = "value::comma_list")]
+    pub after: Vec<After>,
+    /// Submit the job in a held state; start it with `zg job release`
+    #[arg(long, help_heading = START)]
+    pub hold: bool,
+    /// Defer the start by a duration, e.g. 8h, or until a local time, e.g. 16:00 or 2027-01-31T08:00
+    ///
+    /// A time with a zone, such as 2027-01-31T08:00:00Z, is the same on every machine.
+    #[arg(long, value_name = "TIME", help_heading = START)]
+    pub begin: Option<Begin>,
+    /// Priority of the job; higher numbers run first [default: 0]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = START)]
+    pub priority: Option<Priority>,
+    /// Key that makes submitting safe to repeat: the same key does not create a second job
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new(), help_heading = START)]
+    pub idempotency_key: Option<String>,
+
+    /// Directory on the worker's machine to run in [default: a new one for each chunk]
+    ///
+    /// For file systems that all machines share. The path may contain %{JOB}, %{CHUNK} and %%, as in --stdout.
+    #[arg(long, value_name = "DIR", help_heading = MACHINE)]
+    pub cwd: Option<Text>,
+    /// Append standard output to a file on the worker's machine, instead of keeping it as a result
+    ///
+    /// The path may contain %{JOB} (the job's number), %{CHUNK} (the chunk's number) and the other placeholders of
+    /// --chunk-env. Without %{CHUNK}, all chunks append to the same file.
+    #[arg(long, value_name = "PATH", help_heading = MACHINE)]
+    pub stdout: Option<Text>,
+    /// Append standard error to a file on the worker's machine; see --stdout
+    #[arg(long, value_name = "PATH", help_heading = MACHINE)]
+    pub stderr: Option<Text>,
+    /// Show the machine's /tmp in the sandbox instead of a private one
+    #[arg(long, help_heading = MACHINE)]
+    pub host_tmp: bool,
+    /// Run directly on the worker's machine, without a sandbox
+    #[arg(long, help_heading = MACHINE)]
+    pub no_sandbox: bool,
+
+    /// Owner of the research protocol that pays for the job; requires --time-limit
+    #[arg(long, value_name = "ACCOUNT", help_heading = PAYMENT)]
+    pub protocol: Option<Account>,
+    /// Researcher that the job is for [default: your own account]
+    #[arg(long, value_name = "ACCOUNT", help_heading = PAYMENT)]
+    pub researcher: Option<Account>,
+    /// Run N copies of the job on workers of different owners, and accept the majority's output
+    ///
+    /// The program's output must be deterministic. Standard error is not compared. A chunk without a majority fails.
+    #[arg(long, value_name = "N", help_heading = PAYMENT)]
+    pub redundancy: Option<Count<2>>,
+}
+
+impl JobRequest {
+    /// Builds the job, with a nil ID. `referents` must have the files and jobs that the request names.
+    pub fn to_draft(&self, referents: &Referents) -> Result<JobDraft, ClientError> {
+        let Self {
+            command,
+            program,
+            program_file,
+            entries,
+            uses,
+            submit_dir,
+            array: _,
+            each_line,
+            input,
+            output,
+            cpus,
+            mem,
+            time_limit,
+            name,
+            replace,
+            env,
+            chunk_env,
+            stdin,
+            image,
+            prefetch,
+            noop,
+            retries,
+            retry_wait,
+            retry_on,
+            crash_limit,
+            max_fails,
+            signal,
+            grace,
+            save_every,
+            keep,
+            after,
+            hold,
+            begin,
+            priority,
+            idempotency_key: _,
+            cwd,
+            stdout,
+            stderr,
+            host_tmp,
+            no_sandbox,
+            protocol,
+            researcher,
+            redundancy,
+        } = self.clone();
+        if let Some(path) = each_line {
+            return Err(ClientError::local_form(
+                "each_line",
+                format!("the file '{path}'"),
+                "pass its lines as entries",
+            ));
+        }
+        let arguments = arguments(command, noop, image.is_some())?;
+        let standard = JobSpec::default();
+        let spec = JobSpec {
+            name: name.unwrap_or_default().0,
+            array: self.chunks()?,
+            entries: entries.into_iter().flatten().map(|entry| entry.0).collect(),
+            command: Invocation {
+                replace: replace.map(|text| replaced(text, &arguments)).transpose()?,
+                arguments,
+                environment: Variable::collect("env", env)?,
+                chunk_environment: Variable::collect("chunk_env", chunk_env)?,
+                submit_dir: submit_dir.map(|path| path.0).filter(|path| !path.is_empty()),
+                is_noop: noop,
+            },
+            inputs: JobInputs { prefetch, ..JobInputs::default() },
+            outputs: JobOutputs {
+                patterns: output.into_iter().map(OutputPattern::into_bytes).collect(),
+                save_every_ms: save_every.map(|interval| interval.0),
+                keep: keep.map_or(standard.outputs.keep, |keep| keep.0),
+            },
+            host: HostAccess {
+                cwd: absolute("cwd", cwd)?,
+                stdout: absolute("stdout", stdout)?,
+                stderr: absolute("stderr", stderr)?,
+                no_sandbox,
+                host_tmp,
+            },
+            limits: ChunkLimits {
+                cpus_milli: cpus.map_or(standard.limits.cpus_milli, |cpus| cpus.0),
+                memory: mem.map(Memory::bytes),
+                time_limit_ms: time_limit.map(|limit| limit.0),
+                signal: signal.map(|signal| signal.0),
+                grace_ms: grace.map_or(standard.limits.grace_ms, |grace| grace.0),
+            },
+            retry: RetryPolicy {
+                count: retries.map_or(0, |count| count.0),
+                on: retry_on.map_or(standard.retry.on, |causes| causes.0),
+                wait_ms: retry_wait.map_or(RETRY_WAIT_MS, |wait| wait.0),
+                crash_limit: crash_limit.map_or(standard.retry.crash_limit, |limit| limit.0),
+                max_fails: max_fails.map(|count| count.0),
+            },
+            start: StartRules {
+                priority: priority.map_or(0, |priority| priority.0),
+                after: referents.dependencies(&after)?,
+                is_held: hold,
+                begin_at: begin.map(|begin| begin.time(referents.now)).transpose()?,
+            },
+            payment: payment(researcher, protocol, referents),
+            redundancy: redundancy.map(|count| count.0),
+        };
+        let program = program.map(|program| program.0).unwrap_or_default();
+        let mut draft = JobDraft { job: JobId::NIL, spec, program, inputs: Vec::new() };
+        input::Sources { program_file, image, input, stdin, uses }.add_to(&mut draft, referents)?;
+        Ok(draft)
+    }
+
+    /// The request that gives this job, without the options that have their defaults. `word_of` returns the word that
+    /// selects another job.
+    pub fn of(draft: &JobDraft, word_of: impl Fn(JobId) -> String) -> Self {
+        let input::Sources { program_file, image, input, stdin, uses } = input::Sources::of(draft, &word_of);
+        let JobSpec { name, array, entries, command, inputs, outputs, host, limits, retry, start, payment, redundancy } =
+            draft.spec.clone();
+        let Invocation { arguments, environment, chunk_environment, replace, submit_dir, is_noop } = command;
+        let JobInputs { prefetch, files: _, stdin: _, program: _, image: _, results: _, uses: _ } = inputs;
+        let JobOutputs { patterns, save_every_ms, keep } = outputs;
+        let HostAccess { cwd, stdout, stderr, no_sandbox, host_tmp } = host;
+        let ChunkLimits { cpus_milli, memory, time_limit_ms, signal, grace_ms } = limits;
+        let RetryPolicy { count, on, wait_ms, crash_limit, max_fails } = retry;
+        let StartRules { priority, after, is_held, begin_at } = start;
+        let standard = JobSpec::default();
+        Self {
+            command: arguments.into_iter().map(Text).collect(),
+            program: unless(draft.program.clone(), Vec::new()).map(Program),
+            program_file,
+            array: unless(array, ArraySpec::plain(entries.len().max(1) as u32)).map(Array),
+            entries: unless(entries, Vec::new()).map(|entries| entries.into_iter().map(Text).collect()),
+            uses,
+            // Even if it is empty. Otherwise `zg` would add its own directory.
+            submit_dir: Some(Text(submit_dir.unwrap_or_default())),
+            each_line: None,
+            input,
+            output: patterns.into_iter().map(OutputPattern::unchecked).collect(),
+            cpus: unless(cpus_milli, standard.limits.cpus_milli).map(Cpus),
+            mem: memory.map(Memory::unchecked),
+            time_limit: time_limit_ms.map(Interval),
+            name: unless(name, Vec::new()).map(Text),
+            replace: replace.map(Text),
+            env: Variable::list(environment),
+            chunk_env: Variable::list(chunk_environment),
+            stdin,
+            image,
+            prefetch,
+            noop: is_noop,
+            retries: unless(count, 0).map(Count),
+            retry_wait: unless(wait_ms, RETRY_WAIT_MS).map(Delay),
+            retry_on: unless(on, standard.retry.on).map(Causes),
+            crash_limit: unless(crash_limit, standard.retry.crash_limit).map(Count),
+            max_fails: max_fails.map(Count),
+            signal: signal.map(Signal),
+            grace: unless(grace_ms, standard.limits.grace_ms).map(Delay),
+            save_every: save_every_ms.map(Interval),
+            keep: unless(keep, standard.outputs.keep).map(Kept),
+            after: after.iter().map(|after| After::Job { kind: after.kind, job: word_of(after.job) }).collect(),
+            hold: is_held,
+            begin: begin_at.map(Begin::At),
+            priority: unless(priority, 0).map(Priority),
+            idempotency_key: None,
+            cwd: cwd.map(Text),
+            stdout: stdout.map(Text),
+            stderr: stderr.map(Text),
+            host_tmp,
+            no_sandbox,
+            protocol: payment.and_then(|payment| payment.protocol).map(Account),
+            researcher: payment.map(|payment| Account(payment.researcher)),
+            redundancy: redundancy.map(Count),
+        }
+    }
+
+    /// The numbers of the job's chunks.
+    pub fn chunks(&self) -> Result<ArraySpec, ClientError> {
+        let count = self.entries.as_ref().map_or(1, Vec::len);
+        if count == 0 {
+            return Err(ClientError::field("entries", "the list is empty, but a job needs at least one chunk"));
+        }
+        let plain = || ArraySpec::plain(u32::try_from(count).unwrap_or(u32::MAX));
+        Ok(self.array.clone().map_or_else(plain, |array| array.0))
+    }
+}
+
+fn unless<T: PartialEq>(value: T, standard: T) -> Option<T> {
+    (value != standard).then_some(value)
+}
+
+fn arguments(command: Vec<Text>, is_noop: bool, has_image: bool) -> Result<Vec<Vec<u8>>, ClientError> {
+    // An image supplies a command of its own.
+    if !command.is_empty() || has_image {
+        return Ok(command.into_iter().map(|word| word.0).collect());
+    }
+    if is_noop {
+        return Ok(vec![NOOP_NAME.to_vec()]);
+    }
+    Err(ClientError::field("command", r#"no command given; for example: ["sh", "-c", "make all"]"#))
+}
+
+fn replaced(text: Text, arguments: &[Vec<u8>]) -> Result<Vec<u8>, ClientError> {
+    if arguments.iter().any(|argument| text.is_in(argument)) {
+        return Ok(text.0);
+    }
+    Err(ClientError::field("replace", format!("the command does not contain '{text}'")))
+}
+
+fn absolute(field: &str, path: Option<Text>) -> Result<Option<Vec<u8>>, ClientError> {
+    match path {
+        Some(path) if !path.0.starts_with(b"/") => {
+            Err(ClientError::local_form(field, format!("the relative path '{path}'"), "use an absolute path"))
+        }
+        path => Ok(path.map(|path| path.0)),
+    }
+}
+
+/// A paid job is for its sender, unless it names a researcher. An operator's is for the owner of the protocol.
+fn payment(researcher: Option<Account>, protocol: Option<Account>, referents: &Referents) -> Option<JobPayment> {
+    let protocol = protocol.map(|owner| owner.0);
+    let researcher = match researcher {
+        Some(researcher) => researcher.0,
+        None if referents.sender.is_operators() => protocol?,
+        None => protocol.and(Some(referents.sender))?,
+    };
+    Some(JobPayment { researcher, protocol })
+}

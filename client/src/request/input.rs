@@ -1,0 +1,250 @@
+//! The inputs of a request: stored files, and results of other jobs, which may not exist yet.
+
+use content::PathPattern;
+use wire::job::{Dependency, Input, JobSpec, ResultInput};
+use wire::{DependencyKind, FileAddress, JobId};
+
+use super::{JobRequest, ParentJob, Referents, Text};
+use crate::{ClientError, JobDraft, Staged, array_text, split_job};
+
+/// Reserved input names for the program, standard input and the container image.
+const PROGRAM_PATH: &[u8] = b".zg/program";
+const STDIN_PATH: &[u8] = b".zg/stdin";
+const IMAGE_PATH: &[u8] = b".zg/image";
+const EXECUTABLE: &[u8] = b"executable:";
+const JOB: &str = "job:";
+
+/// The options of a request that become inputs.
+pub(super) struct Sources {
+    pub program_file: Option<Text>,
+    pub image: Option<Text>,
+    pub input: Vec<Text>,
+    pub stdin: Option<Text>,
+    pub uses: Vec<Text>,
+}
+
+/// `[executable:]ADDRESS[:PATH]`.
+pub struct StoredSource {
+    address: FileAddress,
+    path: Vec<u8>,
+    is_executable: bool,
+}
+
+impl StoredSource {
+    /// `None` if the word does not name a stored file.
+    pub fn parse(word: &Text) -> Option<Self> {
+        let rest = word.0.strip_prefix(EXECUTABLE);
+        let mut parts = rest.unwrap_or(&word.0).splitn(2, |byte| *byte == b':');
+        let address: FileAddress = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
+        let path = parts.next().map_or_else(|| address.file.to_string().into_bytes(), <[u8]>::to_vec);
+        Some(Self { address, path, is_executable: rest.is_some() })
+    }
+
+    /// The value of `input` that gives a program this file at this path.
+    pub fn text(address: FileAddress, path: &[u8], is_executable: bool) -> Text {
+        let prefix = if is_executable { EXECUTABLE } else { b"" };
+        Text([prefix, address.to_string().as_bytes(), b":", path].concat())
+    }
+}
+
+fn address_of(word: &Text) -> Option<FileAddress> {
+    str::from_utf8(&word.0).ok()?.parse().ok()
+}
+
+/// The stored files that a request names, and the words for the jobs whose results it uses.
+pub(super) fn named_in(request: &JobRequest) -> (Vec<FileAddress>, Vec<String>) {
+    let single = [&request.program_file, &request.image, &request.stdin];
+    let mut files: Vec<FileAddress> = single.into_iter().flatten().filter_map(address_of).collect();
+    let mut jobs: Vec<String> = request.uses.iter().map(Text::to_string).collect();
+    for word in &request.input {
+        files.extend(StoredSource::parse(word).map(|source| source.address));
+        jobs.extend(FutureResults::parse(word).map(|results| results.job.to_owned()));
+    }
+    (files, jobs)
+}
+
+impl Sources {
+    pub fn add_to(self, draft: &mut JobDraft, referents: &Referents) -> Result<(), ClientError> {
+        for word in &self.uses {
+            add_used(&mut draft.spec, referents.job("uses", &word.to_string())?.job);
+        }
+        let listed = draft.spec.inputs.uses.clone();
+        if let Some(word) = &self.program_file {
+            let staged = single_file("program_file", word, referents)?;
+            draft.spec.inputs.program = Some(push(draft, staged, PROGRAM_PATH.to_vec(), true));
+        }
+        if let Some(word) = &self.image {
+            let staged = single_file("image", word, referents)?;
+            if staged.piece.is_some() {
+                return Err(ClientError::field("image", format!("{word} is a piece of a file, not an image archive")));
+            }
+            draft.spec.inputs.image = Some(push(draft, staged, IMAGE_PATH.to_vec(), false));
+        }
+        for word in &self.input {
+            if let Some(results) = FutureResults::parse(word) {
+                let parent = referents.job("input", results.job)?;
+                results.add_to(&mut draft.spec, parent, listed.contains(&parent.job))?;
+                continue;
+            }
+            let source = StoredSource::parse(word).ok_or_else(|| local_path("input", word))?;
+            push(draft, stored(source.address, referents)?, source.path, source.is_executable);
+        }
+        if let Some(word) = &self.stdin {
+            let staged = single_file("stdin", word, referents)?;
+            draft.spec.inputs.stdin = Some(push(draft, staged, STDIN_PATH.to_vec(), false));
+        }
+        Ok(())
+    }
+
+    pub fn of(draft: &JobDraft, word_of: impl Fn(JobId) -> String) -> Self {
+        let inputs = &draft.spec.inputs;
+        let uses = inputs.uses.iter().map(|job| word_of(*job).into()).collect();
+        let mut sources = Self { program_file: None, image: None, input: Vec::new(), stdin: None, uses };
+        for (position, (file, input)) in (0..).zip(draft.inputs.iter().zip(&inputs.files)) {
+            let address = FileAddress { file: *file, piece: input.piece };
+            match Some(position) {
+                position if position == inputs.program => sources.program_file = Some(address.to_string().into()),
+                position if position == inputs.image => sources.image = Some(address.to_string().into()),
+                position if position == inputs.stdin => sources.stdin = Some(address.to_string().into()),
+                _ => sources.input.push(StoredSource::text(address, &input.path, input.executable)),
+            }
+        }
+        for ResultInput { job, is_same_chunk, path, to } in &inputs.results {
+            let chunk = if *is_same_chunk { ".%{CHUNK}" } else { "" };
+            let slash = if path.is_empty() { "" } else { "/" };
+            let start = format!("{JOB}{}{chunk}{slash}", word_of(*job));
+            sources.input.push(Text([start.as_bytes(), path, b":", to].concat()));
+        }
+        sources
+    }
+}
+
+fn local_path(field: &str, word: &Text) -> ClientError {
+    ClientError::local_form(field, format!("the path '{word}'"), "store the file, and use its address")
+}
+
+fn stored(address: FileAddress, referents: &Referents) -> Result<Staged, ClientError> {
+    referents.files.get(&address).copied().ok_or_else(|| ClientError::NotFound(format!("no file {address}")))
+}
+
+fn single_file(field: &str, word: &Text, referents: &Referents) -> Result<Staged, ClientError> {
+    let staged = stored(address_of(word).ok_or_else(|| local_path(field, word))?, referents)?;
+    if staged.is_tree {
+        return Err(ClientError::field(field, format!("{word} is a directory, not a file")));
+    }
+    Ok(staged)
+}
+
+/// Adds an input and returns its position.
+fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -> u32 {
+    let Staged { file, hash, length, piece, is_tree, .. } = staged;
+    draft.inputs.push(file);
+    draft.spec.inputs.files.push(Input { hash, file_length: length, piece, path, executable, is_tree });
+    draft.inputs.len() as u32 - 1
+}
+
+fn add_used(spec: &mut JobSpec, job: JobId) {
+    if !spec.inputs.uses.contains(&job) {
+        spec.inputs.uses.push(job);
+    }
+}
+
+/// The parts of an input `job:JOB[.CHUNK][/PATH][:DST]`.
+pub struct FutureResults<'a> {
+    /// The whole input, without `job:`.
+    pub word: &'a str,
+    pub job: &'a str,
+    pub is_same_chunk: bool,
+    /// Only the chunks that have finished so far.
+    pub is_partial: bool,
+    pub chunk: Option<&'a str>,
+    pub path: &'a str,
+    pub target: Option<&'a str>,
+}
+
+impl<'a> FutureResults<'a> {
+    /// `None` if the input does not begin with `job:`.
+    pub fn parse(input: &'a Text) -> Option<Self> {
+        let word = str::from_utf8(&input.0).ok()?.strip_prefix(JOB)?;
+        let start = if word.starts_with("name:") { "name:".len() } else { 0 };
+        let colon = word[start..].rfind(':').map(|at| start + at);
+        let (text, target) = colon.map_or((word, None), |at| (&word[..at], Some(&word[at + 1..])));
+        let (chunks, path) = text.split_once('/').unwrap_or((text, ""));
+        let (job, chunk) = match chunks.strip_suffix(".%{CHUNK}") {
+            Some(job) => (job, Some("%{CHUNK}")),
+            None => split_job(chunks),
+        };
+        let path = path.trim_end_matches('/');
+        let (is_same_chunk, is_partial) = (chunk == Some("%{CHUNK}"), chunk == Some("finished"));
+        Some(Self { word, job, is_same_chunk, is_partial, chunk, path, target })
+    }
+
+    /// The same input with another word for the job.
+    pub fn with_job(&self, job: &str) -> Text {
+        format!("{JOB}{job}{}", &self.word[self.job.len()..]).into()
+    }
+
+    /// Adds the results to a job's inputs, and makes the job wait until they exist. `is_listed` = the request names
+    /// the other job in `uses`, as a printed request does.
+    fn add_to(&self, spec: &mut JobSpec, parent: &ParentJob, is_listed: bool) -> Result<(), ClientError> {
+        let job = parent.job;
+        let is_awaited = spec.start.after.iter().any(|after| after.job == job);
+        if self.is_partial && !is_awaited {
+            let what = format!("the choice of finished chunks in '{JOB}{}'", self.word);
+            return Err(ClientError::local_form("input", what, "use all results, or wait for the job with after"));
+        }
+        let input = self.input(parent)?;
+        if self.is_same_chunk && parent.array.positions(&spec.array).len() < spec.array.count() {
+            let chunks = array_text(&parent.array);
+            return Err(ClientError::field(
+                "input",
+                format!("{JOB}{} has only chunks {chunks}. Use the same --array", self.word),
+            ));
+        }
+        // If the other job has ended, add no dependency for results that are used chunk by chunk: some of its chunks
+        // may have failed. A printed request already has the dependencies of its job.
+        let is_settled = parent.has_ended && (self.is_same_chunk || is_listed);
+        if !is_settled && !is_awaited {
+            let kind = if self.is_same_chunk { DependencyKind::Each } else { DependencyKind::Ok };
+            spec.start.after.push(Dependency { kind, job });
+        }
+        add_used(spec, job);
+        spec.inputs.results.push(input);
+        Ok(())
+    }
+
+    fn input(&self, parent: &ParentJob) -> Result<ResultInput, ClientError> {
+        let wrong = |what: &str| Err(ClientError::field("input", format!("{JOB}{}: {what}", self.word)));
+        if PathPattern::has_wildcard(self.path) {
+            return wrong(
+                "a pattern can only select results that exist, but the job has not ended. Use all of them (job:JOB), or \
+                 wait for the job first: zg job wait",
+            );
+        }
+        if matches!(self.target, Some("." | "./")) {
+            return wrong("the names of the results are not known yet. Give them a directory, e.g. job:JOB:results");
+        }
+        let directory = match self.chunk.filter(|_| !self.is_same_chunk && !self.is_partial) {
+            None => None,
+            Some(chunk) => match chunk.parse().ok().and_then(|number| parent.array.index(number)) {
+                Some(index) => parent.array.directory(index),
+                None => return wrong("the job has no such chunk. Use a single chunk number, or %{CHUNK}"),
+            },
+        };
+        let parts = directory.as_deref().into_iter().chain(Some(self.path).filter(|path| !path.is_empty()));
+        let path = parts.collect::<Vec<&str>>().join("/").into_bytes();
+        let own_name = match self.path.rsplit('/').next() {
+            Some("") | None => parent.directory.clone(),
+            Some(last) => last.as_bytes().to_vec(),
+        };
+        let to = match self.target {
+            None => own_name,
+            Some(target) if target.ends_with('/') && !self.path.is_empty() => [target.as_bytes(), &own_name].concat(),
+            Some(target) => target.trim_end_matches('/').as_bytes().to_vec(),
+        };
+        if to.contains(&b':') {
+            return wrong("the name of an input cannot contain ':'. End the option with another name");
+        }
+        Ok(ResultInput { job: parent.job, is_same_chunk: self.is_same_chunk, path, to })
+    }
+}

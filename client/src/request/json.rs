@@ -1,0 +1,53 @@
+//! Requests as JSON objects: reading, printing and merging them.
+
+use serde_json::{Map, Value};
+
+use super::JobRequest;
+use crate::ClientError;
+
+impl JobRequest {
+    /// Reads a request. A field that is null counts as missing.
+    pub fn from_json(mut object: Map<String, Value>) -> Result<Self, ClientError> {
+        object.retain(|_, value| !value.is_null());
+        let known = Self::default().fields();
+        if let Some(field) = object.keys().find(|field| !known.contains_key(*field)) {
+            return Err(ClientError::UnknownField { field: field.clone() });
+        }
+        serde_path_to_error::deserialize(Value::Object(object))
+            .map_err(|error| ClientError::field(&error.path().to_string(), error.inner()))
+    }
+
+    /// The options that are set.
+    pub fn to_json(&self) -> Map<String, Value> {
+        let mut fields = self.fields();
+        fields.retain(|name, value| match value {
+            Value::Null | Value::Bool(false) => false,
+            // No entries is a mistake, which must not get lost.
+            Value::Array(items) => !items.is_empty() || name == "entries",
+            Value::Object(pairs) => !pairs.is_empty(),
+            Value::Bool(true) | Value::Number(_) | Value::String(_) => true,
+        });
+        fields
+    }
+
+    fn fields(&self) -> Map<String, Value> {
+        match serde_json::to_value(self) {
+            Ok(Value::Object(fields)) => fields,
+            other => unreachable!("a request is an object: {other:?}"),
+        }
+    }
+
+    /// Adds the options of `base` that this request does not set. The values of repeatable options add up.
+    pub fn over(&self, base: &Self) -> Result<Self, ClientError> {
+        let mut merged = base.to_json();
+        for (name, own) in self.to_json() {
+            let is_repeatable = !matches!(name.as_str(), "command" | "entries");
+            match (merged.get_mut(&name), own) {
+                (Some(Value::Array(items)), Value::Array(own)) if is_repeatable => items.extend(own),
+                (Some(Value::Object(pairs)), Value::Object(own)) => pairs.extend(own),
+                (_, own) => drop(merged.insert(name, own)),
+            }
+        }
+        Self::from_json(merged)
+    }
+}

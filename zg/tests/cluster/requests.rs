@@ -1,0 +1,91 @@
+//! One request for `zg` and REST, and one selector for every verb.
+
+use serde_json::{Value, json};
+
+use crate::dev::Dev;
+use crate::gateway::Http;
+
+pub fn a_printed_request_gives_the_same_job_by_zg_and_by_rest(dev: &Dev) {
+    let http = Http::of(dev);
+    for name in ["a.txt", "b.txt"] {
+        dev.write(name, name);
+    }
+    dev.write("lines", b"one\n\xff\n");
+    let parent = dev.submit(&["--hold", "--", "sh", "-c", "echo 1 > $ZG_OUTPUT_DIR/x"]);
+    let line = "--each-line lines --input {a,b}.txt --input /bin/true --input job:last/x --env HOME --begin 23:59 \
+        --stdin lines --mem 1G --retry-on oom --output {c,d} --name again --hold -- true";
+    let first = dev.submit(&line.split(' ').collect::<Vec<_>>());
+    let printed = dev.job(&first)["spec"].clone();
+    assert_eq!(printed["input"].as_array().map(Vec::len), Some(4), "{printed}");
+    // The meaning of a printed request does not change when the jobs that it names end.
+    dev.zg(&["job", "release", &parent]).expect_success();
+    dev.expect_finished(&parent);
+    let by_rest = http.post("/api/v1/jobs", &json!({ "command": ["true"], "hold": true })).json()["number"].to_string();
+    for printed in [printed, dev.job(&by_rest)["spec"].clone()] {
+        dev.write("printed.json", printed.to_string());
+        for job in
+            [dev.submit(&["--file", "printed.json"]), http.post("/api/v1/jobs", &printed).json()["number"].to_string()]
+        {
+            assert_eq!(dev.job(&job)["spec"], printed);
+            dev.zg(&["job", "cancel", &job]).expect_success();
+        }
+    }
+    dev.zg(&["job", "cancel", &format!("{first},{by_rest}")]).expect_success();
+
+    for (field, value) in [("mem", "4"), ("redundancy", "1"), ("output", "[")] {
+        let refused = http.post("/api/v1/jobs", &json!({ "command": ["true"], field: value })).json();
+        let why = refused["error"]["message"].as_str().and_then(|text| text.strip_prefix(&format!("{field}: ")));
+        dev.zg(&["submit", &format!("--{field}"), value, "true"]).expect_error(2, &[why.expect("it names the field")]);
+    }
+}
+
+pub fn rest_submits_a_graph_once(dev: &Dev) {
+    let http = Http::of(dev);
+    let graph = json!({ "name": "pair", "idempotency_key": "pair", "env": { "WORD": "hi" }, "job": [
+        { "name": "read", "input": ["job:write/x"], "command": ["cat", "x"] },
+        { "name": "write", "command": ["sh", "-c", "echo $WORD > $ZG_OUTPUT_DIR/x"] },
+    ] });
+    let [first, second]: [Value; 2] = [(); 2].map(|()| http.post("/api/v1/graphs", &graph).json());
+    assert_eq!(first, second);
+    dev.zg(&["job", "wait", "pair"]).expect_success();
+    assert_eq!(dev.zg(&["job", "logs", "pair"]).text(), "hi\n");
+    assert_eq!(http.get("/api/v1/jobs/pair").json()["jobs"], 2);
+    let wrong = http.post("/api/v1/graphs", &json!({ "job": [{ "name": "a", "command": ["true"], "mem": 4 }] }));
+    assert!(wrong.status == 400 && wrong.json()["error"]["message"].to_string().contains("job 'a': mem"), "{wrong:?}");
+}
+
+pub fn a_name_selects_a_job_in_every_verb(dev: &Dev) {
+    let run = |line: &str| dev.zg(&line.split(' ').collect::<Vec<_>>());
+    dev.zg(&["run", "--name", "idx.v2", "--", "sh", "-c", "echo made; echo 7 > x"]).expect_success();
+    assert_eq!(run("job logs idx.v2").text(), "made\n");
+    assert_eq!(run("run --after idx.v2 --input job:idx.v2/x -- cat x").expect_success().text(), "7\n");
+    assert_eq!(run("run --input job:name:idx.v2/x:y -- cat y").expect_success().text(), "7\n");
+    assert!(run("job resubmit idx.v2.0 --follow --get again").expect_success().text().contains("made\n"));
+    assert!(dev.folder().join("again/x").exists());
+    run("run -- false").expect_error(1, &[]);
+    run("job resubmit last.failed --wait").expect_error(1, &["1 failed"]);
+
+    let twins = [(); 2].map(|()| dev.submit(&["--name", "twin", "--hold", "true"]));
+    run("job cancel twin").expect_error(2, &[&twins.join(",")]);
+    assert_eq!(dev.job("twin")["number"].to_string(), twins[1]);
+    run(&format!("job cancel {}", twins[0])).expect_success();
+    run("job release twin").expect_success();
+    dev.expect_finished(&twins[1]);
+
+    let jobs = "[[job]]\nname = 'one'\ncommand = ['sh', '-c', 'echo 1; echo a > a']\n\
+        [[job]]\nname = 'two'\nafter = 'one'\ncommand = ['sh', '-c', 'echo 2; echo b > b']";
+    dev.write("two.toml", jobs);
+    assert_eq!(run("run --file two.toml").expect_success().text(), "1\n2\n");
+    run("job get last").expect_success();
+    assert!(["two/one/a", "two/two/b"].iter().all(|path| dev.folder().join(path).exists()));
+    run("run --after last -- true").expect_success();
+}
+
+pub fn accounts_have_ordinary_user_names(dev: &Dev) {
+    for name in ["user7", "john_doe", "maximilian.mueller"] {
+        let http = Http::of_new_user(dev, name);
+        let job = http.post("/api/v1/jobs", &json!({ "command": ["true"] })).json()["number"].to_string();
+        assert_eq!(dev.wait(&job)["owner"], name);
+        dev.zg(&["--cluster", name, "account", "info"]).expect_success();
+    }
+}
