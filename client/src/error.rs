@@ -1,6 +1,5 @@
 //! The errors of the client library. Errors that a caller handles differently are different variants.
 
-use std::borrow::Cow;
 use std::path::PathBuf;
 
 use content::PutError;
@@ -74,25 +73,30 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// The stable error code for programs.
-    pub fn code(&self) -> Cow<'static, str> {
-        Cow::Borrowed(match self {
-            Self::Ledger(rejection) => return rejection.code.clone(),
-            Self::NoCluster => "cluster_unknown",
-            Self::Cluster { .. } => "cluster_invalid",
-            Self::NoMaster { .. } => "no_leader",
-            Self::NoStorage { .. } => "no_storage",
-            Self::Request(_) | Self::OutOfRange { .. } => "invalid_request",
-            Self::Field { .. } => "field_invalid",
-            Self::UnknownField { .. } => "field_unknown",
-            Self::NotFound(_) => "not_found",
-            Self::Refused { code, .. } => code.word(),
-            Self::Local { .. } | Self::NotStorable { .. } | Self::KeyOpen { .. } => "local_file",
-            Self::KeyUnknown { .. } => "key_unknown",
-            Self::TimedOut { .. } => "timed_out",
-            Self::Interrupted => "interrupted",
-            Self::Protocol(_) => "protocol",
+    /// The code for programs. The ledger has codes of its own.
+    pub fn code(&self) -> Result<ErrorCode, &ledger::Rejection> {
+        Ok(match self {
+            Self::Ledger(rejection) => return Err(rejection),
+            Self::NoCluster => ErrorCode::ClusterUnknown,
+            Self::Cluster { .. } => ErrorCode::ClusterInvalid,
+            Self::NoMaster { .. } => ErrorCode::NoLeader,
+            Self::NoStorage { .. } => ErrorCode::NoStorage,
+            Self::Request(_) | Self::OutOfRange { .. } => ErrorCode::InvalidRequest,
+            Self::Field { .. } => ErrorCode::FieldInvalid,
+            Self::UnknownField { .. } => ErrorCode::FieldUnknown,
+            Self::NotFound(_) => ErrorCode::NotFound,
+            Self::Refused { code, .. } => *code,
+            Self::Local { .. } | Self::NotStorable { .. } | Self::KeyOpen { .. } => ErrorCode::LocalFile,
+            Self::KeyUnknown { .. } => ErrorCode::KeyUnknown,
+            Self::TimedOut { .. } => ErrorCode::TimedOut,
+            Self::Interrupted => ErrorCode::Interrupted,
+            Self::Protocol(_) => ErrorCode::Protocol,
         })
+    }
+
+    /// The word of the code.
+    pub fn word(&self) -> &str {
+        self.code().map_or_else(|rejection| &*rejection.code, |code| code.word())
     }
 
     /// True if the same request for another file would fail too.

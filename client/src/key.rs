@@ -75,7 +75,7 @@ mod tests {
     fn a_key_is_created_once_and_only_its_owner_can_read_it() {
         let dir = tempfile::tempdir().unwrap();
         let bob: Name = "bob".parse().unwrap();
-        let code = |loaded: Result<Secret, ClientError>| loaded.unwrap_err().code().into_owned();
+        let code = |loaded: Result<Secret, ClientError>| loaded.unwrap_err().word().to_owned();
         assert_eq!(code(load(dir.path(), bob)), "key_unknown");
         let secret = make(dir.path(), bob).unwrap();
         assert_eq!(make(dir.path(), bob).unwrap(), secret);

@@ -68,14 +68,12 @@ impl Connection {
     pub fn job(&mut self, selector: &str) -> Result<JobRecord, ClientError> {
         let found = self.job_or_graph(selector)?;
         let JobRecord { number, num_jobs, .. } = found;
-        match num_jobs {
-            None => Ok(found),
-            Some(1) => Err(ClientError::Request(format!("{number} is a graph with one job: use {}", number + 1))),
-            Some(num_jobs) => {
-                let (first, last) = (number + 1, number + num_jobs);
-                Err(ClientError::Request(format!("{number} is a graph: use one of its jobs, {first} to {last}")))
-            }
-        }
+        let detail = match num_jobs {
+            None => return Ok(found),
+            Some(1) => format!("{number} is a graph with one job: use {}", number + 1),
+            Some(count) => format!("{number} is a graph: use one of its jobs, {} to {}", number + 1, number + count),
+        };
+        Err(ClientError::Refused { code: ErrorCode::JobIsGraph, detail })
     }
 
     /// Finds a job or a graph by a word, as `FindJob` describes.

@@ -1,5 +1,7 @@
 //! The JSON objects for jobs, chunks, files and nodes. Programs rely on their fields.
 
+mod object;
+
 use crate::quantity::size_text;
 use crate::reason::{FailureGroup, WaitReason, cause, logged_reason};
 use crate::{ResultEntry, array_text};
@@ -9,6 +11,8 @@ use wire::record::{ChunkRecord, FileRecord, InputCounts, JobRecord, NodeRecord, 
 use wire::result::OutputEntry;
 use wire::tree::Tree;
 use wire::{ArraySpec, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role, WallTime};
+
+pub use object::*;
 
 /// The exit code of `zg job wait` for an ended job: 1 if a chunk did not finish.
 pub fn job_exit(job: &JobRecord) -> Option<u8> {
@@ -24,135 +28,140 @@ pub fn owner(job: &JobRecord) -> Option<String> {
     job.owner.name().map(str::to_owned)
 }
 
-pub fn job(job: &JobRecord) -> Value {
+pub fn job(job: &JobRecord) -> JobJson {
     let counts = &job.counts;
-    json!({
-        "id": job.job.to_string(),
-        "number": job.number,
-        "name": String::from_utf8_lossy(&job.name),
-        "state": job.state.word(),
-        "exit": job_exit(job),
-        "chunks": {
-            "total": counts.total(),
-            "waiting": counts.waiting,
-            "running": counts.running,
-            "finished": counts.finished,
-            "failed": counts.failed,
-            "canceled": counts.canceled,
-            "aborted": counts.aborted,
-            "killed": counts.killed,
+    JobJson {
+        id: job.job.to_string(),
+        number: job.number,
+        name: text(&job.name),
+        state: job.state.word(),
+        exit: job_exit(job),
+        chunks: ChunkCountsJson {
+            total: counts.total(),
+            waiting: counts.waiting,
+            running: counts.running,
+            finished: counts.finished,
+            failed: counts.failed,
+            canceled: counts.canceled,
+            aborted: counts.aborted,
+            killed: counts.killed,
         },
-        "submitted_at": time(job.submitted_at),
-        "started_at": job.started_at.and_then(time),
-        "finished_at": job.finished_at.and_then(time),
-        "command": String::from_utf8_lossy(&job.command),
-        "array": array_text(&job.array),
-        "files_lost": job.files_lost,
-        "owner": owner(job),
-        "reason": logged_reason(job).map(|reason| reason.code),
-        "waits_for": job.waits_for,
-        "priority": job.control.priority,
-        "running_max": job.control.running_max,
-        "begin_at": job.control.begin_at.and_then(time),
-        "cpus": f64::from(job.cpus_milli) / 1000.0,
-        "memory_bytes": job.control.memory.unwrap_or(0),
-        "time_limit_s": job.control.time_limit_ms.map(|limit| limit as f64 / 1000.0),
-        "after": job.after.iter().map(|(kind, number)| format!("{kind}:{number}")).collect::<Vec<_>>(),
-        "graph": job.graph,
-        "jobs": job.num_jobs,
-        "protocol": job.payer.map(|payer| payer.to_string()),
-    })
+        submitted_at: time(job.submitted_at),
+        started_at: job.started_at.and_then(time),
+        finished_at: job.finished_at.and_then(time),
+        command: text(&job.command),
+        array: array_text(&job.array),
+        files_lost: job.files_lost,
+        owner: owner(job),
+        reason: logged_reason(job).map(|reason| reason.code),
+        waits_for: job.waits_for.clone(),
+        priority: job.control.priority,
+        running_max: job.control.running_max,
+        begin_at: job.control.begin_at.and_then(time),
+        cpus: f64::from(job.cpus_milli) / 1000.0,
+        memory_bytes: job.control.memory.unwrap_or(0),
+        time_limit_s: job.control.time_limit_ms.map(|limit| limit as f64 / 1000.0),
+        after: job.after.iter().map(|(kind, number)| format!("{kind}:{number}")).collect(),
+        graph: job.graph,
+        jobs: job.num_jobs,
+        protocol: job.payer.map(|payer| payer.to_string()),
+        spec: None,
+    }
 }
 
 /// The reason why a job is waiting, and its failures grouped by cause.
-pub fn explanation(job: &JobRecord, reason: Option<&WaitReason>, failures: &[FailureGroup]) -> Value {
+pub fn explanation(job: &JobRecord, reason: Option<&WaitReason>, failures: &[FailureGroup]) -> ExplanationJson {
     let failed = failures.iter().map(|group| {
         let (chunk, line) = &group.example;
-        json!({ "cause": group.cause, "count": group.count, "chunk": chunk, "stderr_line": line })
+        FailureGroupJson { cause: group.cause.clone(), count: group.count, chunk: *chunk, stderr_line: line.clone() }
     });
-    json!({
-        "number": job.number,
-        "state": job.state.word(),
-        "reason": reason.map(|reason| reason.code),
-        "detail": reason.map(|reason| &reason.text),
-        "failures": failed.collect::<Vec<_>>(),
-    })
+    ExplanationJson {
+        number: job.number,
+        state: job.state.word(),
+        reason: reason.map(|reason| reason.code),
+        detail: reason.map(|reason| reason.text.clone()),
+        failures: failed.collect(),
+    }
 }
 
 /// A chunk. `outputs` are its output files, or `None` if they cannot be listed.
-pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEntry]>) -> Value {
+pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEntry]>) -> ChunkJson {
     let result = chunk.result.as_ref();
     let bundle = result.and_then(|result| result.bundle);
     let address = |address: Option<FileAddress>| address.map(|address| address.to_string());
     let outputs = outputs.map(|outputs| {
         let placed = bundle.iter().flat_map(|bundle| bundle.places(outputs));
-        placed.map(|(entry, place)| output(&entry.name, entry, place)).collect::<Vec<Value>>()
+        placed.map(|(entry, place)| output(&entry.name, entry, place)).collect()
     });
-    json!({
-        "chunk": array.number(chunk.chunk),
-        "state": chunk.state.word(),
-        "cause": cause(chunk),
-        "attempt": chunk.attempt,
-        "exit_code": result.and_then(|result| result.exit_code),
-        "signal": result.and_then(|result| result.signal),
-        "node": chunk.node.and_then(node_id),
-        "executor": result.map(|result| result.executor.word()),
+    ChunkJson {
+        chunk: array.number(chunk.chunk),
+        state: chunk.state.word(),
+        cause: cause(chunk),
+        attempt: chunk.attempt,
+        exit_code: result.and_then(|result| result.exit_code),
+        signal: result.and_then(|result| result.signal),
+        node: chunk.node.and_then(node_id),
+        executor: result.map(|result| result.executor.word()),
         // A container is isolated by its runtime, not by the sandbox.
-        "sandbox": result.filter(|result| result.executor == Executor::Process).map(|result| result.sandbox.word()),
-        "cpu_us": result.map(|result| result.cpu_us),
-        "max_rss_bytes": result.map(|result| result.max_rss_kib.saturating_mul(1024)),
-        "started_at": chunk.started_at.and_then(time),
-        "finished_at": chunk.finished_at.and_then(time),
-        "stdout": address(bundle.and_then(|bundle| bundle.stdout())),
-        "stderr": address(bundle.and_then(|bundle| bundle.stderr())),
-        "outputs": outputs,
-    })
+        sandbox: result.filter(|result| result.executor == Executor::Process).map(|result| result.sandbox.word()),
+        cpu_us: result.map(|result| result.cpu_us),
+        max_rss_bytes: result.map(|result| result.max_rss_kib.saturating_mul(1024)),
+        started_at: chunk.started_at.and_then(time),
+        finished_at: chunk.finished_at.and_then(time),
+        stdout: address(bundle.and_then(|bundle| bundle.stdout())),
+        stderr: address(bundle.and_then(|bundle| bundle.stderr())),
+        outputs,
+        job: None,
+    }
 }
 
 /// An output of a chunk. `place` = its stored bytes.
-fn output(name: &[u8], entry: &OutputEntry, place: Option<FileAddress>) -> Value {
-    json!({
-        "name": String::from_utf8_lossy(name),
-        "kind": entry.kind.word(),
+fn output(name: &[u8], entry: &OutputEntry, place: Option<FileAddress>) -> OutputFileJson {
+    OutputFileJson {
+        name: text(name),
+        kind: entry.kind.word(),
         // For a file with holes, the stored bytes differ from the file's content.
-        "file": place.filter(|_| entry.holes.is_empty()).map(|address| address.to_string()),
-        "length": entry.length,
-        "mode": format!("{:04o}", entry.mode),
-        "modified_at": time(WallTime(entry.modified_ns / 1_000)),
-        "target": (entry.kind == EntryKind::Symlink).then(|| String::from_utf8_lossy(&entry.target)),
-        "blake3": (entry.kind == EntryKind::File).then(|| entry.hash.to_string()),
-    })
+        file: place.filter(|_| entry.holes.is_empty()).map(|address| address.to_string()),
+        length: entry.length,
+        mode: format!("{:04o}", entry.mode),
+        modified_at: time(WallTime(entry.modified_ns / 1_000)),
+        target: (entry.kind == EntryKind::Symlink).then(|| text(&entry.target)),
+        blake3: (entry.kind == EntryKind::File).then(|| entry.hash.to_string()),
+    }
 }
 
 /// A file, directory or symlink in the results of a job.
-pub fn result(result: &ResultEntry) -> Value {
+pub fn result(result: &ResultEntry) -> OutputFileJson {
     output(&result.path, &result.entry, result.place)
 }
 
 /// An input of a job.
-pub fn job_input(file: FileId, input: &Input) -> Value {
-    json!({
-        "path": String::from_utf8_lossy(&input.path),
-        "file": FileAddress { file, piece: input.piece }.to_string(),
-        "length": input.piece.map_or(input.file_length, |(_, length)| length),
-        "is_tree": input.is_tree,
-    })
+pub fn job_input(file: FileId, input: &Input) -> JobInputJson {
+    JobInputJson {
+        path: text(&input.path),
+        file: FileAddress { file, piece: input.piece }.to_string(),
+        length: input.piece.map_or(input.file_length, |(_, length)| length),
+        is_tree: input.is_tree,
+    }
 }
 
 /// A file that was just stored. Its record may not be readable yet.
-pub fn put_file(file: FileId, length: u64, hash: Hash) -> Value {
-    json!({ "id": file.to_string(), "length": length, "blake3": hash.to_string() })
+pub fn put_file(file: FileId, length: u64, hash: Hash) -> StoredFileJson {
+    StoredFileJson { id: file.to_string(), length, blake3: hash.to_string() }
 }
 
-pub fn file(file: &FileRecord) -> Value {
-    let mut value = put_file(file.file, file.length, file.hash);
-    value["name"] = (!file.name.is_empty()).then(|| String::from_utf8_lossy(&file.name)).into();
-    value["class"] = file.class.word().into();
-    value["copies"] = file.copies.into();
-    value["stored_at"] = json!(time(file.stored_at));
-    value["needed_by"] = file.needed_by.into();
-    value["pinned_until"] = json!(file.pinned_until.and_then(time));
-    value
+pub fn file(file: &FileRecord) -> FileRecordJson {
+    FileRecordJson {
+        id: file.file.to_string(),
+        length: file.length,
+        blake3: file.hash.to_string(),
+        name: (!file.name.is_empty()).then(|| text(&file.name)),
+        class: file.class.word(),
+        copies: file.copies,
+        stored_at: time(file.stored_at),
+        needed_by: file.needed_by,
+        pinned_until: file.pinned_until.and_then(time),
+    }
 }
 
 /// A summary of a tree.
@@ -173,25 +182,25 @@ pub fn tree_text<B: AsRef<[u8]>>(tree: &Tree<B>) -> String {
     format!("{files} files, {}", size_text(tree.length()))
 }
 
-pub fn node(node: &NodeRecord) -> Value {
-    json!({
-        "id": node.node.to_string(),
-        "role": node.role.word(),
-        "name": node.name,
-        "state": node.state.word(),
-        "endpoint": Some(&node.endpoint).filter(|endpoint| !endpoint.is_empty()),
-        "pid": Some(node.pid).filter(|pid| *pid != 0),
-        "is_leader": node.is_leader,
-        "is_primary": node.is_primary,
-        "is_learner": node.is_learner,
-        "cpus": f64::from(node.cpus_milli) / 1000.0,
-        "memory_bytes": node.memory,
-        "silent_s": node.health.silent_ms as f64 / 1000.0,
-        "entries_behind": node.health.entries_behind,
-        "chunks_running": node.health.chunks_running,
-        "account": served_account(node),
-        "sandbox": (node.role == Role::Worker).then(|| node.sandbox.word()),
-    })
+pub fn node(node: &NodeRecord) -> NodeJson {
+    NodeJson {
+        id: node.node.to_string(),
+        role: node.role.word(),
+        name: node.name.clone(),
+        state: node.state.word(),
+        endpoint: Some(node.endpoint.clone()).filter(|endpoint| !endpoint.is_empty()),
+        pid: Some(node.pid).filter(|pid| *pid != 0),
+        is_leader: node.is_leader,
+        is_primary: node.is_primary,
+        is_learner: node.is_learner,
+        cpus: f64::from(node.cpus_milli) / 1000.0,
+        memory_bytes: node.memory,
+        silent_s: node.health.silent_ms as f64 / 1000.0,
+        entries_behind: node.health.entries_behind,
+        chunks_running: node.health.chunks_running,
+        account: served_account(node),
+        sandbox: (node.role == Role::Worker).then(|| node.sandbox.word()),
+    }
 }
 
 /// The only account whose jobs a worker runs, or `operator`. `None` = all accounts.
@@ -200,31 +209,40 @@ pub fn served_account(node: &NodeRecord) -> Option<String> {
 }
 
 /// The state of the cluster.
-pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> Value {
-    let names = |state| nodes.iter().filter(|node| node.state == state).map(|node| &node.name).collect::<Vec<_>>();
+pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson {
+    let names =
+        |state| nodes.iter().filter(|node| node.state == state).map(|node| node.name.clone()).collect::<Vec<_>>();
     let up = nodes.iter().filter(|node| node.state != NodeState::Lost);
-    let clock = |(node, seconds): &(NodeId, i32)| json!({ "node": node_id(*node), "ahead_s": seconds });
-    let clocks: Vec<Value> = status.clocks_wrong.iter().map(clock).collect();
-    json!({
-        "leader": node_id(status.leader),
-        "term": status.term,
-        "commit_index": status.commit_index,
-        "epoch": status.epoch,
-        "primary": status.primary.and_then(node_id),
-        "primary_index": status.primary_index,
-        "jobs": { "live": status.jobs_live, "total": status.jobs_total },
-        "chunks": { "running": status.chunks_running, "waiting": status.chunks_waiting, "ended": status.totals.ended() },
-        "files": status.files,
-        "files_short_of_copies": status.files_short,
-        "files_lost": status.files_lost,
-        "clocks_wrong": clocks,
-        "nodes_full": nodes.iter().filter(|node| status.full.contains(&node.node)).map(|node| &node.name).collect::<Vec<_>>(),
-        "nodes_lost": names(NodeState::Lost),
-        "nodes_draining": names(NodeState::Draining),
-        "entries_behind_max": up.map(|node| node.health.entries_behind).max().unwrap_or(0),
-        "log_first_index": status.log_first_index,
-        "snapshot_index": status.snapshot_index,
-    })
+    let clock = |(node, seconds): &(NodeId, i32)| WrongClockJson { node: node_id(*node), ahead_s: *seconds };
+    let clocks = status.clocks_wrong.iter().map(clock).collect();
+    ClusterStatusJson {
+        leader: node_id(status.leader),
+        term: status.term,
+        commit_index: status.commit_index,
+        epoch: status.epoch,
+        primary: status.primary.and_then(node_id),
+        primary_index: status.primary_index,
+        jobs: JobTotalsJson { live: status.jobs_live, total: status.jobs_total },
+        chunks: ChunkTotalsJson {
+            running: status.chunks_running,
+            waiting: status.chunks_waiting,
+            ended: status.totals.ended(),
+        },
+        files: status.files,
+        files_short_of_copies: status.files_short,
+        files_lost: status.files_lost,
+        clocks_wrong: clocks,
+        nodes_full: nodes
+            .iter()
+            .filter(|node| status.full.contains(&node.node))
+            .map(|node| node.name.clone())
+            .collect(),
+        nodes_lost: names(NodeState::Lost),
+        nodes_draining: names(NodeState::Draining),
+        entries_behind_max: up.map(|node| node.health.entries_behind).max().unwrap_or(0),
+        log_first_index: status.log_first_index,
+        snapshot_index: status.snapshot_index,
+    }
 }
 
 /// Counters of a worker's input reads.
@@ -237,6 +255,10 @@ pub fn inputs(counts: &InputCounts) -> Value {
         "bytes_served": counts.bytes_served,
         "bytes_fetched": counts.bytes_fetched,
     })
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 pub fn node_id(node: NodeId) -> Option<String> {
@@ -264,7 +286,7 @@ mod tests {
     fn a_job_has_its_documented_fields() {
         let counts = ChunkCounts { waiting: 1, running: 2, finished: 3, ..ChunkCounts::default() };
         let record = JobRecord { submitted_at: WallTime(1_000_000), ..JobRecord::new(JobId([1; 16]), 7, counts) };
-        let value = job(&record);
+        let value = json!(job(&record));
         let documented = ["id", "number", "state", "exit", "chunks", "submitted_at", "started_at", "finished_at"];
         assert!(documented.iter().all(|key| keys(&value).contains(key)));
         let counts = ["total", "waiting", "running", "finished", "failed", "canceled", "aborted", "killed"];
@@ -272,7 +294,7 @@ mod tests {
         assert_eq!(value["chunks"]["total"], 6);
         assert_eq!((&value["exit"], &value["started_at"]), (&Value::Null, &Value::Null));
         assert_eq!(value["submitted_at"], "1970-01-01T00:00:01.000000Z");
-        assert_eq!(job(&JobRecord { state: JobState::Failed, ..record })["exit"], 1);
+        assert_eq!(json!(job(&JobRecord { state: JobState::Failed, ..record }))["exit"], 1);
     }
 
     #[test]
@@ -314,7 +336,7 @@ mod tests {
             holes: Vec::new(),
         };
         let outputs = [output(b"a", 3), output(b"empty", 0), output(b"b", 4)];
-        let value = chunk(&ArraySpec::parse("5-6").unwrap(), &record, Some(&outputs));
+        let value = json!(chunk(&ArraySpec::parse("5-6").unwrap(), &record, Some(&outputs)));
         let documented = "chunk state cause attempt exit_code signal node executor sandbox cpu_us max_rss_bytes started_at \
                           finished_at stdout stderr outputs";
         assert_eq!(keys(&value).join(" "), documented);
@@ -340,10 +362,10 @@ mod tests {
             finished_at: None,
             result: None,
         };
-        let value = chunk(&ArraySpec::plain(1), &record, Some(&[]));
+        let value = json!(chunk(&ArraySpec::plain(1), &record, Some(&[])));
         assert_eq!((&value["node"], &value["exit_code"], &value["cause"]), (&Value::Null, &Value::Null, &Value::Null));
         let lost = ChunkRecord { state: ChunkState::Failed, ..record };
-        assert_eq!(chunk(&ArraySpec::plain(1), &lost, Some(&[]))["cause"], "worker_lost");
+        assert_eq!(json!(chunk(&ArraySpec::plain(1), &lost, Some(&[])))["cause"], "worker_lost");
     }
 
     #[test]
@@ -358,17 +380,17 @@ mod tests {
             endpoint: "tcp://127.0.0.1:1".into(),
             ..NodeRecord::new(NodeId([3; 16]), Role::LoadBalancer)
         };
-        let value = node(&record);
+        let value = json!(node(&record));
         let documented = ["id", "role", "name", "state", "endpoint", "pid", "is_leader", "is_primary"];
         assert_eq!(keys(&value)[..8], documented);
         assert_eq!((&value["role"], &value["state"]), (&json!("loadbalancer"), &json!("up")));
         assert_eq!(value["sandbox"], Value::Null);
         let worker = NodeRecord { role: Role::Worker, sandbox: SandboxLevel::Full, ..record };
-        assert_eq!(node(&worker)["sandbox"], "full");
+        assert_eq!(json!(node(&worker))["sandbox"], "full");
     }
 
     #[test]
     fn a_new_file_has_its_documented_fields() {
-        assert_eq!(keys(&put_file(FileId::NIL, 0, Hash::NIL)), ["id", "length", "blake3"]);
+        assert_eq!(keys(&json!(put_file(FileId::NIL, 0, Hash::NIL))), ["id", "length", "blake3"]);
     }
 }

@@ -17,7 +17,7 @@ use ledger::Name;
 use ledger::action::text::{from_hex, hex};
 use node::{Certificate, Clock};
 use wire::record::{AccountRecord, KeyRecord};
-use wire::{Duration, Instant, Scope};
+use wire::{Duration, ErrorCode, Instant, Scope};
 
 use crate::config::Config;
 use crate::pool::Pool;
@@ -63,7 +63,7 @@ impl AccessControl {
     /// Refuses cross-site requests from browsers.
     pub fn check_origin(&self, headers: &HeaderMap, method: &Method) -> Result<(), Problem> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-        let refuse = |message: String| Err(Problem::with_status(403, "origin_refused", message));
+        let refuse = |message: String| Err(Problem::new(ErrorCode::OriginRefused, message));
         let host = text(HOST.as_str()).unwrap_or_default();
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -96,17 +96,22 @@ impl AccessControl {
         let token = match bearer(headers) {
             Some(text) => key::parse(text).map(AccessToken).ok_or_else(unknown)?,
             None => {
-                let required = || Problem::new("unauthorized", "token required").hint("Create one with: zg token new");
+                let required =
+                    || Problem::new(ErrorCode::Unauthorized, "token required").hint("Create one with: zg token new");
                 cookie(headers).filter(|_| is_read).and_then(|cookie| self.open(cookie)).ok_or_else(required)?
             }
         };
         let caller = self.caller(pool, token).await?;
         if caller.ends_at.is_some_and(|end| end <= self.clock.wall()) {
-            return Err(Problem::new("unauthorized", "the token has expired").hint("Create another with: zg token new"));
+            return Err(Problem::new(ErrorCode::Unauthorized, "the token has expired")
+                .hint("Create another with: zg token new"));
         }
         if caller.scope < scope {
             let (has, needs) = (caller.scope.word(), scope.word());
-            return Err(Problem::new("not_authorized", format!("the token allows '{has}', this call needs '{needs}'")));
+            return Err(Problem::new(
+                ErrorCode::NotAuthorized,
+                format!("the token allows '{has}', this call needs '{needs}'"),
+            ));
         }
         Ok(caller)
     }
@@ -154,7 +159,7 @@ impl AccessControl {
 }
 
 fn unknown() -> Problem {
-    Problem::new("unauthorized", "this token is unknown, has expired or was revoked")
+    Problem::new(ErrorCode::Unauthorized, "this token is unknown, has expired or was revoked")
         .hint("Create another with: zg token new")
 }
 

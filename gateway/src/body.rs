@@ -6,6 +6,7 @@ use axum::body::{Body, BodyDataStream, Bytes};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout};
 use tokio_stream::StreamExt;
+use wire::ErrorCode;
 
 use crate::problem::Problem;
 
@@ -18,13 +19,14 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn too_slow() -> Problem {
-    Problem::with_status(408, "timed_out", "timed out reading the request body")
+    // It is the client that is late.
+    Problem::with_status(408, ErrorCode::TimedOut.word(), "timed out reading the request body")
 }
 
 /// Returns the next piece; `None` at the end.
 pub async fn next_piece(pieces: &mut BodyDataStream) -> Result<Option<Bytes>, Problem> {
     let piece = timeout(PIECE_TIMEOUT, pieces.next()).await.map_err(|_| too_slow())?;
-    piece.transpose().map_err(|_| Problem::with_status(400, "body_malformed", "the body is incomplete"))
+    piece.transpose().map_err(|_| Problem::new(ErrorCode::BodyMalformed, "the body is incomplete"))
 }
 
 /// Reads a body that is not a file.
@@ -34,7 +36,7 @@ pub async fn read(body: Body) -> Result<Vec<u8>, Problem> {
     while let Some(piece) = next_piece(&mut pieces).await? {
         bytes.extend(piece);
         if bytes.len() > SIZE_MAX {
-            return Err(Problem::new("body_too_large", "limit is 1 MiB"));
+            return Err(Problem::new(ErrorCode::BodyTooLarge, "limit is 1 MiB"));
         }
         if Instant::now() > deadline {
             return Err(too_slow());
@@ -45,7 +47,7 @@ pub async fn read(body: Body) -> Result<Vec<u8>, Problem> {
 
 /// Parses a JSON object. Repeated names are refused: programs disagree on which of the values counts.
 pub fn object(bytes: &[u8]) -> Result<Map<String, Value>, Problem> {
-    let malformed = |why: &str| Problem::new("json_malformed", why);
+    let malformed = |why: &str| Problem::new(ErrorCode::JsonMalformed, why);
     let text = str::from_utf8(bytes).map_err(|_| malformed("body is not JSON"))?;
     let Ok(Value::Object(object)) = serde_json::from_str(text) else { return Err(malformed("body is not JSON")) };
     match ledger::action::repeated_name(text) {

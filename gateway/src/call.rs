@@ -7,9 +7,8 @@ use axum::http::{HeaderMap, Method, Uri};
 use axum::response::IntoResponse;
 use client::{Connection, escaped};
 use ledger::{Name, text};
-use serde_json::Value;
-use wire::Scope;
 use wire::query::Paging;
+use wire::{ErrorCode, Scope};
 
 use crate::field::{ApiField, FieldType, JsonBody, LIMIT_MAX};
 use crate::pool::Pool;
@@ -196,7 +195,7 @@ impl Call {
     pub fn limit(&self) -> Result<u32, Problem> {
         let Some(text) = self.query.get("limit") else { return Ok(LIMIT_DEFAULT) };
         let limit = text.parse().ok().filter(|limit| (1..=LIMIT_MAX).contains(limit));
-        limit.ok_or_else(|| Problem::new("limit_invalid", format!("limit must be from 1 to {LIMIT_MAX}")))
+        limit.ok_or_else(|| Problem::new(ErrorCode::LimitInvalid, format!("limit must be from 1 to {LIMIT_MAX}")))
     }
 
     /// The page that the parameters `after` and `limit` select.
@@ -225,13 +224,13 @@ impl Call {
         let researcher = self.fields.text("researcher")?;
         let is_other = |name: &String| name.parse().is_ok_and(|name| Name::of(name) != self.caller.account);
         if !self.caller.is_operator && researcher.as_ref().is_some_and(is_other) {
-            return Err(Problem::new("not_authorized", "researcher must be the caller"));
+            return Err(Problem::new(ErrorCode::NotAuthorized, "researcher must be the caller"));
         }
         Ok(researcher)
     }
 
     /// Returns a page of a list, with a link to the next page if there is one.
-    pub fn page(&self, rows: Value, next: Option<String>) -> ApiResult {
+    pub fn page(&self, rows: impl serde::Serialize, next: Option<String>) -> ApiResult {
         let mut response = axum::Json(rows).into_response();
         if let Some(next) = next {
             let others = self.query.iter().filter(|(name, _)| *name != "after");
@@ -249,7 +248,8 @@ pub fn parse_query(uri: &Uri) -> Result<BTreeMap<String, String>, Problem> {
         // Forms encode a space as '+'.
         let spaced = pair.replace('+', " ");
         let (name, value) = spaced.split_once('=').unwrap_or((&spaced, "1"));
-        let wrong = || Problem::new("field_invalid", format!("invalid percent-encoding in the query: '{pair}'"));
+        let wrong =
+            || Problem::new(ErrorCode::FieldInvalid, format!("invalid percent-encoding in the query: '{pair}'"));
         Ok((text::unescaped(name).ok_or_else(wrong)?, text::unescaped(value).ok_or_else(wrong)?))
     });
     pairs.collect()

@@ -1,7 +1,7 @@
 //! The cluster's status and its nodes.
 
 use client::{Connection, shape};
-use serde_json::json;
+use wire::ErrorCode;
 use wire::query::ChunkOfJob;
 use wire::record::{JobRecord, NodeRecord};
 
@@ -15,7 +15,7 @@ pub fn status(connection: &mut Connection, _: &Call) -> ApiResult {
 }
 
 pub fn nodes(connection: &mut Connection, _: &Call) -> ApiResult {
-    reply::json(connection.nodes()?.iter().map(shape::node).collect())
+    reply::json(connection.nodes()?.iter().map(shape::node).collect::<Vec<_>>())
 }
 
 /// Finds the node that the path names by its UUID or name.
@@ -24,7 +24,7 @@ fn select(connection: &mut Connection, call: &Call) -> Result<NodeRecord, Proble
     let mut nodes = connection.nodes()?.into_iter();
     nodes
         .find(|node| node.name == id || node.node.to_string() == id)
-        .ok_or_else(|| Problem::new("node_unknown", format!("no node '{id}'")))
+        .ok_or_else(|| Problem::new(ErrorCode::NodeUnknown, format!("no node '{id}'")))
 }
 
 pub fn node(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -40,11 +40,9 @@ pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
             job = Some(connection.job_by_id(id)?);
         }
         let job = job.as_ref().expect("read above");
-        let mut row = shape::chunk(&job.array, &chunk, Some(&[]));
-        row["job"] = job.number.into();
-        rows.push(row);
+        rows.push(shape::ChunkJson { job: Some(job.number), ..shape::chunk(&job.array, &chunk, Some(&[])) });
     }
-    reply::json(rows.into())
+    reply::json(rows)
 }
 
 pub fn drain(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -58,5 +56,5 @@ pub fn undrain(connection: &mut Connection, call: &Call) -> ApiResult {
 fn set_drained(connection: &mut Connection, call: &Call, is_drained: bool) -> ApiResult {
     let node = select(connection, call)?.node;
     let is_changed = connection.drain_node(node, is_drained).map_err(Problem::of_change)?;
-    reply::json(json!({ "id": node.to_string(), "changed": is_changed }))
+    reply::json(shape::DrainedNodeJson { id: node.to_string(), changed: is_changed })
 }

@@ -146,7 +146,7 @@ impl Feed {
             if status_sent_at.is_none_or(|at| connection.clock().now().since(at) >= STATUS_INTERVAL) {
                 status_sent_at = Some(connection.clock().now());
                 let (status, nodes) = (connection.status()?, connection.nodes()?);
-                let nodes_json: Vec<Value> = nodes.iter().map(shape::node).collect();
+                let nodes_json: Vec<_> = nodes.iter().map(shape::node).collect();
                 let status = json!({ "status": shape::status(&status, &nodes), "nodes": nodes_json });
                 self.send(FeedMessage::new("status", None, &status));
             }
@@ -176,7 +176,7 @@ fn changes(known: Option<&KnownJobs>, jobs: &KnownJobs) -> Vec<FeedMessage> {
     // The page may have read the jobs before the first check.
     let Some(known) = known else { return vec![FeedMessage::jobs()] };
     let changed = jobs.iter().filter(|(id, job)| known.get(id) != Some(job));
-    let mut messages: Vec<_> = changed.map(|(_, job)| FeedMessage::new("job", None, &shape::job(job))).collect();
+    let mut messages: Vec<_> = changed.map(|(_, job)| FeedMessage::new("job", None, &shape::job(job).into())).collect();
     // A live job is no longer listed: it was deleted, or it has ended and is not among the newest.
     if known.values().any(|job| !job.state.is_terminal() && !jobs.contains_key(&job.job)) {
         messages.push(FeedMessage::jobs());

@@ -13,8 +13,6 @@ pub enum FieldType {
     Pattern(&'static str),
     /// One of these words.
     Word(&'static [&'static str]),
-    /// A time as in RFC 3339.
-    Time,
     /// An integer of 64 bits.
     Integer,
     /// An integer from a minimum to a maximum.
@@ -121,10 +119,6 @@ impl JsonBody {
 
     pub fn required_text(&self, name: &str) -> Result<String, Problem> {
         self.text(name)?.ok_or_else(|| missing(name))
-    }
-
-    pub fn flag(&self, name: &str) -> Result<bool, Problem> {
-        Ok(self.read(name, "true or false", Value::as_bool)?.unwrap_or(false))
     }
 
     pub fn texts(&self, name: &str) -> Result<Option<Vec<String>>, Problem> {

@@ -7,10 +7,9 @@ use axum::http::header::{
 };
 use axum::response::IntoResponse;
 use client::{Connection, InputSource, shape};
-use serde_json::json;
 use wire::query::{ListFiles, Page};
 use wire::record::FileRecord;
-use wire::{FileAddress, FileId};
+use wire::{ErrorCode, FileAddress, FileId};
 
 use crate::call::Call;
 use crate::pool::Pool;
@@ -21,7 +20,7 @@ use crate::uploads::ReceivedFile;
 pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
     let Page { items: files, next } =
         connection.ask(&ListFiles { is_newest_first: call.flag("last")?, page: call.paging()? })?;
-    call.page(files.iter().map(shape::file).collect(), next.map(|next| next.to_string()))
+    call.page(files.iter().map(shape::file).collect::<Vec<_>>(), next.map(|next| next.to_string()))
 }
 
 fn address(call: &Call) -> Result<FileAddress, Problem> {
@@ -30,7 +29,7 @@ fn address(call: &Call) -> Result<FileAddress, Problem> {
 }
 
 fn record(connection: &mut Connection, file: FileId) -> Result<FileRecord, Problem> {
-    connection.file(file)?.ok_or_else(|| Problem::new("file_unknown", format!("no file {file}")))
+    connection.file(file)?.ok_or_else(|| Problem::new(ErrorCode::FileUnknown, format!("no file {file}")))
 }
 
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -66,7 +65,7 @@ pub fn get(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult {
     }
     let range = call.header(RANGE.as_str()).and_then(|range| parse_range(range, length));
     let Some((first, count)) = range.unwrap_or(Some((0, length))) else {
-        let problem = Problem::with_status(416, "range_invalid", format!("there are only {length} bytes"));
+        let problem = Problem::new(ErrorCode::RangeInvalid, format!("there are only {length} bytes"));
         return Err(problem.header(CONTENT_RANGE, format!("bytes */{length}")));
     };
     let wanted = match (first, count == record.length) {
@@ -120,7 +119,7 @@ fn upload(call: &Call) -> &ReceivedFile {
 
 /// The response to an upload that is not complete yet.
 fn incomplete(upload: &ReceivedFile) -> ApiResult {
-    let body = json!({ "received": upload.received, "length": upload.length });
+    let body = shape::PartialUploadJson { received: upload.received, length: upload.length };
     let mut response = (StatusCode::ACCEPTED, axum::Json(body)).into_response();
     if upload.received > 0 {
         reply::set(&mut response, RANGE, &format!("bytes=0-{}", upload.received - 1));
@@ -162,7 +161,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
     if named != (FileAddress { file: staged.file, piece: None }) {
         upload.remove();
         let message = format!("this is the content of file {}", staged.file);
-        return Err(Problem::with_status(409, "hash_mismatch", message).with("id", staged.file.to_string()));
+        return Err(Problem::new(ErrorCode::HashMismatch, message).with("id", staged.file.to_string()));
     }
     connection.put_file(&upload.path)?;
     upload.remove();
@@ -173,7 +172,7 @@ pub fn put(connection: &mut Connection, call: &Call) -> ApiResult {
 pub fn delete(connection: &mut Connection, call: &Call) -> ApiResult {
     let file = address(call)?.file;
     let is_deleted = connection.delete_file(file).map_err(Problem::of_change)?;
-    reply::json(json!({ "id": file.to_string(), "deleted": is_deleted }))
+    reply::json(shape::DeletedFileJson { id: file.to_string(), deleted: is_deleted })
 }
 
 #[cfg(test)]

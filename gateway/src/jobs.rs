@@ -11,11 +11,11 @@ use client::{
     ClientError, Connection, GraphDraft, JobRequest, OutputCursor, ReadOutcome, RemainsChoice, ResultPages,
     ResultSelector, Submitted, shape,
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use wire::change::JobStep;
 use wire::query::{ListJobInputs, ListJobs, Page, StoredInput};
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, JobId, OutputStream};
+use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, EntryKind, ErrorCode, JobId, OutputStream};
 
 use crate::call::Call;
 use crate::pool::Pool;
@@ -32,20 +32,17 @@ pub fn list(connection: &mut Connection, call: &Call) -> ApiResult {
     let all = call.flag("all")? || is_newest_first;
     let question = ListJobs { with_ended: all, of_all_users: true, is_newest_first, page: call.paging()? };
     let Page { items: jobs, next } = connection.ask(&question)?;
-    call.page(jobs.iter().map(shape::job).collect(), next.map(|next| next.to_string()))
+    call.page(jobs.iter().map(shape::job).collect::<Vec<_>>(), next.map(|next| next.to_string()))
 }
 
 fn job(connection: &mut Connection, call: &Call) -> Result<JobRecord, Problem> {
-    connection.job(call.part("id")).map_err(|error| match error {
-        ClientError::Request(why) => Problem::with_status(409, "job_is_graph", why),
-        error => error.into(),
-    })
+    Ok(connection.job(call.part("id"))?)
 }
 
 pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
     let record = connection.job_or_graph(call.part("id"))?;
     let mut value = shape::job(&record);
-    value["spec"] = connection.request_of(&record)?.map(|request| request.to_json()).into();
+    value.spec = Some(connection.request_of(&record)?.map(|request| request.to_json()).into());
     reply::json(value)
 }
 
@@ -61,7 +58,7 @@ fn submission(call: &Call) -> Result<Map<String, Value>, Problem> {
 
 pub fn submit(connection: &mut Connection, call: &Call) -> ApiResult {
     if call.fields.get("job").is_some() {
-        return Err(Problem::new("field_unknown", "unknown field job").hint("Send a graph to /api/v1/graphs"));
+        return Err(Problem::new(ErrorCode::FieldUnknown, "unknown field job").hint("Send a graph to /api/v1/graphs"));
     }
     let request = JobRequest::from_json(submission(call)?)?;
     let draft = connection.draft(&request, &mut Referents::default())?;
@@ -93,7 +90,7 @@ pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
         None => connection.jobs_in(&job)?.iter().rev().map(|job| (job.job, ChunkRange::new(0, u32::MAX))).collect(),
     };
     let canceled: u64 = connection.cancel_each(&parts).map_err(Problem::of_change)?.iter().sum();
-    reply::json(json!({ "id": job.job.to_string(), "number": job.number, "canceled": canceled }))
+    reply::json(shape::CanceledJobJson { id: job.job.to_string(), number: job.number, canceled })
 }
 
 pub fn explain(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -138,13 +135,13 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
 
 fn submitted(submitted: &Submitted) -> ApiResult {
     let path = format!("/api/v1/jobs/{}", submitted.job);
-    reply::created(&path, json!({ "id": submitted.job.to_string(), "number": submitted.number }))
+    reply::created(&path, shape::SubmittedJobJson { id: submitted.job.to_string(), number: submitted.number })
 }
 
 pub fn inputs(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
     let Page { items: inputs, next } = connection.ask(&ListJobInputs { job: job.job, page: call.paging()? })?;
-    let rows = inputs.iter().map(|StoredInput { file, input }| shape::job_input(*file, input)).collect();
+    let rows: Vec<_> = inputs.iter().map(|StoredInput { file, input }| shape::job_input(*file, input)).collect();
     call.page(rows, next.map(|next| next.to_string()))
 }
 
@@ -159,7 +156,7 @@ pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
         None => connection.chunks_from(job.job, first, limit)?,
     };
     let last = chunks.last().map(|chunk| chunk.chunk).filter(|last| u64::from(*last) + 1 < job.counts.total());
-    call.page(rows(connection, &job, &chunks)?.into(), last.map(|last| job.array.number(last).to_string()))
+    call.page(rows(connection, &job, &chunks)?, last.map(|last| job.array.number(last).to_string()))
 }
 
 pub fn chunk(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -174,11 +171,15 @@ fn index_of(job: &JobRecord, number: &str) -> Result<u32, Problem> {
 }
 
 fn unknown_chunk(job: &JobRecord, number: &str) -> Problem {
-    Problem::new("chunk_unknown", format!("job {} has no chunk {number}", job.number))
+    Problem::new(ErrorCode::ChunkUnknown, format!("job {} has no chunk {number}", job.number))
 }
 
 /// Describes chunks. If storage is down, their outputs are null.
-fn rows(connection: &mut Connection, job: &JobRecord, chunks: &[ChunkRecord]) -> Result<Vec<Value>, Problem> {
+fn rows(
+    connection: &mut Connection,
+    job: &JobRecord,
+    chunks: &[ChunkRecord],
+) -> Result<Vec<shape::ChunkJson>, Problem> {
     let row = |(chunk, outputs): (&ChunkRecord, Result<Vec<_>, String>)| {
         let outputs = outputs.inspect_err(|error| tracing::warn!("cannot list output files: {error}"));
         shape::chunk(&job.array, chunk, outputs.as_deref().ok())
@@ -194,7 +195,7 @@ fn chunks_in_state(
     first: u32,
     limit: u32,
 ) -> Result<Vec<ChunkRecord>, Problem> {
-    let unknown = || Problem::new("state_unknown", format!("'{state}' is not a state of chunks"));
+    let unknown = || Problem::new(ErrorCode::StateUnknown, format!("'{state}' is not a state of chunks"));
     let state = ChunkState::from_word(state).ok_or_else(unknown)?;
     // The masters do not list waiting chunks, so compute them by subtracting all other states.
     let mut wanted = ChunkSet::full(if state == ChunkState::Waiting { job.counts.total() as u32 } else { 0 });
@@ -217,7 +218,7 @@ pub fn states(connection: &mut Connection, call: &Call) -> ApiResult {
     let job = job(connection, call)?;
     if job.counts.total() > STATES_MAX {
         let message = format!("job {} has more than {STATES_MAX} chunks: list them by pages", job.number);
-        return Err(Problem::with_status(413, "too_large", message));
+        return Err(Problem::new(ErrorCode::TooLarge, message));
     }
     let mut states = vec![0; job.counts.total() as usize];
     for record in connection.chunk_states(job.job)? {
@@ -318,7 +319,7 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
     };
     if let Some((chunk, attempt)) = chunk {
         let run = connection.attempt_of(job.job, &chunk, Some(u32::try_from(attempt).unwrap_or(0)))?;
-        let left_nothing = || Problem::new("not_found", format!("attempt {attempt} left no output"));
+        let left_nothing = || Problem::new(ErrorCode::NotFound, format!("attempt {attempt} left no output"));
         let bundle = run.and_then(|run| run.result).and_then(|result| result.bundle).ok_or_else(left_nothing)?;
         let address = bundle.stream(stream).and_then(|address| {
             let (_, length) = address.piece?;
@@ -338,7 +339,7 @@ pub fn logs(connection: &mut Connection, call: &Call, pool: &Pool) -> ApiResult 
                 let why = rerun.map_or("the program has overwritten its output".into(), |attempt| {
                     format!("attempt {attempt} wrote different output than the previous attempt")
                 });
-                Err(Problem::with_status(409, "output_changed", why))
+                Err(Problem::new(ErrorCode::OutputChanged, why))
             }
             ReadOutcome::NoAnswer => Err(Problem::busy("the chunk's worker is not responding")),
             ReadOutcome::Partial | ReadOutcome::UpToDate | ReadOutcome::Ended(_) => Ok(()),

@@ -12,7 +12,7 @@ use ledger::action::{self, text};
 use ledger::mailbox::Draft;
 use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};
-use wire::Scope;
+use wire::{ErrorCode, Scope};
 
 use crate::call::{BodyKind, Call, Route, Success, get, post};
 use crate::field::FieldType::{AnyObject, Flag, List, Pattern, Text};
@@ -258,7 +258,7 @@ static OTHERS: &[Route] = &[
         .body(BodyKind::Json(ENCODE))
         .returns(schema::ENCODED),
     post("pay_protocol", "/api/v1/protocols/payout", "Always refused: only the jobs contract pays out", |_, _| {
-        Err(Problem::new("contract_only", "registry.payout is called by jobs.payout only"))
+        Err(Problem::of_ledger("contract_only", "registry.payout is called by jobs.payout only"))
     })
     .body(BodyKind::Bytes),
 ];
@@ -284,7 +284,7 @@ fn shard(connection: &mut Connection, call: &Call) -> ApiResult {
 }
 
 fn signature(name: &str, hex: &str) -> Result<[u8; 64], Problem> {
-    let malformed = || Problem::new("signature_malformed", format!("{name} must have 128 lowercase hex digits"));
+    let malformed = || Problem::of_ledger("signature_malformed", format!("{name} must have 128 lowercase hex digits"));
     text::from_hex(hex).ok_or_else(malformed)
 }
 
@@ -293,7 +293,7 @@ fn command(connection: &mut Connection, call: &Call) -> ApiResult {
     let BodyKind::Command(kind) = call.body else { unreachable!("all routes of this handler have a command") };
     let header = |name: &str| {
         call.header(name).ok_or_else(|| {
-            Problem::new("unauthorized", format!("header {name} is missing"))
+            Problem::new(ErrorCode::Unauthorized, format!("header {name} is missing"))
                 .hint("POST /api/v1/commands/encode returns the bytes to sign")
         })
     };
@@ -356,7 +356,7 @@ fn submit(connection: &mut Connection, kind: Kind, command: &[u8]) -> ApiResult 
 
 fn raw_command(connection: &mut Connection, call: &Call) -> ApiResult {
     let kind = ledger::SignedCommand::decode(&call.bytes).map(|command| command.kind)?;
-    let unknown = || Problem::new("kind_unknown", format!("no command has kind {kind:#06x}"));
+    let unknown = || Problem::of_ledger("kind_unknown", format!("no command has kind {kind:#06x}"));
     submit(connection, Kind::from_number(kind).ok_or_else(unknown)?, &call.bytes)
 }
 

@@ -223,7 +223,7 @@ fn operate(connection: &mut Connection, call: &Call) -> ApiResult {
                 "completed_tasks": in_state(&["TASK_FINISHED", "TASK_FAILED", "TASK_KILLED"]),
             } }))
         }
-        other => Err(Problem::new("type_unsupported", format!("'{other}' is neither GET_AGENTS nor GET_TASKS"))),
+        other => Err(Problem::of_ledger("type_unsupported", format!("'{other}' is neither GET_AGENTS nor GET_TASKS"))),
     }
 }
 

@@ -13,8 +13,8 @@ use serde_json::{Map, Value, json};
 
 use crate::call::{BodyKind, Route, Success};
 use crate::field::{ACCOUNT, AGREEMENT, ApiField, COUNT, FieldType, ObjectType};
-use crate::schema::engine::PROBLEM;
 use crate::schema::ledger::{COMMAND_REPLY, WORKLOAD_ID};
+use crate::schema::problem::PROBLEM;
 use crate::{ledger as commands, route};
 
 /// `server` is the URL of the gateway as its users see it.
@@ -48,7 +48,9 @@ pub fn document(server: &str) -> Value {
 struct Schemas {
     /// Those of the seeds' JSON, which `objects!` describes.
     written: BTreeMap<String, Value>,
-    derived: SchemaGenerator,
+    responses: SchemaGenerator,
+    /// In these, a field that can be null may also be missing.
+    requests: SchemaGenerator,
 }
 
 impl Schemas {
@@ -56,11 +58,16 @@ impl Schemas {
         let mut settings = SchemaSettings::draft2020_12();
         settings.definitions_path = "/components/schemas".into();
         let settings = settings.with_transform(RecursiveTransform(simplify));
-        Self { written: BTreeMap::new(), derived: settings.into_generator() }
+        Self {
+            written: BTreeMap::new(),
+            responses: settings.clone().for_serialize().into_generator(),
+            requests: settings.into_generator(),
+        }
     }
 
     fn finish(mut self) -> BTreeMap<String, Value> {
-        self.written.extend(self.derived.take_definitions(true));
+        self.written.extend(self.responses.take_definitions(true));
+        self.written.extend(self.requests.take_definitions(true));
         self.written
     }
 
@@ -146,7 +153,6 @@ impl Schemas {
             FieldType::Text => json!({ "type": "string" }),
             FieldType::Pattern(pattern) => json!({ "type": "string", "pattern": pattern }),
             FieldType::Word(words) => json!({ "type": "string", "enum": words }),
-            FieldType::Time => json!({ "type": "string", "format": "date-time" }),
             FieldType::Integer => json!({ "type": "integer", "format": "int64" }),
             FieldType::Number(min, max) => {
                 let format = if i64::try_from(max).is_ok() { "int64" } else { "uint64" };
@@ -156,7 +162,7 @@ impl Schemas {
             FieldType::Flag => json!({ "type": "boolean" }),
             FieldType::List(item) => json!({ "type": "array", "items": self.of(*item) }),
             FieldType::Map(value) => json!({ "type": "object", "additionalProperties": self.of(*value) }),
-            FieldType::Derived(schema) => schema(&mut self.derived).into(),
+            FieldType::Derived(schema) => schema(&mut self.responses).into(),
             FieldType::AnyObject => json!({ "type": "object", "additionalProperties": true }),
             FieldType::Either(kinds) => json!({ "anyOf": kinds.iter().map(|kind| self.of(*kind)).collect::<Value>() }),
             FieldType::Nullable(kind) => json!({ "anyOf": [self.of(*kind), { "type": "null" }] }),
@@ -173,6 +179,9 @@ impl Schemas {
 
     /// The body of a request, in which unknown fields are refused.
     fn request(&mut self, kind: FieldType) -> Value {
+        if let FieldType::Derived(schema) = kind {
+            return schema(&mut self.requests).into();
+        }
         let reference = self.of(kind);
         if let FieldType::Object(object) = kind {
             self.written.get_mut(object.name).expect("added above")["additionalProperties"] = false.into();

@@ -11,13 +11,13 @@ use ledger::Rejection;
 use serde_json::{Map, Value, json};
 use wire::ErrorCode;
 
-/// The codes of each status, separated by spaces. An unlisted code maps to 404 if it ends in `_unknown`, and to 400
+/// The ledger's codes of each status, separated by spaces. An unlisted code maps to 404 if it ends in `_unknown`, and to 400
 /// otherwise.
 const STATUSES: &[(u16, &str)] = &[
-    (400, "kind_unknown field_unknown"),
-    (401, "unauthorized sender_unknown signature_invalid"),
-    (403, "not_authorized contract_only registration_closed signer_not_listed grant_missing funder_mismatch"),
-    (404, "not_registered not_found"),
+    (400, "kind_unknown"),
+    (401, "sender_unknown signature_invalid"),
+    (403, "contract_only registration_closed signer_not_listed grant_missing funder_mismatch"),
+    (404, "not_registered"),
     (
         409,
         "nonce_replayed account_exists pubkey_exists grant_exists token_exists supply_exceeded \
@@ -28,11 +28,8 @@ const STATUSES: &[(u16, &str)] = &[
          package_not_started repository_exists name_exists task_not_ready result_finished detail_not_queued \
          detail_not_running idempotency_conflict",
     ),
-    (413, "body_too_large command_too_large"),
-    (415, "content_type_unsupported"),
+    (413, "command_too_large"),
     (429, "mailbox_full"),
-    (503, "no_leader"),
-    (504, "outcome_unknown"),
 ];
 
 /// An error response.
@@ -51,8 +48,12 @@ struct ProblemContent {
 }
 
 impl Problem {
-    /// Derives the status from the code.
-    pub fn new(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self::with_status(code.http_status(), code.word(), message)
+    }
+
+    /// An error with a code from the specification of the ledger and its tasks.
+    pub fn of_ledger(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
         let code = code.into();
         Self::with_status(status_of(&code), code, message)
     }
@@ -65,16 +66,16 @@ impl Problem {
 
     /// A field, parameter or header with an invalid value.
     pub fn field(name: &str, why: impl std::fmt::Display) -> Self {
-        Self::new("field_invalid", format!("{name}: {why}"))
+        Self::new(ErrorCode::FieldInvalid, format!("{name}: {why}"))
     }
 
     /// An overload that ends soon: the client should retry after a second.
     pub fn busy(message: &str) -> Self {
-        Self::with_status(503, "busy", message).header(RETRY_AFTER, "1")
+        Self::new(ErrorCode::Busy, message).header(RETRY_AFTER, "1")
     }
 
     pub fn internal(message: impl Into<String>) -> Self {
-        Self::with_status(500, "internal", message)
+        Self::new(ErrorCode::Internal, message)
     }
 
     /// Converts the error of a request that changes state.
@@ -84,7 +85,7 @@ impl Problem {
         match error {
             ClientError::NoMaster { .. }
             | ClientError::Refused { code: ErrorCode::NotLeader | ErrorCode::NotReady, .. } => {
-                Self::new("outcome_unknown", "resend with the same Idempotency-Key")
+                Self::new(ErrorCode::OutcomeUnknown, "resend with the same Idempotency-Key")
             }
             error => error.into(),
         }
@@ -120,6 +121,9 @@ impl Problem {
 }
 
 fn status_of(code: &str) -> u16 {
+    if let Some(code) = ErrorCode::from_word(code) {
+        return code.http_status();
+    }
     let listed = STATUSES.iter().find(|(_, codes)| codes.split(' ').any(|known| known == code));
     let default = if code.ends_with("_unknown") { 404 } else { 400 };
     listed.map_or(default, |(status, _)| *status)
@@ -149,42 +153,27 @@ impl IntoResponse for Problem {
 
 impl From<Rejection> for Problem {
     fn from(Rejection { code, message }: Rejection) -> Self {
-        Self::new(code, message)
+        Self::of_ledger(code, message)
     }
 }
 
 /// For requests that change nothing; see `of_change` for others.
 impl From<ClientError> for Problem {
     fn from(error: ClientError) -> Self {
-        let (code, message) = (error.code(), error.to_string());
-        let status = match &error {
-            ClientError::Ledger(rejection) => return rejection.clone().into(),
-            ClientError::NoMaster { .. } | ClientError::Refused { code: ErrorCode::NotLeader, .. } => {
-                return Self::new("no_leader", "no leader").header(RETRY_AFTER, "1");
+        let message = error.to_string();
+        match error.code() {
+            Err(rejection) => rejection.clone().into(),
+            Ok(ErrorCode::NoLeader | ErrorCode::NotLeader) => {
+                Self::new(ErrorCode::NoLeader, "no leader").header(RETRY_AFTER, "1")
             }
-            ClientError::NoStorage { .. } => 503,
-            ClientError::Request(_)
-            | ClientError::Field { .. }
-            | ClientError::UnknownField { .. }
-            | ClientError::OutOfRange { .. } => 400,
-            ClientError::NotFound(_) => 404,
-            ClientError::Refused { code, .. } => match code {
-                ErrorCode::UnknownJob | ErrorCode::FileUnknown | ErrorCode::UnknownNode => 404,
-                ErrorCode::ExistsDifferent => 409,
-                ErrorCode::TooLarge => 413,
-                ErrorCode::Busy | ErrorCode::NotReady => return Self::busy(&message),
-                ErrorCode::DiskFull => 507,
-                ErrorCode::NotAllowed => 403,
-                _ => 400,
-            },
-            ClientError::TimedOut { .. } => 504,
+            Ok(ErrorCode::Busy | ErrorCode::NotReady) => Self::busy(&message),
             // The message may contain paths of this machine, which the client must not see.
-            _ => {
+            Ok(code) if code.http_status() == 500 => {
                 tracing::error!("request failed: {message}");
-                return Self::internal("internal error; the gateway's log has the cause");
+                Self::internal("internal error; the gateway's log has the cause")
             }
-        };
-        Self::with_status(status, code, message)
+            Ok(code) => Self::new(code, message),
+        }
     }
 }
 
@@ -216,7 +205,7 @@ mod tests {
             ("no_leader", 503),
             ("outcome_unknown", 504),
         ];
-        assert!(cases.iter().all(|(code, status)| Problem::new(*code, "").0.status == *status));
+        assert!(cases.iter().all(|(code, status)| Problem::of_ledger(*code, "").0.status == *status));
     }
 
     #[test]

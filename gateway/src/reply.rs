@@ -3,18 +3,18 @@
 use axum::http::header::{CONTENT_TYPE, LOCATION};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use serde_json::Value;
+use serde::Serialize;
 
 use crate::problem::Problem;
 
 pub type ApiResult = Result<Response, Problem>;
 
-pub fn json(value: Value) -> ApiResult {
+pub fn json(value: impl Serialize) -> ApiResult {
     Ok(axum::Json(value).into_response())
 }
 
 /// The response to a request that has created the resource at `path`.
-pub fn created(path: &str, value: Value) -> ApiResult {
+pub fn created(path: &str, value: impl Serialize) -> ApiResult {
     let mut response = (StatusCode::CREATED, axum::Json(value)).into_response();
     set(&mut response, LOCATION, path);
     Ok(response)

@@ -3,15 +3,15 @@
 
 use axum::http::Method;
 use client::request::{GraphRequest, JobRequest};
+use client::shape::{
+    CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson, DrainedNodeJson, ExplanationJson, FileRecordJson,
+    JobInputJson, JobJson, NodeJson, PartialUploadJson, StoredFileJson, SubmittedJobJson,
+};
 use wire::Scope;
 
 use crate::call::{BodyKind, Route, Success, get, post, stream};
 use crate::field::FieldType::{Flag, List, Pattern, Text, Word};
-use crate::field::{AFTER, ApiField, LAST, LIMIT, NUMBER, derived, optional, required};
-use crate::schema::engine::{
-    CANCELED, CHUNK, CHUNK_STATE, DELETED, DRAINED, EXPLANATION, FILE, JOB, JOB_INPUT, NODE, PARTIAL_UPLOAD, STATUS,
-    STORED_FILE, SUBMITTED,
-};
+use crate::field::{AFTER, ApiField, FieldType, LAST, LIMIT, NUMBER, derived, optional, required};
 use crate::schema::ledger::EVENT;
 use crate::{cluster, files, jobs, ledger, mesos, metrics, tasks};
 
@@ -21,6 +21,7 @@ const JOB_ID: ApiField =
 const JOB_KEY: ApiField =
     optional("Idempotency-Key", Text, "Any text; requests with the same key submit the job only once");
 const CHUNK_NUMBER: ApiField = required("n", NUMBER, "Number of the chunk in the array");
+const CHUNK_STATE: FieldType = Word(&["waiting", "running", "finished", "failed", "canceled", "aborted"]);
 const STATE: ApiField = optional("state", CHUNK_STATE, "Only the chunks in this state");
 const ADDRESS: ApiField = required(
     "address",
@@ -32,14 +33,17 @@ const CONTENT_RANGE: ApiField = optional(
     Text,
     "bytes FIRST-LAST/LENGTH sends a part, which must not leave a gap. bytes */LENGTH asks how much has been received",
 );
-const INCOMPLETE: Success = Success::Json(202, PARTIAL_UPLOAD);
+const INCOMPLETE: Success = Success::Json(202, derived::<PartialUploadJson>());
 
 static CLUSTER: &[Route] = &[
-    get("get_status", "/api/v1/status", "Get the state of the cluster", cluster::status).returns(STATUS),
+    get("get_status", "/api/v1/status", "Get the state of the cluster", cluster::status)
+        .returns(derived::<ClusterStatusJson>()),
     get("get_metrics", "/metrics", "Get metrics in the OpenMetrics text format", metrics::show)
         .sends(&[metrics::PLAIN]),
-    get("list_nodes", "/api/v1/nodes", "List nodes", cluster::nodes).returns(List(&NODE)),
-    get("get_node", "/api/v1/nodes/{id}", "Get a node", cluster::node).parameters(&[NODE_ID]).returns(NODE),
+    get("list_nodes", "/api/v1/nodes", "List nodes", cluster::nodes).returns(derived::<Vec<NodeJson>>()),
+    get("get_node", "/api/v1/nodes/{id}", "Get a node", cluster::node)
+        .parameters(&[NODE_ID])
+        .returns(derived::<NodeJson>()),
     get(
         "list_node_chunks",
         "/api/v1/nodes/{id}/chunks",
@@ -47,15 +51,15 @@ static CLUSTER: &[Route] = &[
         cluster::chunks,
     )
     .parameters(&[NODE_ID, LIMIT])
-    .returns(List(&CHUNK)),
+    .returns(derived::<Vec<ChunkJson>>()),
     post("drain_node", "/api/v1/nodes/{id}/drain", "Drain a node: it accepts no new work", cluster::drain)
         .scope(Scope::Admin)
         .parameters(&[NODE_ID])
-        .returns(DRAINED),
+        .returns(derived::<DrainedNodeJson>()),
     post("undrain_node", "/api/v1/nodes/{id}/undrain", "Undrain a node: it accepts work again", cluster::undrain)
         .scope(Scope::Admin)
         .parameters(&[NODE_ID])
-        .returns(DRAINED),
+        .returns(derived::<DrainedNodeJson>()),
     get(
         "list_events",
         "/api/v1/events",
@@ -76,32 +80,32 @@ static JOBS: &[Route] = &[
             AFTER,
             LIMIT,
         ])
-        .returns(List(&JOB)),
+        .returns(derived::<Vec<JobJson>>()),
     post("submit_job", "/api/v1/jobs", "Submit a job", jobs::submit)
         .parameters(&[JOB_KEY])
         .body(BodyKind::Json(derived::<JobRequest>()))
-        .creates(SUBMITTED),
+        .creates(derived::<SubmittedJobJson>()),
     post("submit_graph", "/api/v1/graphs", "Submit several jobs that depend on each other", jobs::submit_graph)
         .parameters(&[JOB_KEY])
         .body(BodyKind::Json(derived::<GraphRequest>()))
-        .creates(SUBMITTED),
-    get("get_job", "/api/v1/jobs/{id}", "Get a job", jobs::info).parameters(&[JOB_ID]).returns(JOB),
+        .creates(derived::<SubmittedJobJson>()),
+    get("get_job", "/api/v1/jobs/{id}", "Get a job", jobs::info).parameters(&[JOB_ID]).returns(derived::<JobJson>()),
     get("explain_job", "/api/v1/jobs/{id}/explain", "Explain why a job waits and why its chunks failed", jobs::explain)
         .parameters(&[JOB_ID])
-        .returns(EXPLANATION)
+        .returns(derived::<ExplanationJson>())
         .reads_storage(),
     post("hold_job", "/api/v1/jobs/{id}/hold", "Hold a job; running chunks continue", jobs::hold)
         .parameters(&[JOB_ID])
-        .returns(JOB),
+        .returns(derived::<JobJson>()),
     post("release_job", "/api/v1/jobs/{id}/release", "Release a held job", jobs::release)
         .parameters(&[JOB_ID])
-        .returns(JOB),
+        .returns(derived::<JobJson>()),
     post("resubmit_job", "/api/v1/jobs/{id}/resubmit", "Submit a job again as a new job", jobs::resubmit)
         .parameters(&[JOB_ID, STATE, JOB_KEY])
-        .creates(SUBMITTED),
+        .creates(derived::<SubmittedJobJson>()),
     post("cancel_job", "/api/v1/jobs/{id}/cancel", "Cancel the chunks of a job that have not ended", jobs::cancel)
         .parameters(&[JOB_ID, optional("chunks", Text, "Only these chunks, such as 3 or 1,5-9")])
-        .returns(CANCELED),
+        .returns(derived::<CanceledJobJson>()),
     get(
         "list_job_inputs",
         "/api/v1/jobs/{id}/inputs",
@@ -109,14 +113,14 @@ static JOBS: &[Route] = &[
         jobs::inputs,
     )
     .parameters(&[JOB_ID, AFTER, LIMIT])
-    .returns(List(&JOB_INPUT)),
+    .returns(derived::<Vec<JobInputJson>>()),
     get("list_chunks", "/api/v1/jobs/{id}/chunks", "List the chunks of a job with their results", jobs::chunks)
         .parameters(&[JOB_ID, STATE, AFTER, LIMIT])
-        .returns(List(&CHUNK))
+        .returns(derived::<Vec<ChunkJson>>())
         .reads_storage(),
     get("get_chunk", "/api/v1/jobs/{id}/chunks/{n}", "Get a chunk with its result", jobs::chunk)
         .parameters(&[JOB_ID, CHUNK_NUMBER])
-        .returns(CHUNK)
+        .returns(derived::<ChunkJson>())
         .reads_storage(),
     get(
         "get_chunk_states",
@@ -156,7 +160,7 @@ static JOBS: &[Route] = &[
 static FILES: &[Route] = &[
     get("list_files", "/api/v1/files", "List files", files::list)
         .parameters(&[LAST, AFTER, LIMIT])
-        .returns(List(&FILE)),
+        .returns(derived::<Vec<FileRecordJson>>()),
     post(
         "upload_file",
         "/api/v1/files",
@@ -173,7 +177,7 @@ static FILES: &[Route] = &[
         CONTENT_RANGE,
     ])
     .body(BodyKind::File)
-    .creates(STORED_FILE)
+    .creates(derived::<StoredFileJson>())
     .or(&[INCOMPLETE]),
     stream("download_file", "/api/v1/files/{address}", "Download a file or a piece of one", files::get)
         .parameters(&[
@@ -185,17 +189,17 @@ static FILES: &[Route] = &[
         .or(&[Success::Content(206, files::CONTENT_TYPES)]),
     get("get_file", "/api/v1/files/{address}/info", "Get the record of a file", files::info)
         .parameters(&[ADDRESS])
-        .returns(FILE),
+        .returns(derived::<FileRecordJson>()),
     post("put_file", "/api/v1/files/{address}", "Store the file with this UUID, whole or in parts", files::put)
         .method(&Method::PUT)
         .parameters(&[ADDRESS, CONTENT_RANGE])
         .body(BodyKind::File)
-        .creates(STORED_FILE)
-        .or(&[Success::Json(200, STORED_FILE), INCOMPLETE]),
+        .creates(derived::<StoredFileJson>())
+        .or(&[Success::Json(200, derived::<StoredFileJson>()), INCOMPLETE]),
     post("delete_file", "/api/v1/files/{address}", "Delete a file once no job uses it", files::delete)
         .method(&Method::DELETE)
         .parameters(&[ADDRESS])
-        .returns(DELETED),
+        .returns(derived::<DeletedFileJson>()),
 ];
 
 /// A group of related calls. Generated clients have a module or a class for each group.

@@ -1,8 +1,9 @@
-//! The types of responses, for the OpenAPI document.
+//! The types of the JSON that the seeds prescribe, for the OpenAPI document. The engine's own objects derive theirs:
+//! see `client::shape`.
 //!
 //! The cluster tests check every response against these types, which keeps the document accurate.
 
-pub mod engine;
 pub mod ledger;
 pub mod mesos;
+pub mod problem;
 pub mod task;

@@ -21,7 +21,7 @@ use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::IntervalStream;
-use wire::Scope;
+use wire::{ErrorCode, Scope};
 
 use crate::access::AccessControl;
 use crate::call::{BodyKind, Call, Handler, Route, parse_query};
@@ -148,9 +148,8 @@ fn app(gateway: Arc<Gateway>) -> Router {
     for (path, routes) in paths {
         let methods: Vec<&str> = routes.iter().map(|route| route.method.as_str()).collect();
         let methods = methods.join(", ");
-        let other = any(move || async move {
-            Problem::with_status(405, "method_not_allowed", &methods).header(ALLOW, &methods)
-        });
+        let other =
+            any(move || async move { Problem::new(ErrorCode::MethodNotAllowed, &methods).header(ALLOW, &methods) });
         let handlers = routes.into_iter().fold(MethodRouter::new(), |handlers, route| {
             let handler = move |State(gateway): State<Arc<Gateway>>, parts: RawPathParams, request: Request| async move {
                 answer(&gateway, route, parts, request).await.into_response()
@@ -179,10 +178,10 @@ async fn not_found(uri: Uri) -> Problem {
         path.strip_prefix(first).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) && !path.ends_with('/')
     });
     if !is_task {
-        return Problem::new("path_unknown", "no such path");
+        return Problem::new(ErrorCode::PathUnknown, "no such path");
     }
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    Problem::with_status(308, "moved", "the path ends in a slash").location(format!("{path}/{query}"))
+    Problem::new(ErrorCode::Moved, "the path ends in a slash").location(format!("{path}/{query}"))
 }
 
 /// Checks the origin of each request, handles the prefix of a proxy, and sets the headers of each response.
@@ -194,7 +193,7 @@ async fn guard(State(gateway): State<Arc<Gateway>>, mut request: Request, next: 
     let mut response = match gateway.access.check_origin(request.headers(), request.method()) {
         // The page uses relative links, which work only if its URL ends in a slash.
         Ok(()) if is_bare_prefix => {
-            Problem::with_status(308, "moved", "the path ends in a slash").location("/").into_response()
+            Problem::new(ErrorCode::Moved, "the path ends in a slash").location("/").into_response()
         }
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
@@ -273,7 +272,7 @@ async fn answer(gateway: &Arc<Gateway>, route: &'static Route, parts: RawPathPar
     if let Some(name) =
         call.query.keys().find(|name| !is_read && route.parameters.iter().all(|known| known.name != *name))
     {
-        return Err(Problem::new("field_unknown", format!("unknown parameter {name}")));
+        return Err(Problem::new(ErrorCode::FieldUnknown, format!("unknown parameter {name}")));
     }
     receive_body(gateway, &mut call, body).await?;
     let pool = gateway.tokens.of(&caller);
@@ -311,7 +310,7 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
             if let FieldType::Object(ObjectType { fields, .. }) = kind
                 && let Some(name) = call.fields.0.keys().find(|name| fields.iter().all(|field| field.name != *name))
             {
-                return Err(Problem::new("field_unknown", format!("unknown field {name}")));
+                return Err(Problem::new(ErrorCode::FieldUnknown, format!("unknown field {name}")));
             }
         }
         BodyKind::Command(_) => {
@@ -325,7 +324,7 @@ async fn receive_body(gateway: &Gateway, call: &mut Call, body: Body) -> Result<
             let kind = call.header(CONTENT_TYPE.as_str()).unwrap_or_default();
             if FORM_TYPES.iter().any(|form| kind.starts_with(form)) {
                 // A form's body is not the file's content.
-                let problem = Problem::new("content_type_unsupported", format!("a form ({kind}) is not a file"));
+                let problem = Problem::new(ErrorCode::ContentTypeUnsupported, format!("a form ({kind}) is not a file"));
                 return Err(problem
                     .hint("Send the file itself: curl -X POST -T FILE, or Content-Type: application/octet-stream"));
             }

@@ -6,6 +6,7 @@ use client::key::{self, Secret};
 use client::{Cluster, Connection};
 use ledger::{GATEWAY_ACCOUNT, Kind, Name, action};
 use serde_json::Value;
+use wire::ErrorCode;
 
 use crate::problem::Problem;
 
@@ -33,7 +34,7 @@ impl Signer {
         let account: Name = GATEWAY_ACCOUNT.parse()?;
         let secret = key::load(&connection.cluster().dir, account).map_err(|error| {
             tracing::error!("cannot load the key of the gateway's account: {error}");
-            Problem::with_status(503, "tasks_unavailable", "tasks are unavailable: this gateway has no account")
+            Problem::new(ErrorCode::TasksUnavailable, "tasks are unavailable: this gateway has no account")
         })?;
         Ok(Self { account, secret })
     }

@@ -10,7 +10,7 @@ use client::task::{ResultFilter, STATUSES, TaskStop};
 use ledger::tasks::TIMES_MAX;
 use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};
-use wire::Scope;
+use wire::{ErrorCode, Scope};
 
 use crate::call::{BodyKind, Call, LIMIT_DEFAULT, Route, Success, get, post};
 use crate::field::FieldType::{Either, Flag, List, Number, Text, Word};
@@ -135,14 +135,14 @@ fn tasks(connection: &mut Connection, call: &Call) -> ApiResult {
     if call.flag("available")? {
         rows.retain(|row| row["status"] == "READY");
     }
-    call.page(rows.iter().map(task_json).collect(), view.next)
+    call.page(rows.iter().map(task_json).collect::<Vec<_>>(), view.next)
 }
 
 /// Reads the task that the path names.
 fn task_row(connection: &mut Connection, call: &Call) -> Result<Value, Problem> {
     let id = call.part("task_id");
     if id.parse::<u64>().is_err() {
-        return Err(Problem::new("task_unknown", format!("no task {id}")));
+        return Err(Problem::of_ledger("task_unknown", format!("no task {id}")));
     }
     Ok(connection.view(&format!("tasks/{id}"))?.body)
 }
@@ -170,7 +170,7 @@ fn derive_key(account: Name, key: Option<&str>) -> Result<String, Problem> {
         None => Ok(wire::JobId::now().to_string()),
         Some(key) if key.len() > KEY_SIZE_MAX => {
             let why = format!("Idempotency-Key has {} bytes; the limit is {KEY_SIZE_MAX}", key.len());
-            Err(Problem::new("field_too_long", why))
+            Err(Problem::of_ledger("field_too_long", why))
         }
         Some(key) => Ok(uploads::name(account, key)),
     }
@@ -180,7 +180,7 @@ fn create(connection: &mut Connection, call: &Call) -> ApiResult {
     let repository = call.fields.text("repository")?.unwrap_or_default();
     let name = call.fields.text("name")?;
     if name.as_deref() == Some("") {
-        return Err(Problem::new("name_invalid", "name must have 1 to 100 characters"));
+        return Err(Problem::of_ledger("name_invalid", "name must have 1 to 100 characters"));
     }
     let key = idempotency_key(call)?;
     let (name, caller) = (name.unwrap_or_default(), call.caller.account.to_string());
@@ -213,7 +213,7 @@ fn change(connection: &mut Connection, call: &Call, kind: Kind, mut arguments: V
     if task["owner"] != caller && call.caller.scope < Scope::Admin {
         let (id, owner) = (&task["task_id"], task["owner"].as_str().unwrap_or_default());
         let message = format!("only '{owner}', or an operator with an admin token, may change task {id}");
-        return Err(Problem::new("not_authorized", message));
+        return Err(Problem::new(ErrorCode::NotAuthorized, message));
     }
     (arguments["task_id"], arguments["on_behalf_of"]) = (task["task_id"].clone(), caller.into());
     Signer::of(connection)?.execute(connection, kind, &arguments).map_err(with_task)?;
@@ -233,7 +233,7 @@ fn with_task(problem: Problem) -> Problem {
 }
 
 fn operation(call: &Call, known: &[&'static str], default: Option<&'static str>) -> Result<&'static str, Problem> {
-    let invalid = |message: String| Problem::new("operation_invalid", message).hint(known.join(", "));
+    let invalid = |message: String| Problem::of_ledger("operation_invalid", message).hint(known.join(", "));
     let Some(operation) = call.fields.text("operation")? else {
         return default.ok_or_else(|| invalid("operation is required".into()));
     };
@@ -245,9 +245,9 @@ fn run(connection: &mut Connection, call: &Call) -> ApiResult {
     let id = call.part("task_id");
     operation(call, &["RUN"], Some("RUN"))?;
     if let Some(other) = call.fields.0.get("task_id").filter(|other| other.as_u64() != id.parse().ok()) {
-        return Err(Problem::new("task_id_mismatch", format!("path says {id}, body says {other}")));
+        return Err(Problem::of_ledger("task_id_mismatch", format!("path says {id}, body says {other}")));
     }
-    let invalid = || Problem::new("times_invalid", format!("times must be an integer from 1 to {TIMES_MAX}"));
+    let invalid = || Problem::of_ledger("times_invalid", format!("times must be an integer from 1 to {TIMES_MAX}"));
     let times = match call.fields.get("times") {
         None => 1,
         Some(times) => times.as_u64().filter(|times| (1..=TIMES_MAX).contains(times)).ok_or_else(invalid)?,
@@ -255,7 +255,7 @@ fn run(connection: &mut Connection, call: &Call) -> ApiResult {
     task_row(connection, call)?;
     let command = match call.fields.get("command") {
         Some(Value::String(line)) => {
-            shlex::split(line).ok_or_else(|| Problem::new("command_invalid", "unbalanced quote"))?
+            shlex::split(line).ok_or_else(|| Problem::of_ledger("command_invalid", "unbalanced quote"))?
         }
         _ => call.fields.texts("command")?.unwrap_or_default(),
     };
@@ -285,7 +285,7 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
         .map(|job| job.parse().map_err(|_| Problem::field("job", format!("'{job}' is not a UUID"))));
     let (filter, status) = (ResultFilter { task, job: job.transpose()? }, call.query.get("status"));
     if let Some(status) = status.filter(|status| !STATUSES.contains(&status.as_str())) {
-        return Err(Problem::new("state_unknown", format!("'{status}' is not one of {}", STATUSES.join(", "))));
+        return Err(Problem::new(ErrorCode::StateUnknown, format!("'{status}' is not one of {}", STATUSES.join(", "))));
     }
     let (is_newest_first, limit) = (call.flag("last")?, limit(call)?);
     let mut next = call.query.get("after").map(|after| client::escaped(after));
@@ -304,7 +304,7 @@ fn results(connection: &mut Connection, call: &Call) -> ApiResult {
         results.truncate(limit as usize);
         next = results.last().map(|last| last["id"].to_string());
     }
-    call.page(results.into(), next)
+    call.page(results, next)
 }
 
 fn result(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -313,7 +313,7 @@ fn result(connection: &mut Connection, call: &Call) -> ApiResult {
 
 fn details(connection: &mut Connection, call: &Call) -> ApiResult {
     let (details, next) = connection.details(call.part("result_id"), call.number("after")?, limit(call)?)?;
-    call.page(details.into(), next.map(|next| next.to_string()))
+    call.page(details, next.map(|next| next.to_string()))
 }
 
 fn detail(connection: &mut Connection, call: &Call) -> ApiResult {

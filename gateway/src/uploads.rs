@@ -18,7 +18,7 @@ use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use ledger::Name;
-use wire::{FileId, NodeId};
+use wire::{ErrorCode, FileId, NodeId};
 
 use crate::body::next_piece;
 use crate::problem::Problem;
@@ -129,7 +129,7 @@ impl UploadDir {
     /// Receives a file, or a part of the file with this name. A file without a name cannot be sent in parts.
     pub async fn receive(&self, name: Option<&str>, headers: &HeaderMap, body: Body) -> Result<ReceivedFile, Problem> {
         let span = Span::of(headers)?;
-        let too_large = || Problem::new("body_too_large", format!("limit is {} bytes", self.size_max));
+        let too_large = || Problem::new(ErrorCode::BodyTooLarge, format!("limit is {} bytes", self.size_max));
         if span.length.is_some_and(|length| length > self.size_max) {
             return Err(too_large());
         }
@@ -162,9 +162,7 @@ impl UploadDir {
         if first > upload.received {
             let message = format!("only {} bytes have been received, but the part starts at {first}", upload.received);
             let hint = "To ask how much has been received, send an empty body with Content-Range: bytes */LENGTH";
-            return Err(Problem::with_status(409, "part_missing", message)
-                .hint(hint)
-                .with("received", upload.received));
+            return Err(Problem::new(ErrorCode::PartMissing, message).hint(hint).with("received", upload.received));
         }
         // The part may overlap with what has been received.
         let truncated = upload.file.set_len(first).and_then(|()| upload.file.seek(SeekFrom::Start(first)));
@@ -199,7 +197,7 @@ impl UploadDir {
     fn failed(&self, error: &io::Error) -> Problem {
         tracing::error!(upload_dir = %self.dir.display(), %error, "cannot write an upload");
         match error.kind() {
-            io::ErrorKind::StorageFull => Problem::with_status(507, "disk_full", "the gateway's disk is full"),
+            io::ErrorKind::StorageFull => Problem::new(ErrorCode::DiskFull, "the gateway's disk is full"),
             _ => Problem::internal("the gateway cannot write the upload; its log has the cause"),
         }
     }

@@ -111,9 +111,13 @@ fn questions(text: &mut String) {
 }
 
 fn numbers(text: &mut String) {
-    let _ = writeln!(text, "\n## Numbers\n\n| code | word | meaning |\n|---|---|---|");
+    let _ = writeln!(
+        text,
+        "\n## Numbers\n\nNodes send only codes below 100.\n\n| code | word | HTTP | exit code | meaning |\n|---|---|---|---|---|"
+    );
     for code in ErrorCode::ALL {
-        let _ = writeln!(text, "| {} | {code} | {} |", *code as u16, code.meaning());
+        let (status, exit) = (code.http_status(), code.exit_code());
+        let _ = writeln!(text, "| {} | {code} | {status} | {exit} | {} |", *code as u16, code.meaning());
     }
     let states: Vec<String> = StatusState::ALL.iter().map(|state| format!("{} {state}", *state as u8)).collect();
     let _ = writeln!(text, "\nworker_status.state: {}.", states.join(", "));

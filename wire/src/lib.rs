@@ -17,6 +17,7 @@ mod chunk;
 pub mod compress;
 pub mod doc;
 mod encoding;
+mod error_code;
 pub mod event;
 pub mod graph;
 mod header;
@@ -50,6 +51,7 @@ pub use account::{AccountId, Audience, UserName, UserNameError};
 pub use bits::{bit, bits};
 pub use chunk::{ArraySpec, ArraySpecError, ChunkRange, ChunkSet};
 pub use doc::{FieldRow, KindRow};
+pub use error_code::ErrorCode;
 pub use header::{DecodeError, FixedPart, GenericMessage, HEADER_SIZE, Header, UuidHalves};
 pub use id::{BootNonce, ClientKey, FileAddress, FileId, Hash, JobId, NodeId, ParseIdError, PeerId};
 pub use master::{Contacts, MasterAction, MasterAddress, Masters};
@@ -58,8 +60,8 @@ pub use message::*;
 pub use refusal::{error_frame, refusal};
 pub use session::{SessionCommand, SessionStep, TerminalSize};
 pub use status::{
-    Cause, ChunkState, DependencyKind, EntryKind, ErrorCode, Executor, FileClass, FilePart, JobState, Keep, KeyKind,
-    NodeState, OutputStream, Role, SandboxLevel, Scope, StatusState,
+    Cause, ChunkState, DependencyKind, EntryKind, Executor, FileClass, FilePart, JobState, Keep, KeyKind, NodeState,
+    OutputStream, Role, SandboxLevel, Scope, StatusState,
 };
 pub use tagged::Record;
 pub use text::{bytes_text, hex, parse_hex};

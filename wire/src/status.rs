@@ -1,4 +1,4 @@
-//! Enumerations of the protocol: roles, states, causes and error codes. Each value has a number and a name.
+//! Enumerations of the protocol: roles, states and causes. Each value has a number and a name.
 
 use crate::encoding::Encoding;
 use crate::{DecodeError, Reader, Writer};
@@ -44,6 +44,8 @@ macro_rules! numbered {
         }
     };
 }
+
+pub(crate) use numbered;
 
 numbered!(
     /// Role of a node or client, as stated in its certificate.
@@ -191,56 +193,3 @@ macro_rules! one_byte {
 }
 
 one_byte!(Cause EntryKind FileClass);
-
-/// Declares the codes of the `error` message, each with its number, its word and its explanation.
-macro_rules! error_codes {
-    ($($code:ident = $number:literal $word:literal: $meaning:literal,)*) => {
-        numbered!(
-            /// A code of the `error` message. Numbers are never reused.
-            ErrorCode: u16 { $(#[doc = $meaning] $code = $number $word),* }
-        );
-
-        impl ErrorCode {
-            /// The explanation in doc/wire.md.
-            pub fn meaning(self) -> &'static str {
-                match self { $(Self::$code => $meaning),* }
-            }
-        }
-    };
-}
-
-error_codes! {
-    Malformed = 1 "malformed": "the message is malformed",
-    UnknownType = 2 "unknown_type": "the receiver does not know this message type",
-    NotAllowed = 3 "not_allowed": "the sender's certificate does not allow this message or this node_uuid",
-    NotLeader = 4 "not_leader": "the detail is the leader's endpoint and Z85 key, separated by a space; empty if unknown",
-    Busy = 5 "busy": "a limit is reached; retry later",
-    UnknownJob = 6 "unknown_job": "no such job; if a worker reports this, repeat the request with the job body",
-    FileUnknown = 7 "file_unknown": "no such file",
-    ExistsDifferent = 8 "exists_different": "the id is already used for different content",
-    InvalidRequest = 9 "invalid_request": "the request is inconsistent or breaks a rule",
-    Impossible = 10 "impossible": "no worker can ever satisfy the request",
-    TooLarge = 11 "too_large": "a limit is exceeded; the detail names it",
-    HashMismatch = 12 "hash_mismatch": "the content does not match its hash",
-    UploadUnknown = 13 "upload_unknown": "no such upload; start again with `put_begin`",
-    DiskFull = 14 "disk_full": "the disk is full",
-    StaleEpoch = 15 "stale_epoch": "a newer epoch has been granted to a load balancer",
-    NotReady = 16 "not_ready": "the receiver is still starting; retry",
-    ReceiptInvalid = 17 "receipt_invalid": "the storage receipt does not prove that the file is stored",
-    UnknownNode = 18 "unknown_node": "no such node",
-    Excluded = 20 "excluded": "this master was removed, or another process uses its identity",
-}
-
-impl DecodeError {
-    /// Code of the `error` that answers the frame.
-    pub fn code(self) -> ErrorCode {
-        match self {
-            Self::UnknownType { .. } => ErrorCode::UnknownType,
-            Self::UnknownField => ErrorCode::Malformed,
-            Self::NotTaken { .. } => ErrorCode::NotAllowed,
-            Self::Short { .. } | Self::HeaderShort { .. } | Self::HeaderBeyondFrame { .. } | Self::Body { .. } => {
-                ErrorCode::Malformed
-            }
-        }
-    }
-}

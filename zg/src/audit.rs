@@ -9,6 +9,7 @@ use clap::Subcommand;
 use ledger::action::text::hex;
 use ledger::journal::{JournalError, JournalRecord, LedgerInput, Replay};
 use serde_json::json;
+use wire::ErrorCode;
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -64,7 +65,7 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
     let present = json_text::plain(&ledger["record"]).parse().unwrap_or(0);
     let last = at.unwrap_or(present);
     if last > present {
-        return Err(Failure::not_found("journal_incomplete", format!("the ledger ends at record {present}")));
+        return Err(Failure::new(ErrorCode::JournalIncomplete, format!("the ledger ends at record {present}")).exit(3));
     }
     let (mut replay, mut commands, mut position, mut rest) = (Replay::default(), 0, 0, Vec::new());
     let mut waits = 0;
@@ -74,7 +75,7 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
             // The leader may not have written the newest records to its journal yet.
             if waits == WAITS_MAX {
                 let message = format!("the masters' journal ends at record {}", replay.number());
-                return Err(Failure::new("journal_incomplete", message).hint(USE_DIRS));
+                return Err(Failure::new(ErrorCode::JournalIncomplete, message).hint(USE_DIRS));
             }
             waits += 1;
             std::thread::sleep(WAIT);
@@ -86,10 +87,10 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
         commands += take_records(&mut replay, &mut unread, last).map_err(|error| match error {
             JournalError::OutOfPlace { expected, found } => {
                 let message = format!("the leader has no records {expected} to {}", found - 1);
-                Failure::new("journal_incomplete", message).hint(USE_DIRS)
+                Failure::new(ErrorCode::JournalIncomplete, message).hint(USE_DIRS)
             }
             JournalError::Malformed { .. } | JournalError::Different { .. } => {
-                Failure::new("journal_damaged", format!("the masters' journal is damaged: {error}"))
+                Failure::new(ErrorCode::JournalDamaged, format!("the masters' journal is damaged: {error}"))
             }
         })?;
         rest = unread.to_vec();
@@ -97,7 +98,7 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
     let found = replay.ledger.as_ref().map(|ledger| hex(&ledger.hash()));
     if last == present && found.as_deref() != ledger["hash"].as_str() {
         let message = format!("the journal does not match the ledger: the hashes differ at record {last}");
-        return Err(Failure::new("journal_different", message));
+        return Err(Failure::new(ErrorCode::JournalDifferent, message));
     }
     report(context, replay, commands)
 }
@@ -119,16 +120,18 @@ fn audit(context: &Context, dirs: &[PathBuf], last: u64) -> CommandResult {
     let number = replay.number();
     if let Some(later) = files.range(number + 1..).next().map(|(first, _)| *first).filter(|_| number < last) {
         let message = format!("records {} to {} are missing from all given directories", number + 1, later - 1);
-        return Err(Failure::new("journal_incomplete", message).hint("Add the data directories of other masters"));
+        return Err(
+            Failure::new(ErrorCode::JournalIncomplete, message).hint("Add the data directories of other masters")
+        );
     }
     if last != u64::MAX && number < last {
-        return Err(Failure::new("journal_incomplete", format!("the journal ends at record {number}")));
+        return Err(Failure::new(ErrorCode::JournalIncomplete, format!("the journal ends at record {number}")));
     }
     report(context, replay, commands)
 }
 
 fn report(context: &Context, replay: Replay, commands: u64) -> CommandResult {
-    let unknown = || Failure::not_found("journal_unknown", "no journal found in the given directories");
+    let unknown = || Failure::new(ErrorCode::JournalUnknown, "no journal found in the given directories");
     let ledger = replay.ledger.ok_or_else(unknown)?;
     ledger.check_invariants();
     let (number, hash, height) = (ledger.number(), hex(&ledger.hash()), ledger.height());
@@ -158,7 +161,7 @@ fn journal_files(dirs: &[PathBuf]) -> Result<BTreeMap<u64, Vec<PathBuf>>, Failur
 
 /// Replays the new records of a file, up to record `last`. Returns the number of commands among them.
 fn replay_file(replay: &mut Replay, path: &Path, last: u64) -> Result<u64, Failure> {
-    let damaged = |error: JournalError| Failure::new("journal_damaged", format!("{}: {error}", path.display()));
+    let damaged = |error: JournalError| Failure::new(ErrorCode::JournalDamaged, format!("{}: {error}", path.display()));
     let bytes = fs::read(path).map_err(|error| Failure::io(path, &error))?;
     let mut rest = &bytes[..];
     let commands = take_records(replay, &mut rest, last).map_err(damaged)?;

@@ -7,7 +7,7 @@ use client::quantity::size_text;
 use client::{ChunkSelector, Connection, array_text, shape};
 use serde_json::Value;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
-use wire::{Executor, NodeId};
+use wire::{ErrorCode, Executor, NodeId};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -48,11 +48,11 @@ impl ChunkCommand {
         let remains = connection.remains_from(job.job, first, REMAINS_MAX)?;
         let mut earlier: BTreeMap<u32, Vec<Value>> = BTreeMap::new();
         for (run, outputs) in remains.iter().zip(connection.outputs_of(&remains)?) {
-            earlier.entry(run.chunk).or_default().push(shape::chunk(&job.array, run, outputs.as_deref().ok()));
+            earlier.entry(run.chunk).or_default().push(shape::chunk(&job.array, run, outputs.as_deref().ok()).into());
         }
         let mut details = Vec::new();
         for (chunk, outputs) in chunks.iter().zip(connection.outputs_of(&chunks)?) {
-            let mut value = shape::chunk(&job.array, chunk, outputs.as_deref().ok());
+            let mut value = Value::from(shape::chunk(&job.array, chunk, outputs.as_deref().ok()));
             if let Err(error) = outputs {
                 let number = job.array.number(chunk.chunk);
                 eprint(&format!("zg: cannot list the outputs of {}.{number}: {error}\n", job.number));
@@ -79,14 +79,14 @@ pub fn select(
         return match selector.state.filter(|_| chunks.is_empty()) {
             Some(state) => {
                 let message = format!("job {} has no {state} chunks", job.number);
-                Err(Failure::not_found("not_found", message).hint(format!("See: zg chunk list {}", job.number)))
+                Err(Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk list {}", job.number)))
             }
             None => Ok(chunks),
         };
     };
     let missing = |number: u64| {
         let message = format!("job {} has no chunk {number}; its array is {}", job.number, array_text(&job.array));
-        Failure::not_found("not_found", message).hint(format!("See: zg chunk list {}", job.number))
+        Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk list {}", job.number))
     };
     if numbers.count() == 1 {
         let number = numbers.number(0);

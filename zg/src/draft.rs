@@ -14,7 +14,7 @@ use client::request::{After, Begin, FutureResults, Program as ProgramBytes, Refe
 use client::{Connection, InputSource, JobDraft, JobRequest, LocalTree, PathSet, Staged, Trust, shape, stage_reader};
 use content::Source;
 use wire::job::replace;
-use wire::{FileAddress, FileId, bytes_text, limit};
+use wire::{ErrorCode, FileAddress, FileId, bytes_text, limit};
 
 use super::command::{self, Program};
 use super::failure::Failure;
@@ -82,7 +82,7 @@ fn check_count(count: usize, hint: &str) -> Result<(), Failure> {
 /// Replaces relative paths on the workers' machines, variables without a value, and local times.
 fn replace_local_values(request: &mut JobRequest) -> Result<(), Failure> {
     let here = std::env::current_dir()
-        .map_err(|error| Failure::new("local_file", format!("cannot find the current directory: {error}")))?;
+        .map_err(|error| Failure::new(ErrorCode::LocalFile, format!("cannot find the current directory: {error}")))?;
     for path in [&mut request.cwd, &mut request.stdout, &mut request.stderr].into_iter().flatten() {
         *path = Text(absolute_pattern(&here, path.as_path()));
     }

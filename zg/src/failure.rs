@@ -12,11 +12,6 @@ use wire::ErrorCode;
 
 use super::output::{eprint, printable};
 
-/// The exit code of a wait that reached its time limit.
-pub const TIMED_OUT: u8 = 124;
-/// The exit code after Ctrl-C, as in a shell.
-pub const INTERRUPTED: u8 = 128 + libc::SIGINT as u8;
-
 /// Why a command failed.
 #[derive(Debug)]
 pub struct Failure {
@@ -28,24 +23,23 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A general failure, with exit code 1.
-    pub fn new(code: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Self {
-        Self { exit: 1, code: code.into(), message: message.into(), hint: String::new() }
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { exit: code.exit_code(), code: code.word().into(), message: message.into(), hint: String::new() }
     }
 
-    /// The command line is wrong: exit code 2.
+    /// A failure with one of the ledger's codes.
+    pub fn of_ledger(code: &'static str, message: impl Into<String>) -> Self {
+        Rejection { code: code.into(), message: message.into() }.into()
+    }
+
+    /// The command line is wrong.
     pub fn usage(message: impl Into<String>) -> Self {
-        Self { exit: 2, ..Self::new("usage", message) }
-    }
-
-    /// Something named on the command line does not exist: exit code 3.
-    pub fn not_found(code: &'static str, message: impl Into<String>) -> Self {
-        Self { exit: 3, ..Self::new(code, message) }
+        Self::new(ErrorCode::Usage, message)
     }
 
     /// Reading or writing a local file failed.
     pub fn io(path: &Path, error: &io::Error) -> Self {
-        Self::new("local_file", format!("{}: {error}", path.display()))
+        Self::new(ErrorCode::LocalFile, format!("{}: {error}", path.display()))
     }
 
     /// A local file named on the command line cannot be read.
@@ -68,7 +62,7 @@ impl Failure {
 
     fn local_file(path: &Path, message: String) -> Self {
         let existing = path.ancestors().skip(1).find(|folder| folder.is_dir()).unwrap_or(Path::new("."));
-        Self::new("local_file", message).hint(format!("See: ls -la {}", existing.display()))
+        Self::new(ErrorCode::LocalFile, message).hint(format!("See: ls -la {}", existing.display()))
     }
 
     /// Replaces the exit code.
@@ -110,38 +104,38 @@ impl Failure {
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        let (exit, hint) = match &error {
-            ClientError::NoCluster => (1, "Start one with zg dev --phase 1 --workers 2, or set ZG_CLUSTER"),
+        let hint = match &error {
+            ClientError::NoCluster => "Start one with zg dev --phase 1 --workers 2, or set ZG_CLUSTER",
             ClientError::Cluster { path, .. } if path.exists() => {
-                (1, &*format!("See: ls -la {}; or choose another with --cluster or ZG_CLUSTER", path.display()))
+                &*format!("See: ls -la {}; or choose another with --cluster or ZG_CLUSTER", path.display())
             }
             ClientError::Cluster { .. } => {
-                (1, "Start a cluster with zg dev --phase 1 --workers 2, or set ZG_CLUSTER to an existing one")
+                "Start a cluster with zg dev --phase 1 --workers 2, or set ZG_CLUSTER to an existing one"
             }
             ClientError::NoMaster { dir, .. } => {
                 let dir = dir.display();
-                (1, &*format!("Is the cluster running? Its logs may be in {dir}. Start it with zg dev --dir {dir}"))
+                &*format!("Is the cluster running? Its logs may be in {dir}. Start it with zg dev --dir {dir}")
             }
-            ClientError::NoStorage { .. } => (1, "See: zg node list"),
+            ClientError::NoStorage { .. } => "See: zg node list",
             ClientError::Request(_) | ClientError::Field { .. } | ClientError::UnknownField { .. } => {
-                (2, "See: zg submit --help")
+                "See: zg submit --help"
             }
-            ClientError::OutOfRange { address } => (2, &*format!("See: zg file stat {}", address.file)),
-            ClientError::NotFound(_) => (3, "See: zg job list --all"),
-            ClientError::Refused { code, .. } => of_refusal(*code),
-            ClientError::Ledger(Rejection { code, .. }) => of_rejection(code),
-            ClientError::NotStorable { path, .. } => (1, &*format!("See: ls -la {}", path.display())),
+            ClientError::OutOfRange { address } => &*format!("See: zg file stat {}", address.file),
+            ClientError::NotFound(_) => "See: zg job list --all",
+            ClientError::Refused { code, .. } => hint_of_refusal(*code),
+            ClientError::Ledger(rejection) => return rejection.clone().into(),
+            ClientError::NotStorable { path, .. } => &*format!("See: ls -la {}", path.display()),
             ClientError::KeyUnknown { .. } => {
-                (3, "If another of your machines has this file, copy it. Or sign as another account: --as ACCOUNT")
+                "If another of your machines has this file, copy it. Or sign as another account: --as ACCOUNT"
             }
             ClientError::KeyOpen { path } => {
-                (1, &*format!("If the key has not been compromised, run: chmod 600 {}", path.display()))
+                &*format!("If the key has not been compromised, run: chmod 600 {}", path.display())
             }
-            ClientError::TimedOut { .. } => (TIMED_OUT, ""),
-            ClientError::Interrupted => (INTERRUPTED, ""),
-            ClientError::Local { .. } | ClientError::Protocol(_) => (1, ""),
+            ClientError::TimedOut { .. } => "",
+            ClientError::Interrupted => "",
+            ClientError::Local { .. } | ClientError::Protocol(_) => "",
         };
-        Self { exit, code: error.code(), message: error.to_string(), hint: hint.to_owned() }
+        Self::new(error.code().expect("it is not of the ledger"), error.to_string()).hint(hint)
     }
 }
 
@@ -149,7 +143,7 @@ impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Client(error) => error.into(),
-            ReadError::Output(_) => Self::new("local_file", error.to_string()),
+            ReadError::Output(_) => Self::new(ErrorCode::LocalFile, error.to_string()),
         }
     }
 }
@@ -193,24 +187,16 @@ fn of_rejection(code: &str) -> (u8, &'static str) {
     }
 }
 
-/// The exit code and hint for an error code of a master or storage node.
-fn of_refusal(code: ErrorCode) -> (u8, &'static str) {
+/// What to try after a master or a storage node has refused a request.
+fn hint_of_refusal(code: ErrorCode) -> &'static str {
     match code {
-        ErrorCode::UnknownJob => (3, "See: zg job list --all"),
-        ErrorCode::FileUnknown => (3, "See: zg file ls"),
-        ErrorCode::UnknownNode | ErrorCode::Excluded => (3, "See: zg node list"),
-        ErrorCode::Impossible => (2, "See: zg node list"),
-        ErrorCode::InvalidRequest | ErrorCode::TooLarge => (2, "Add --help to the command to see its usage"),
-        ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader => (1, "Try again later. See: zg status"),
-        ErrorCode::DiskFull => (1, "Free disk space on that node and try again. See: zg node list"),
-        ErrorCode::Malformed
-        | ErrorCode::UnknownType
-        | ErrorCode::NotAllowed
-        | ErrorCode::ExistsDifferent
-        | ErrorCode::HashMismatch
-        | ErrorCode::UploadUnknown
-        | ErrorCode::StaleEpoch
-        | ErrorCode::ReceiptInvalid => (1, ""),
+        ErrorCode::UnknownJob | ErrorCode::JobIsGraph => "See: zg job list --all",
+        ErrorCode::FileUnknown => "See: zg file ls",
+        ErrorCode::UnknownNode | ErrorCode::Excluded | ErrorCode::Impossible => "See: zg node list",
+        ErrorCode::InvalidRequest | ErrorCode::TooLarge => "Add --help to the command to see its usage",
+        ErrorCode::Busy | ErrorCode::NotReady | ErrorCode::NotLeader => "Try again later. See: zg status",
+        ErrorCode::DiskFull => "Free disk space on that node and try again. See: zg node list",
+        _ => "",
     }
 }
 

@@ -12,7 +12,7 @@ use client::quantity::{parse_duration_ms, size_text};
 use client::{Checked, ClientError, Connection, LocalTree, ReadError, TreeOptions, Trust, shape};
 use serde_json::json;
 use wire::record::FileRecord;
-use wire::{FileAddress, FileClass, FileId};
+use wire::{ErrorCode, FileAddress, FileClass, FileId};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -139,7 +139,7 @@ fn put(connection: &mut Connection, output: &Output, path: &Path, options: &Tree
         }
         connection.put_file(path)?
     };
-    output.value("file", shape::put_file(staged.file, staged.length, staged.hash), || staged.file.to_string());
+    output.value("file", shape::put_file(staged.file, staged.length, staged.hash).into(), || staged.file.to_string());
     Ok(staged.file)
 }
 
@@ -154,7 +154,7 @@ fn put_tree(
     if connection.put_tree(&tree, Trust::Nothing)? {
         output.note(&format!("stored {} ({})", path.display(), shape::tree_text(tree.tree())));
     }
-    let mut value = shape::put_file(staged.file, staged.length, staged.hash);
+    let mut value = serde_json::Value::from(shape::put_file(staged.file, staged.length, staged.hash));
     value["tree"] = shape::tree(tree.tree());
     output.value("file", value, || staged.file.to_string());
     Ok(staged.file)
@@ -270,7 +270,7 @@ fn stat(connection: &mut Connection, output: &Output, file: FileId) -> CommandRe
     let record = connection.file(file)?;
     let record = record.ok_or_else(|| unknown(file))?;
     let users = jobs_with(connection, file)?;
-    let mut value = shape::file(&record);
+    let mut value = serde_json::Value::from(shape::file(&record));
     value["jobs"] = json!(users);
     let mut lines = vec![
         ("file", record.file.to_string()),
@@ -335,7 +335,7 @@ fn pin(connection: &mut Connection, output: &Output, file: FileId, seconds: u64)
         _ => connection.pin_file(file, seconds, None)?,
     }
     let record = connection.file(file)?.ok_or_else(|| unknown(file))?;
-    output.value("file", shape::file(&record), || match record.pinned_until {
+    output.value("file", shape::file(&record).into(), || match record.pinned_until {
         Some(until) => format!("{file} is kept until {}, or longer if in use", local_time(until)),
         None => format!("{file} is kept until one day after its last use"),
     });
@@ -433,5 +433,5 @@ fn jobs_text(jobs: &[u64]) -> String {
 }
 
 fn unknown(file: FileId) -> Failure {
-    Failure::not_found("file_unknown", format!("no file {file}")).hint("See: zg file ls")
+    Failure::new(ErrorCode::FileUnknown, format!("no file {file}")).hint("See: zg file ls")
 }

@@ -14,7 +14,9 @@ use client::{
 use serde_json::{Value, json};
 use wire::change::JobStep;
 use wire::record::JobRecord;
-use wire::{Audience, ChunkRange, ChunkState, Duration, JobId, JobState, OutputStream, UserNameError, WallTime};
+use wire::{
+    Audience, ChunkRange, ChunkState, Duration, ErrorCode, JobId, JobState, OutputStream, UserNameError, WallTime,
+};
 
 use super::attend::Attendance;
 use super::chunk;
@@ -282,7 +284,7 @@ fn change(
 ) -> CommandResult {
     let mut jobs = connection.select_parts(selector, matches!(selector, JobSelector::One(_)))?;
     if let Some(ended) = jobs.first().filter(|_| jobs.iter().all(|job| job.state.is_terminal())) {
-        return Err(Failure::new("invalid_request", format!("job {} has already ended", ended.number)));
+        return Err(Failure::new(ErrorCode::InvalidRequest, format!("job {} has already ended", ended.number)).exit(1));
     }
     jobs.retain(|job| !job.state.is_terminal());
     for job in &mut jobs {
@@ -291,7 +293,7 @@ fn change(
         }
         *job = connection.job_by_id(job.job)?;
     }
-    let (key, value) = one_or_all(selector, jobs.iter().map(shape::job).collect());
+    let (key, value) = one_or_all(selector, jobs.iter().map(shape::job).map(Value::from).collect());
     output.value(key, value, || jobs.iter().map(|job| format!("job {} {verb}\n", job.number)).collect());
     Ok(0)
 }
@@ -300,7 +302,7 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
     let (mut values, mut texts) = (Vec::new(), Vec::new());
     for job in connection.select_parts(selector, matches!(selector, JobSelector::One(_)))? {
         let (reason, failures) = (connection.wait_reason(&job)?, connection.failures(&job)?);
-        values.push(shape::explanation(&job, reason.as_ref(), &failures));
+        values.push(shape::explanation(&job, reason.as_ref(), &failures).into());
         let why = reason.map_or_else(String::new, |reason| format!(": {}", reason.text));
         let verb = if job.state.is_terminal() { "" } else { "is " };
         let mut text = format!("job {} {verb}{}{why}\n", job.number, job.state);
@@ -423,7 +425,7 @@ fn info(connection: &mut Connection, output: &Output, selector: &JobSelector) ->
             text += &format!("\n{}", output.table(LIST_HEADERS, &rows));
         }
         texts.push(text);
-        let mut value = shape::job(job);
+        let mut value = Value::from(shape::job(job));
         value["spec"] = spec.into();
         values.push(value);
     }
@@ -487,7 +489,7 @@ fn wait(
         ended.push(wait::wait_all(connection, output, &job, deadline)?);
     }
     if output.is_json() {
-        let (key, value) = one_or_all(selector, ended.iter().map(shape::job).collect());
+        let (key, value) = one_or_all(selector, ended.iter().map(shape::job).map(Value::from).collect());
         output.value(key, value, String::new);
     }
     wait::report_ended(output, &ended, ignore_failures)
@@ -511,7 +513,7 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
             };
             if selected.is_empty() {
                 let message = format!("job {} has no such chunks; its array is {}", job.number, array_text(&job.array));
-                return Err(Failure::not_found("not_found", message));
+                return Err(Failure::new(ErrorCode::NotFound, message));
             }
             ranges.extend(selected.ranges().map(|range| (job.clone(), range)));
             JobSelector::One(chunks.job.clone())
@@ -563,7 +565,7 @@ fn forget(connection: &mut Connection, output: &Output, selector: &JobSelector) 
     if let Some(live) = jobs.iter().find(|job| !job.state.is_terminal()) {
         let message = format!("job {} has not ended; no job was forgotten", live.number);
         let hint = format!("Cancel it first: zg job cancel {}", live.number);
-        return Err(Failure::new("invalid_request", message).hint(hint));
+        return Err(Failure::new(ErrorCode::InvalidRequest, message).exit(1).hint(hint));
     }
     for job in &jobs {
         connection.forget_job(job.job)?;
@@ -609,7 +611,7 @@ fn logs(
             let run = connection.attempt_of(job.job, &chunk, attempt)?;
             if run.is_none() && attempt.is_some() {
                 let message = format!("attempt {} of chunk {number} left no output", attempt.unwrap_or_default());
-                return Err(Failure::not_found("not_found", message)
+                return Err(Failure::new(ErrorCode::NotFound, message)
                     .hint(format!("See: zg chunk info {}.{number}", job.number)));
             }
             let bundle = run.and_then(|run| run.result).and_then(|result| result.bundle);

@@ -14,8 +14,8 @@ use client::{ClientError, Cluster, Connection, Submitted, escaped, key};
 use ledger::action::text::hex;
 use ledger::{Kind, Name, Reply, action};
 use serde_json::{Map, Value, json};
-use wire::Duration;
 use wire::record::JobRecord;
+use wire::{Duration, ErrorCode};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -165,7 +165,7 @@ fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, 
                     let _ = std::fs::remove_file(&path);
                 }
                 let message = format!("account '{name}' already exists with a different key");
-                return Err(Failure::new("account_exists", message).hint("Choose another name"));
+                return Err(Failure::of_ledger("account_exists", message).hint("Choose another name"));
             }
             Err(_) if rejection.code == "registration_closed" => {
                 let hint = format!("An operator can register it: zg account register {name} {pubkey}");
@@ -218,7 +218,7 @@ pub fn client_of(connection: &mut Connection, agreement: &str) -> Result<Signing
     let found = connection.view(&format!("market/agreements/{}", escaped(agreement)))?.body;
     if found["state"] == "SETTLED" {
         let message = format!("agreement {agreement} has ended");
-        return Err(Failure::new("state_invalid", message).hint("To buy time again: zg market buy"));
+        return Err(Failure::of_ledger("state_invalid", message).hint("To buy time again: zg market buy"));
     }
     let name = parse_name(&plain(&found["client"]))?;
     Ok(SigningAccount { name, secret: key::load(&connection.cluster().dir, name)? })
@@ -264,7 +264,7 @@ pub fn check_served(connection: &mut Connection, agreement: &str, submitted: Sub
         "Buy time again, then: zg market attach ADDRESS {number}. Or run it without an agreement: \
          zg job release {number}"
     );
-    Err(Failure::new("agreement_ended", message).hint(hint))
+    Err(Failure::new(ErrorCode::AgreementEnded, message).hint(hint))
 }
 
 fn show(context: &Context, path: &str, arguments: &Map<String, Value>) -> CommandResult {

@@ -5,7 +5,7 @@ use client::quantity::{age_text, cpus_text, size_text};
 use client::{Connection, shape};
 use serde_json::{Value, json};
 use wire::record::{InputCounts, NodeRecord};
-use wire::{Duration, NodeState, Role};
+use wire::{Duration, ErrorCode, NodeState, Role};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -109,7 +109,7 @@ fn info(context: &Context, name: &str) -> CommandResult {
     let mut connection = context.connect()?;
     let node = select(&mut connection, name)?;
     let inputs = connection.inputs()?.into_iter().find(|inputs| inputs.node == node.node).map(|inputs| inputs.counts);
-    let mut value = shape::node(&node);
+    let mut value = Value::from(shape::node(&node));
     value["inputs"] = inputs.as_ref().map_or(Value::Null, shape::inputs);
     context.output.value("node", value, || {
         let mut rows = vec![
@@ -151,7 +151,7 @@ pub fn select(connection: &mut Connection, name: &str) -> Result<NodeRecord, Fai
         .collect();
     match found.len() {
         1 => Ok(found.remove(0)),
-        0 => Err(Failure::not_found("node_unknown", format!("no node '{name}'")).hint("See: zg node list")),
+        0 => Err(Failure::new(ErrorCode::NodeUnknown, format!("no node '{name}'")).hint("See: zg node list")),
         _ => {
             let message = format!("'{name}' matches {} nodes", found.len());
             Err(Failure::usage(message).hint("See: zg node list"))

@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(matches("none"), None, "not a pattern");
         let refused = |pattern: &str| format!("{:?}", expand(dir.path().join(pattern).as_os_str()).unwrap_err());
         assert!(refused("*.bam").contains("/*.bam'"));
-        assert!(refused("[").contains("Write [[]"));
+        assert!(refused("[").contains("unclosed"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use client::{ChunkSelector, Connection};
 use serde_json::json;
+use wire::ErrorCode;
 use wire::record::JobRecord;
 
 use super::chunk;
@@ -30,7 +31,7 @@ pub fn requeue(connection: &mut Connection, selector: &ChunkSelector) -> Result<
                 true => format!("To run ended chunks again as a new job: zg job resubmit {}", job.number),
                 false => format!("See: zg job explain {}", job.number),
             };
-            Err(Failure::new("not_running", format!("none of these chunks of job {} is running", job.number))
+            Err(Failure::new(ErrorCode::NotRunning, format!("none of these chunks of job {} is running", job.number))
                 .hint(hint))
         }
         count => Ok((job, count)),

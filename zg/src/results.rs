@@ -18,7 +18,7 @@ use content::{DirectoryHandle, PathPattern};
 use serde_json::json;
 use wire::limit::INPUTS_MAX;
 use wire::record::JobRecord;
-use wire::{EntryKind, JobState, WallTime};
+use wire::{EntryKind, ErrorCode, JobState, WallTime};
 
 use super::context::CommandResult;
 use super::failure::Failure;
@@ -63,7 +63,7 @@ fn pages<'a>(
     }
     ResultPages::new(job, results, remains).map_err(|number| {
         let message = format!("job {} has no chunk {number}; its array is {}", job.number, array_text(&job.array));
-        Failure::not_found("not_found", message).hint(format!("See: zg chunk list {}", job.number))
+        Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk list {}", job.number))
     })
 }
 
@@ -92,7 +92,7 @@ pub fn list(connection: &mut Connection, output: &Output, selection: &Selection)
         }
     }
     if output.is_json() {
-        output.value("results", values.into(), String::new);
+        output.value("results", serde_json::json!(values), String::new);
     }
     exit.map_or_else(|| report_empty_graph(output, &found, selection), Ok)
 }
@@ -116,7 +116,7 @@ fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<Part>, Fa
 fn report_empty_graph(output: &Output, graph: &JobRecord, selection: &Selection) -> CommandResult {
     if selection.results.pattern.is_some() {
         let message = format!("graph {} has no such result", graph.number);
-        return Err(Failure::not_found("not_found", message).hint(format!("See: zg job ls {}", graph.number)));
+        return Err(Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg job ls {}", graph.number)));
     }
     output.note(&format!("zg: graph {0} has no files. See: zg job info {0}", graph.number));
     Ok(u8::from(graph.state != JobState::Finished))
@@ -166,7 +166,7 @@ fn report(output: &Output, job: &JobRecord, pages: &ResultPages<'_>, count: usiz
     }
     if has_pattern {
         let message = format!("job {} has no such result", job.number);
-        return Err(Failure::not_found("not_found", message).hint(see_results(job, pages)));
+        return Err(Failure::new(ErrorCode::NotFound, message).hint(see_results(job, pages)));
     }
     let hint = match pages.unfinished > 0 {
         true if pages.is_single() => "A chunk's files are stored a few seconds after it ends".into(),
@@ -343,7 +343,7 @@ pub fn as_inputs(
     }
     let name = format!("--input job:{word}");
     if let Some(damaged) = pages.damaged.first() {
-        return Err(Failure::new("file_unknown", format!("{name}: {damaged}")));
+        return Err(Failure::new(ErrorCode::FileUnknown, format!("{name}: {damaged}")).exit(1));
     }
     if pages.unfinished > 0 && !is_partial {
         let message = format!("{name}: job {} has {}", job.number, not_finished(job, pages.unfinished));
@@ -358,7 +358,7 @@ pub fn as_inputs(
     if found.is_empty() {
         let what = if pattern.is_some() { "no such result" } else { "no files" };
         let message = format!("{name}: job {} has {what}", job.number);
-        return Err(Failure::not_found("not_found", message).hint(format!("See: zg job ls {}", job.number)));
+        return Err(Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg job ls {}", job.number)));
     }
     let exact = pattern.filter(|_| !results.has_wildcard());
     let last = pattern.and_then(|pattern| pattern.rsplit('/').next());

@@ -13,7 +13,7 @@ use client::{
     ChunkSelector, ClientError, Connection, Fetched, RemainsChoice, ResultPages, ResultSelector, Session, SessionState,
 };
 use wire::record::{ChunkRecord, JobRecord};
-use wire::{ChunkState, OutputStream, SessionCommand, TerminalSize};
+use wire::{ChunkState, ErrorCode, OutputStream, SessionCommand, TerminalSize};
 
 use super::chunk;
 use super::context::CommandResult;
@@ -138,7 +138,7 @@ fn converse(
                     outputs.into_iter().for_each(StreamPrinter::finish);
                     let message =
                         "the command was killed: its chunk has ended, or this client was suspended for a minute";
-                    return Err(Failure::new("session_lost", message));
+                    return Err(Failure::new(ErrorCode::SessionLost, message));
                 }
             }
         }
@@ -192,9 +192,10 @@ impl StreamPrinter {
                 self.held = held;
                 Ok(())
             }
-            Err(TrySendError::Disconnected(_)) => {
-                Err(Failure::new("system", "cannot write the output of the command: its reader has closed the pipe"))
-            }
+            Err(TrySendError::Disconnected(_)) => Err(Failure::new(
+                ErrorCode::System,
+                "cannot write the output of the command: its reader has closed the pipe",
+            )),
         }
     }
 
@@ -255,7 +256,7 @@ fn in_remains(
     let number = job.array.number(chunk.chunk);
     let selector: ResultSelector = format!("{}.{number}", job.number).parse().expect("numbers select a chunk");
     let mut pages = ResultPages::new(job, &selector, RemainsChoice::Attempt(attempt)).expect("the chunk exists");
-    let failed = |error: std::io::Error| Failure::new("system", format!("cannot start a shell: {error}"));
+    let failed = |error: std::io::Error| Failure::new(ErrorCode::System, format!("cannot start a shell: {error}"));
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let directory = tempfile::Builder::new()
         .permissions(private)
@@ -270,12 +271,12 @@ fn in_remains(
     }
     if fetched.files == 0 && chunk.state == ChunkState::Waiting && attempt.is_none() {
         let message = format!("chunk {}.{number} has not started", job.number);
-        return Err(Failure::new("not_started", message).hint(format!("See: zg job info {}", job.number)));
+        return Err(Failure::new(ErrorCode::NotStarted, message).hint(format!("See: zg job info {}", job.number)));
     }
     if let Some(attempt) = attempt.filter(|_| fetched.files == 0) {
         let message = format!("attempt {attempt} of chunk {}.{number} left no files", job.number);
         return Err(
-            Failure::not_found("not_found", message).hint(format!("See: zg chunk info {}.{number}", job.number))
+            Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg chunk info {}.{number}", job.number))
         );
     }
     if let Some(damaged) = pages.damaged.iter().chain(&fetched.failed).next() {
@@ -287,5 +288,7 @@ fn in_remains(
     let mut shell = Command::new(&command[0]);
     shell.args(&command[1..]).current_dir(directory.path());
     shell.envs([("ZG_JOB_NUMBER", job.number.to_string()), ("ZG_CHUNK", number.to_string())]);
-    shell.status().map_err(|error| Failure::new("system", format!("cannot run {}: {error}", command[0].display())))
+    shell
+        .status()
+        .map_err(|error| Failure::new(ErrorCode::System, format!("cannot run {}: {error}", command[0].display())))
 }

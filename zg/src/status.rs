@@ -16,7 +16,7 @@ pub fn execute(context: &Context) -> CommandResult {
         Some(node) => printable(node.name.as_bytes()),
         None => shape::node_id(id).unwrap_or_else(|| "none".into()),
     };
-    context.output.value("status", shape::status(&status, &nodes), || {
+    context.output.value("status", shape::status(&status, &nodes).into(), || {
         let mut files = status.files.to_string();
         if status.files_short > 0 {
             files += &format!(", {} of them with missing copies", status.files_short);

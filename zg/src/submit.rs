@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use client::request::Text;
 use client::{Connection, GraphDraft, JobRequest};
+use wire::ErrorCode;
 
 use super::attend::{self, Attendance, HEADING};
 use super::context::{CommandResult, Context};
@@ -160,7 +161,7 @@ impl RunCommand {
             let hint = format!("See: zg {} {number}", if is_graph { "job info" } else { "chunk list" });
             if output.is_json() && !self.ignore_failures {
                 let message = format!("{message}: {}", reason.unwrap_or_default());
-                return Err(Failure::new("chunks_failed", message).exit(exit).hint(hint));
+                return Err(Failure::new(ErrorCode::ChunksFailed, message).exit(exit).hint(hint));
             }
             if chunk_count > 1 {
                 output.note(&format!("zg: {message}. {hint}"));

@@ -9,7 +9,7 @@ use node::Invitation;
 use serde_json::{Value, json};
 use wire::change::NamedUser;
 use wire::record::{AccountRecord, EventRecord};
-use wire::{AccountId, ClientKey, Duration, KeyKind, Role};
+use wire::{AccountId, ClientKey, Duration, ErrorCode, KeyKind, Role};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -119,7 +119,7 @@ fn check_new(path: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     let message = format!("{} already exists", quoted(path));
-    Err(Failure::new("exists", message).hint("Delete it, or run this command in another directory"))
+    Err(Failure::new(ErrorCode::Exists, message).hint("Delete it, or run this command in another directory"))
 }
 
 /// Invite nodes to the cluster

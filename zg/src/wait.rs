@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 
 use client::{ClientError, Connection, OutputCursor, shape};
 use wire::record::JobRecord;
-use wire::{Duration, Instant, JobId};
+use wire::{Duration, ErrorCode, Instant, JobId};
 
 use super::context::CommandResult;
 use super::failure::Failure;
@@ -118,7 +118,7 @@ pub fn report_ended(output: &Output, ended: &[JobRecord], ignore_failures: bool)
     let Some(first) = failed.first() else { return Ok(0) };
     if output.is_json() && !ignore_failures {
         let message = failed.iter().map(|record| summary(record)).collect::<Vec<_>>().join("; ");
-        return Err(Failure::new("chunks_failed", message).hint(format!("See: {}", details(first))));
+        return Err(Failure::new(ErrorCode::ChunksFailed, message).hint(format!("See: {}", details(first))));
     }
     for record in failed {
         output.note(&format!("{}. See: {}", summary(record), details(record)));

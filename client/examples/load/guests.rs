@@ -30,7 +30,7 @@ impl Client<'_> {
             return Some(Err(format!("the key of {name} could not be revoked: {error}")));
         }
         Some(match self.until_answered(|_| submit(&guest))? {
-            Err(error) if error.code() == "not_allowed" => Ok(()),
+            Err(error) if error.word() == "not_allowed" => Ok(()),
             outcome => Err(format!("after the key of {name} was revoked: {outcome:?}")),
         })
     }
@@ -43,7 +43,7 @@ impl Client<'_> {
         while !self.is_over() {
             match ask(self) {
                 Err(ClientError::NoMaster { .. } | ClientError::TimedOut { .. }) => {}
-                Err(error) if ["busy", "not_ready", "not_leader", "disk_full"].contains(&&*error.code()) => {}
+                Err(error) if ["busy", "not_ready", "not_leader", "disk_full"].contains(&error.word()) => {}
                 answer => return Some(answer),
             }
         }

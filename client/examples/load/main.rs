@@ -141,7 +141,7 @@ impl fmt::Display for HistoryLine<'_> {
                 write!(to, "{verb} {} {} {} {} {job} {what}", begun.0, ended.0, position.term, position.index)
             }
             HistoryLine::Failed { verb, begun, ended, job, why } => {
-                let (code, why) = (why.code(), why.to_string().replace('\n', " "));
+                let (code, why) = (why.word(), why.to_string().replace('\n', " "));
                 write!(to, "failed {} {} {verb} {job} {code} {why}", begun.0, ended.0)
             }
             HistoryLine::Put { begun, ended, file } => write!(to, "put {} {} {file}", begun.0, ended.0),

@@ -15,7 +15,7 @@ use clap::Args;
 use client::{ClientError, Cluster, Connection, account, cluster};
 use node::disk::free_bytes;
 use node::{Certificate, Endpoint, EndpointConfig};
-use wire::{AccountId, BootNonce, ClientKey, NodeId, NodeState, Role, Scope};
+use wire::{AccountId, BootNonce, ClientKey, ErrorCode, NodeId, NodeState, Role, Scope};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -120,7 +120,9 @@ impl DevCommand {
         let forgotten = cluster::forget_running(&cluster::notes_dir(), std::process::id());
         let removed = layout.remove_if_temporary();
         result?;
-        forgotten.and(removed).map_err(|error| Failure::new("local_file", format!("cannot clean up: {error}")))?;
+        forgotten
+            .and(removed)
+            .map_err(|error| Failure::new(ErrorCode::LocalFile, format!("cannot clean up: {error}")))?;
         Ok(0)
     }
 }
@@ -139,7 +141,8 @@ fn check_libzmq() -> Result<(), Failure> {
     let config = EndpointConfig::new(NodeId::NIL, BootNonce::NONE, certificate);
     let opened = Endpoint::open(config).map(drop);
     opened.map_err(|error| {
-        Failure::new("library", error.to_string()).hint("Build zg by running cargo in the repository's directory")
+        Failure::new(ErrorCode::Library, error.to_string())
+            .hint("Build zg by running cargo in the repository's directory")
     })
 }
 
@@ -157,7 +160,7 @@ fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[A
         processes.restart_ended(true)?;
         if connection.clock().now().since(begun) > READY_TIMEOUT {
             let message = format!("the cluster is not ready after {} s", READY_TIMEOUT.as_secs());
-            return Err(Failure::new("timed_out", message).hint(processes.last_lines()));
+            return Err(Failure::new(ErrorCode::TimedOut, message).exit(1).hint(processes.last_lines()));
         }
     }
     // The note lets other commands find this cluster by default. Without it, --cluster and ZG_CLUSTER still work.

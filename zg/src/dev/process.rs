@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use node::Clock;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
-use wire::{Instant, Role};
+use wire::{ErrorCode, Instant, Role};
 
 use super::signals::Signals;
 use crate::failure::Failure;
@@ -78,7 +78,8 @@ impl Processes {
         for process in &mut self.processes {
             let ended = match &mut process.state {
                 ProcessState::Running { child, since } => {
-                    let status = child.try_wait().map_err(|error| Failure::new("system", error.to_string()))?;
+                    let status =
+                        child.try_wait().map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?;
                     status.map(|status| (status, now.since(*since)))
                 }
                 ProcessState::Ended { start_at } if *start_at <= now => {
@@ -131,7 +132,7 @@ impl Processes {
 impl NodeProcess {
     fn start(&mut self, dir: &Path, now: Instant) -> Result<(), Failure> {
         let failed = |what: &str, error: io::Error| {
-            Failure::new("system", format!("cannot start {}: {what}: {error}", self.plan.name))
+            Failure::new(ErrorCode::System, format!("cannot start {}: {what}: {error}", self.plan.name))
         };
         let log = File::options().create(true).append(true).open(&self.plan.log);
         let log = log.map_err(|error| failed(&self.plan.log.display().to_string(), error))?;
@@ -172,7 +173,7 @@ impl NodeProcess {
         let report = format!("{name} exited ({how}). Last lines of {}:{lines}", self.plan.log.display());
         self.failed_starts += 1;
         if is_starting && self.failed_starts >= FAILED_STARTS_MAX {
-            return Err(Failure::new("role_failed", format!("{name} failed to start: {report}")));
+            return Err(Failure::new(ErrorCode::RoleFailed, format!("{name} failed to start: {report}")));
         }
         if lived >= STABLE_AFTER {
             self.pause = RESTART_PAUSE;

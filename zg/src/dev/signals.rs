@@ -5,6 +5,7 @@ use std::os::fd::{FromRawFd, OwnedFd};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use wire::ErrorCode;
 
 use crate::failure::Failure;
 
@@ -16,7 +17,8 @@ pub struct Signals {
 impl Signals {
     /// Blocks the signals in this thread and in threads that are started later.
     pub fn take() -> Result<Signals, Failure> {
-        let failed = || Failure::new("system", format!("cannot receive signals: {}", io::Error::last_os_error()));
+        let failed =
+            || Failure::new(ErrorCode::System, format!("cannot receive signals: {}", io::Error::last_os_error()));
         // SAFETY: the set is initialised by `sigemptyset` before it is used; the calls keep no pointer to it.
         let fd = unsafe {
             let mut set: libc::sigset_t = std::mem::zeroed();

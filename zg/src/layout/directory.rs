@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use node::disk::free_bytes;
-use wire::NodeId;
+use wire::{ErrorCode, NodeId};
 
 use super::plan::{BULK_SOCKET, GATEWAY};
 use crate::failure::Failure;
@@ -67,7 +67,7 @@ fn check_free_bytes(dir: &Path, free: u64) -> Result<(), Failure> {
     }
     let [free, needed] = [free, FREE_BYTES_MIN].map(|bytes| bytes >> 20);
     let message = format!("the disk of {} has {free} MiB free, but a cluster needs {needed} MiB", dir.display());
-    Err(Failure::new("disk_full", message)
+    Err(Failure::new(ErrorCode::DiskFull, message)
         .hint("Free some space, or choose a directory on another disk with --dir or TMPDIR"))
 }
 
@@ -92,7 +92,9 @@ pub fn lock(dir: &Path) -> Result<File, Failure> {
     let file = file.map_err(|error| Failure::io(&path, &error))?;
     if file.try_lock().is_err() {
         let message = format!("another zg dev is running in {}", dir.display());
-        return Err(Failure::new("in_use", message).hint(format!("To use it, set ZG_CLUSTER={}", dir.display())));
+        return Err(
+            Failure::new(ErrorCode::InUse, message).hint(format!("To use it, set ZG_CLUSTER={}", dir.display()))
+        );
     }
     Ok(file)
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use node::Certificate;
 use node::settings::file::default_port;
 use serde::Deserialize;
-use wire::{ClientKey, NodeId, Role};
+use wire::{ClientKey, ErrorCode, NodeId, Role};
 
 use crate::failure::Failure;
 
@@ -79,7 +79,7 @@ impl NodePlan {
         let Place { name, role, .. } = place;
         let own = certificate(dir, if *role == Role::Gateway { GATEWAY } else { name }, *role)?;
         let node = own.node().ok_or_else(|| {
-            Failure::new("cluster_invalid", format!("the certificate of {name} does not name its node"))
+            Failure::new(ErrorCode::ClusterInvalid, format!("the certificate of {name} does not name its node"))
         })?;
         let file = |extension| dir.join(format!("{name}.{extension}"));
         let (settings, log) = (file("toml"), file("log"));
@@ -89,7 +89,7 @@ impl NodePlan {
 
 /// The secret certificate of `name`. A new one, with a new node ID, is created if there is none.
 pub fn certificate(dir: &Path, name: &str, role: Role) -> Result<Certificate, Failure> {
-    let failed = |error: node::CertificateError| Failure::new("cluster_invalid", error.to_string());
+    let failed = |error: node::CertificateError| Failure::new(ErrorCode::ClusterInvalid, error.to_string());
     let path = dir.join(format!("keys/{name}.key_secret"));
     let certificate = if path.exists() {
         Certificate::load(&path).map_err(failed)?
@@ -123,7 +123,8 @@ impl FreePorts {
     pub fn endpoints(&mut self, dir: &str, place: &Place) -> Result<(String, String), Failure> {
         let settings = Path::new(dir).join(format!("{}.toml", place.name));
         let bound = if settings.exists() {
-            node::settings::load(&settings).map_err(|error| Failure::new("cluster_invalid", error.to_string()))?
+            node::settings::load(&settings)
+                .map_err(|error| Failure::new(ErrorCode::ClusterInvalid, error.to_string()))?
         } else {
             BoundEndpoints { bind: self.pick()?, raft_bind: None }
         };
@@ -136,7 +137,7 @@ impl FreePorts {
     }
 
     pub fn pick(&mut self) -> Result<String, Failure> {
-        let failed = |error: io::Error| Failure::new("system", format!("no free port on 127.0.0.1: {error}"));
+        let failed = |error: io::Error| Failure::new(ErrorCode::System, format!("no free port on 127.0.0.1: {error}"));
         let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         self.held.push(listener);

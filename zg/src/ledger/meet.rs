@@ -7,7 +7,7 @@
 use client::{Connection, escaped, key};
 use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};
-use wire::Duration;
+use wire::{Duration, ErrorCode};
 
 use super::letter::LetterText;
 use super::signing_account::SigningAccount;
@@ -76,7 +76,7 @@ fn find_workers(
     let client = plain(&view["client"]);
     if client != account.name.to_string() {
         let message = format!("this agreement belongs to {client}, not to {}", account.name);
-        return Err(Failure::new("not_authorized", message).hint(format!("Sign as its client: --as {client}")));
+        return Err(Failure::new(ErrorCode::NotAuthorized, message).hint(format!("Sign as its client: --as {client}")));
     }
     let is_waiting = |view: &Value| view["state"] != "SETTLED" && workers(view).iter().any(|it| it["endpoint"] == "");
     if is_waiting(&view) {

@@ -17,6 +17,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use wire::ErrorCode;
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -72,7 +73,7 @@ impl SlurmCommand {
         let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".local/share/ziggurat/slurm"));
         let directory = self.directory.or_else(home);
         let directory = directory.ok_or_else(|| Failure::usage("$HOME is not set").hint("Use: zg slurm DIRECTORY"))?;
-        let program = std::env::current_exe().map_err(|error| Failure::new("system", error.to_string()))?;
+        let program = std::env::current_exe().map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?;
         std::fs::create_dir_all(&directory).map_err(|error| Failure::unwritable(&directory, &error))?;
         let directory = directory.canonicalize().map_err(|error| Failure::unwritable(&directory, &error))?;
         for (name, _) in COMMANDS {

@@ -6,7 +6,7 @@ use chrono::{Local, NaiveDateTime, NaiveTime};
 use clap::Parser;
 use client::Connection;
 use wire::record::{JobRecord, NodeRecord};
-use wire::{NodeState, Role, WallTime};
+use wire::{ErrorCode, NodeState, Role, WallTime};
 
 use super::super::context::{CommandResult, Context};
 use super::super::failure::Failure;
@@ -189,9 +189,10 @@ pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
     let jobs = command.choice.jobs(&mut connection, &ids, wants_ended)?;
     if let ([id], true) = (&ids[..], jobs.is_empty()) {
         return Err(Failure::new(
-            "unknown_job",
+            ErrorCode::UnknownJob,
             format!("slurm_load_jobs error: Invalid job id specified: {}", id.job),
-        ));
+        )
+        .exit(1));
     }
     let is_listed = |job: &JobRecord| job.finished_at.is_none_or(|end| now.0.saturating_sub(end.0) < ENDED_AGE_MAX_US);
     let jobs = jobs.into_iter().filter(is_listed).collect();

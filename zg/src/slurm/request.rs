@@ -10,7 +10,7 @@ use client::JobRequest;
 use client::quantity::parse_size;
 use client::request::{After, Array, Begin, Count, Cpus, Delay, Interval, Memory, Priority, Signal, Text, Variable};
 use wire::job::EarlySignal;
-use wire::{ArraySpec, DependencyKind};
+use wire::{ArraySpec, DependencyKind, ErrorCode};
 
 use super::super::failure::Failure;
 use super::id::{ELEMENT_ID, SlurmId};
@@ -128,7 +128,7 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
 /// /tmp.
 fn current_directory() -> Result<PathBuf, Failure> {
     let here = std::env::current_dir()
-        .map_err(|error| Failure::new("local_file", format!("cannot find the current directory: {error}")))?;
+        .map_err(|error| Failure::new(ErrorCode::LocalFile, format!("cannot find the current directory: {error}")))?;
     let shown = std::env::var_os("PWD").map(PathBuf::from).filter(|shown| shown.is_absolute());
     let id = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
     Ok(shown.filter(|shown| id(shown).is_some() && id(shown) == id(&here)).unwrap_or(here))

@@ -7,6 +7,7 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use clap::ArgMatches;
+use wire::ErrorCode;
 
 use super::super::context::{CommandResult, Context};
 use super::super::failure::Failure;
@@ -81,7 +82,7 @@ fn run_step(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
         if error.is_none()
             && let Some(output) = &output
         {
-            step.stderr(output.try_clone().map_err(|error| Failure::new("system", error.to_string()))?);
+            step.stderr(output.try_clone().map_err(|error| Failure::new(ErrorCode::System, error.to_string()))?);
         }
         if let Some(file) = output {
             step.stdout(file);
@@ -96,7 +97,7 @@ fn run_step(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
         Ok(step)
     };
     let failed = |error: std::io::Error| {
-        Failure::new("system", format!("cannot run {}: {error}", command[0].display())).exit(127)
+        Failure::new(ErrorCode::System, format!("cannot run {}: {error}", command[0].display())).exit(127)
     };
     let has_label = matches.get_flag("label") && text(matches, "output").is_none();
     if tasks == 1 && !has_label {

@@ -36,7 +36,7 @@ fn a_wrong_command_line_is_refused_without_a_cluster() {
     refused(&["chunk", "list", "all"], &["'all'", "36.1"]);
     refused(&["submit"], &["COMMAND"]);
     refused(&["dev", "--phase", "3", "--masters", "1"], &["phase 3", "zg dev --phase 2"]);
-    refused(&["job", "wait", "no such"], &["'no such'"]);
+    refused(&["job", "wait", "5-1"], &["'5-1'"]);
 }
 
 #[test]
@@ -62,8 +62,8 @@ pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
     refused(2, &["submit", "--cwd", "x/%{CHNUK}", "--", "true"], &["%{CHNUK}", "%{CHUNK}"]);
     refused(2, &["submit", "--cpus", "4000", "--", "true"], &["4000 cpus", "worker"]);
     refused(2, &["submit", "--cpus", "4000", "--input", "dev.log", "--", "true"], &["4000 cpus", "worker"]);
-    refused(2, &["submit", "--output", "[", "--", "true"], &["--output '['", "unclosed"]);
-    refused(2, &["submit", "--env", "", "--", "true"], &["--env ''", "NAME=VALUE"]);
+    refused(2, &["submit", "--output", "[", "--", "true"], &["'['", "--output", "unclosed"]);
+    refused(2, &["submit", "--env", "", "--", "true"], &["no name", "NAME=VALUE"]);
     refused(2, &["submit", "--input", "dev.log:../x", "--", "true"], &["../x"]);
 
     let large = dev.write("arguments", "");

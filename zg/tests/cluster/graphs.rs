@@ -65,20 +65,21 @@ command = ["false"]
     assert!(info.contains("rescue") && info.contains("split"), "{info}");
     let again = submit_file(dev, &["graph.toml", "--idempotency-key", "0192aaaa-0000-7000-8000-000000000001"]);
     assert_eq!(again, graph, "the same graph");
-    dev.zg(&["job", "logs", &graph]).expect_error(2, &["is a graph", &job(1), &job(5)]);
+    assert!(dev.zg(&["job", "logs", &graph]).text().contains("3 3 5 3\n"));
+    dev.zg(&["chunk", "list", &graph]).expect_error(2, &["is a graph", &job(1), &job(5)]);
 }
 
 pub fn an_invalid_graph_file_submits_nothing(dev: &Dev) {
     let before = dev.submit(&["--noop"]);
     let cases = [
-        ("[[job]]\ncommand = ['true']\ncpu = 2", "--cpu"),
+        ("[[job]]\ncommand = ['true']\ncpu = 2", "unknown field cpu"),
         (
             "[[job]]\nname = 'a'\nafter = 'b'\ncommand = ['x']\n[[job]]\nname = 'b'\nafter = 'a'\ncommand = ['x']",
             "wait for each other",
         ),
-        ("[[job]]\ncommand = 'make all'", "'command' is not a list"),
+        ("[[job]]\ncommand = 'make all'", "expected a sequence"),
         ("[[job]]\nname = 'a'", "no command"),
-        ("name = 'a'", "no jobs"),
+        ("name = 'a'", "no command"),
         ("[[job]]\ncommand = ['true']\n[[job]]\ncommand = ['true']\nafter = '99999'", "99999"),
         ("[[job]]\ncommand = ['true']\n[[job]]\ncommand = ['true']\ncpus = 9999", "9999"),
         ("[[job]\n", "TOML"),

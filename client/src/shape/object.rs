@@ -1,0 +1,418 @@
+//! The JSON objects that `zg --json` and the REST API share. Their comments are their descriptions in the OpenAPI
+//! document.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+use wire::{ChunkState, EntryKind, JobState, NodeState, Role};
+
+fn words(all: &[impl ToString]) -> Vec<String> {
+    all.iter().map(ToString::to_string).collect()
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Job")]
+pub struct JobJson {
+    /// UUID
+    pub id: String,
+    /// Jobs are numbered in the order of their submission
+    pub number: u64,
+    /// Display name; may be empty
+    pub name: String,
+    /// Once ended, the first of canceled, aborted, failed and finished that any chunk is in
+    #[schemars(extend("enum" = words(JobState::ALL)))]
+    pub state: &'static str,
+    /// 0 if all chunks have finished, otherwise 1. Null until the job has ended
+    pub exit: Option<u8>,
+    /// Number of chunks in each state
+    pub chunks: ChunkCountsJson,
+    /// Time of the submission
+    #[schemars(extend("format" = "date-time"))]
+    pub submitted_at: Option<String>,
+    /// Start of the first chunk
+    #[schemars(extend("format" = "date-time"))]
+    pub started_at: Option<String>,
+    /// End of the last chunk
+    #[schemars(extend("format" = "date-time"))]
+    pub finished_at: Option<String>,
+    /// The beginning of the command
+    pub command: String,
+    /// The numbers of the chunks, such as 1-1000
+    pub array: String,
+    /// Number of the job's files that have no copy left
+    pub files_lost: u64,
+    /// The account that submitted it. Null for an operator
+    pub owner: Option<String>,
+    /// Why the job waits or was aborted, such as held or dependency
+    pub reason: Option<&'static str>,
+    /// Numbers of the jobs that it still waits for
+    pub waits_for: Vec<u64>,
+    /// Higher priorities run first
+    pub priority: i32,
+    /// Number of chunks that may run at the same time
+    pub running_max: Option<u32>,
+    /// Earliest start time
+    #[schemars(extend("format" = "date-time"))]
+    pub begin_at: Option<String>,
+    /// CPUs per chunk
+    pub cpus: f64,
+    /// Memory per chunk; 0 = no limit
+    pub memory_bytes: u64,
+    /// Maximum run time of a chunk, in seconds
+    pub time_limit_s: Option<f64>,
+    /// Jobs that have to end first, such as ok:36
+    pub after: Vec<String>,
+    /// Number of the graph that the job is part of
+    pub graph: Option<u64>,
+    /// For a graph, the number of its jobs
+    pub jobs: Option<u64>,
+    /// Owner of the research protocol that pays
+    pub protocol: Option<String>,
+    /// The request that submits the same job. Only get_job returns it
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<crate::JobRequest>")]
+    pub spec: Option<Value>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ChunkCounts")]
+pub struct ChunkCountsJson {
+    /// All chunks
+    pub total: u64,
+    /// Chunks that have not started, or wait for a retry
+    pub waiting: u64,
+    /// Running chunks
+    pub running: u64,
+    /// Chunks that have succeeded
+    pub finished: u64,
+    /// Chunks that have failed
+    pub failed: u64,
+    /// Chunks that were canceled
+    pub canceled: u64,
+    /// Chunks that were dropped because of other failures
+    pub aborted: u64,
+    /// Canceled chunks that were running at the time
+    pub killed: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "SubmittedJob")]
+pub struct SubmittedJobJson {
+    /// UUID
+    pub id: String,
+    /// Number of the job
+    pub number: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "CanceledJob")]
+pub struct CanceledJobJson {
+    /// UUID
+    pub id: String,
+    /// Number of the job
+    pub number: u64,
+    /// Number of chunks that this request has canceled
+    pub canceled: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Explanation")]
+pub struct ExplanationJson {
+    /// Number of the job
+    pub number: u64,
+    /// State of the job
+    #[schemars(extend("enum" = words(JobState::ALL)))]
+    pub state: &'static str,
+    /// Why it waits, such as held, dependency or resources
+    pub reason: Option<&'static str>,
+    /// The reason as a sentence
+    pub detail: Option<String>,
+    /// The failed chunks, by cause
+    pub failures: Vec<FailureGroupJson>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "FailureGroup")]
+pub struct FailureGroupJson {
+    /// The cause, such as exit code 1
+    pub cause: String,
+    /// Number of chunks with this cause
+    pub count: u64,
+    /// Number of an example chunk
+    pub chunk: u64,
+    /// The last line of that chunk's standard error
+    pub stderr_line: String,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "JobInput")]
+pub struct JobInputJson {
+    /// Path below $ZG_INPUT_DIR
+    pub path: String,
+    /// Address of the stored file
+    pub file: String,
+    /// Bytes
+    pub length: u64,
+    /// True if the input is a directory tree
+    pub is_tree: bool,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Chunk")]
+pub struct ChunkJson {
+    /// Number in the array
+    pub chunk: u64,
+    /// State
+    #[schemars(extend("enum" = words(ChunkState::ALL)))]
+    pub state: &'static str,
+    /// Why it failed: exit, signal, oom, timeout, worker_lost, input_missing or policy.
+    /// An earlier attempt may also be requeued or interrupted
+    pub cause: Option<&'static str>,
+    /// Number of the last attempt, from 1
+    pub attempt: u32,
+    /// Exit code of the program
+    pub exit_code: Option<u8>,
+    /// Signal that ended the program
+    pub signal: Option<u8>,
+    /// UUID of the worker
+    pub node: Option<String>,
+    /// process, crun or docker
+    pub executor: Option<&'static str>,
+    /// For a process: full, user or none
+    pub sandbox: Option<&'static str>,
+    /// CPU time in microseconds
+    pub cpu_us: Option<u64>,
+    /// Peak memory
+    pub max_rss_bytes: Option<u64>,
+    /// Start of the last attempt
+    #[schemars(extend("format" = "date-time"))]
+    pub started_at: Option<String>,
+    /// End of the last attempt
+    #[schemars(extend("format" = "date-time"))]
+    pub finished_at: Option<String>,
+    /// Address of the standard output. Null if it is empty
+    pub stdout: Option<String>,
+    /// Address of the standard error. Null if it is empty
+    pub stderr: Option<String>,
+    /// Output files of the chunk. Null while storage is not responding
+    pub outputs: Option<Vec<OutputFileJson>>,
+    /// Number of the job. Only list_node_chunks returns it
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub job: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "OutputFile")]
+pub struct OutputFileJson {
+    /// Relative path
+    pub name: String,
+    /// Kind of entry
+    #[schemars(extend("enum" = words(EntryKind::ALL)))]
+    pub kind: &'static str,
+    /// Address of the content. Null if there is none, or if the file is sparse
+    pub file: Option<String>,
+    /// Bytes
+    pub length: u64,
+    /// Permissions in octal, such as 0644
+    pub mode: String,
+    /// Time of the last change
+    #[schemars(extend("format" = "date-time"))]
+    pub modified_at: Option<String>,
+    /// Target of a symbolic link
+    pub target: Option<String>,
+    /// Hash of the content, in hex
+    pub blake3: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "StoredFile")]
+pub struct StoredFileJson {
+    /// UUID, derived from the content
+    pub id: String,
+    /// Bytes
+    pub length: u64,
+    /// Hash of the content, in hex
+    pub blake3: String,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "FileRecord")]
+pub struct FileRecordJson {
+    /// UUID, derived from the content
+    pub id: String,
+    /// Bytes
+    pub length: u64,
+    /// Hash of the content, in hex
+    pub blake3: String,
+    /// Display name
+    pub name: Option<String>,
+    /// input, result, temp, tree or segment
+    pub class: &'static str,
+    /// Number of storage nodes that have it
+    pub copies: u32,
+    /// Time of the upload
+    #[schemars(extend("format" = "date-time"))]
+    pub stored_at: Option<String>,
+    /// Number of jobs, directories and tasks that use it
+    pub needed_by: u64,
+    /// The file is kept until this time, even if unused
+    #[schemars(extend("format" = "date-time"))]
+    pub pinned_until: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "PartialUpload")]
+pub struct PartialUploadJson {
+    /// Bytes received so far
+    pub received: u64,
+    /// Bytes of the whole file
+    pub length: Option<u64>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "DeletedFile")]
+pub struct DeletedFileJson {
+    /// UUID
+    pub id: String,
+    /// False if the file is still in use. It is deleted later
+    pub deleted: bool,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Node")]
+pub struct NodeJson {
+    /// UUID
+    pub id: String,
+    /// Role
+    #[schemars(extend("enum" = words(Role::ALL)))]
+    pub role: &'static str,
+    /// Name
+    pub name: String,
+    /// State
+    #[schemars(extend("enum" = words(NodeState::ALL)))]
+    pub state: &'static str,
+    /// Address for other nodes
+    pub endpoint: Option<String>,
+    /// Process ID on its machine
+    pub pid: Option<u32>,
+    /// True for the leading master
+    pub is_leader: bool,
+    /// True for the primary load balancer
+    pub is_primary: bool,
+    /// True for a master that does not vote yet
+    pub is_learner: bool,
+    /// CPUs that a worker offers
+    pub cpus: f64,
+    /// Memory that a worker offers
+    pub memory_bytes: u64,
+    /// Seconds since its last heartbeat
+    pub silent_s: f64,
+    /// Log entries that it has not received yet
+    pub entries_behind: u64,
+    /// Chunks running on the node
+    pub chunks_running: u64,
+    /// The only account that it works for
+    pub account: Option<String>,
+    /// For a worker: full, user or none
+    pub sandbox: Option<&'static str>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "DrainedNode")]
+pub struct DrainedNodeJson {
+    /// UUID
+    pub id: String,
+    /// False if the node was in that state already
+    pub changed: bool,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ClusterStatus")]
+pub struct ClusterStatusJson {
+    /// UUID of the leading master
+    pub leader: Option<String>,
+    /// Raft term; grows with each election
+    pub term: u64,
+    /// Index of the last committed log entry
+    pub commit_index: u64,
+    /// Grows with each new primary load balancer
+    pub epoch: u64,
+    /// UUID of the primary load balancer
+    pub primary: Option<String>,
+    /// Index of the last log entry that the primary has followed
+    pub primary_index: u64,
+    /// Numbers of jobs
+    pub jobs: JobTotalsJson,
+    /// Numbers of chunks
+    pub chunks: ChunkTotalsJson,
+    /// Number of stored files
+    pub files: u64,
+    /// Files with fewer copies than required
+    pub files_short_of_copies: u64,
+    /// Files without any copy
+    pub files_lost: u64,
+    /// Masters whose clocks differ from that of the leader
+    pub clocks_wrong: Vec<WrongClockJson>,
+    /// Names of nodes whose disks are almost full
+    pub nodes_full: Vec<String>,
+    /// Names of lost nodes
+    pub nodes_lost: Vec<String>,
+    /// Names of drained nodes
+    pub nodes_draining: Vec<String>,
+    /// Largest lag of a node, in log entries
+    pub entries_behind_max: u64,
+    /// Index of the oldest entry in the log
+    pub log_first_index: u64,
+    /// Index of the last snapshot
+    pub snapshot_index: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "JobTotals")]
+pub struct JobTotalsJson {
+    /// Jobs that have not ended
+    pub live: u64,
+    /// All jobs
+    pub total: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ChunkTotals")]
+pub struct ChunkTotalsJson {
+    /// Running chunks
+    pub running: u64,
+    /// Waiting chunks
+    pub waiting: u64,
+    /// Chunks that have ended
+    pub ended: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "WrongClock")]
+pub struct WrongClockJson {
+    /// UUID of the master
+    pub node: Option<String>,
+    /// Seconds by which its clock is ahead; negative if it is behind
+    pub ahead_s: i32,
+}
+
+macro_rules! into_value {
+    ($($object:ident),*) => { $(
+        impl From<$object> for Value {
+            fn from(object: $object) -> Self {
+                json!(object)
+            }
+        }
+    )* };
+}
+
+into_value!(
+    JobJson,
+    ExplanationJson,
+    ChunkJson,
+    OutputFileJson,
+    StoredFileJson,
+    FileRecordJson,
+    NodeJson,
+    ClusterStatusJson
+);
