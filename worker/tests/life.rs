@@ -4,7 +4,7 @@
 use crate::scenario::{self, LB1, MASTER, Scenario, a_worker, job};
 use wire::job::{ChunkLimits, Input, JobBody, JobInputs, JobSpec, Service};
 use wire::{Duration, FileId, FixedPart, NodeId, PeerId, ReadOutput, RequeueChunk, WallTime, WorkerRequest};
-use worker::core::{Disturbance, Event, RunEnd};
+use worker::core::{Disturbance, Event, RunEnd, StartTrouble};
 
 const J1: u8 = 1;
 const J2: u8 = 2;
@@ -303,11 +303,11 @@ fn seed_jobs_are_not_reported_to_load_balancers_and_masters() {
 fn a_run_that_fills_the_disk_is_killed_and_fails_with_cause_policy() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 2);
-    let (_, run) = worker.runs[&(job(J1), 0)];
     assert_eq!(worker.step(Event::DiskLow { is_low: true }), [""; 0]);
-    assert_eq!(worker.step(Event::Overfull { run }), ["kill 0"]);
+    assert_eq!(worker.measures(50, 0, job(J1), &[24, 10]), [""; 0], "something else fills the disk");
+    assert_eq!(worker.measures(50, 0, job(J1), &[900, 800]), ["evict 0"]);
     assert_eq!(worker.exits(job(J1), 0, RunEnd::Signal(9)), ["collect 0 Heads"]);
-    assert_eq!(worker.step(Event::Overfull { run }), [""; 0], "its slot is being cleaned");
+    assert_eq!(worker.measures(50, 0, job(J1), &[900, 800]), [""; 0], "its files are not deleted yet");
     assert_eq!(worker.collected(job(J1), 0, true), ["upload j1.0"]);
     worker.uploaded(job(J1), &[0]);
     assert!(worker.tick().contains(&"master: batch 1 j1 attempt 1: 0+1 policy with 1 files".to_owned()));
@@ -317,14 +317,93 @@ fn a_run_that_fills_the_disk_is_killed_and_fails_with_cause_policy() {
 fn outputs_of_a_run_that_filled_the_disk_are_cut_and_those_of_a_canceled_one_kept() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 2);
-    let run_of = |worker: &Scenario, chunk| worker.runs[&(job(J1), chunk)].1;
-    let ended = run_of(&worker, 0);
-    worker.step(Event::Overfull { run: ended });
+    worker.measures(50, 0, job(J1), &[900, 800]);
     assert_eq!(worker.exits(job(J1), 0, RunEnd::Code(0)), ["collect 0 Heads"]);
-    let canceled = run_of(&worker, 1);
-    worker.step(Event::Overfull { run: canceled });
+    worker.collected(job(J1), 0, false);
+    assert_eq!(worker.measures(50, 0, job(J1), &[0, 800]), ["evict 1"]);
     worker.kill(1, job(J1), 1, 1, 0);
     assert_eq!(worker.exits(job(J1), 1, RunEnd::Signal(9)), ["collect 1 Remains"]);
+}
+
+/// The causes in the results that the worker sends next.
+fn next_results(worker: &mut Scenario) -> String {
+    let mut sent = worker.leads(MASTER, 1);
+    sent.extend(worker.wait(Duration::from_secs(1)));
+    sent.into_iter().find(|word| word.starts_with("master: batch")).expect("results are sent")
+}
+
+#[test]
+fn a_run_is_not_blamed_for_outputs_that_wait_for_storage() {
+    let mut worker = a_worker().with_one_load_balancer().build();
+    worker.assign(1, job(J1), 0, 1);
+    assert_eq!(worker.measures(50, 60, job(J1), &[900]), [""; 0]);
+    assert_eq!(worker.measures(20, 90, job(J1), &[900]), ["evict 0 for the outbox"]);
+    worker.ends(job(J1), 0, RunEnd::Signal(9));
+    assert!(next_results(&mut worker).contains("0+1 interrupted"));
+}
+
+#[test]
+fn a_failure_on_a_full_disk_counts_only_for_the_run_that_filled_it() {
+    for (held, outbox_bytes, cause) in [(900, 0, "exit"), (10, 0, "interrupted"), (900, 100, "interrupted")] {
+        let mut worker = a_worker().with_one_load_balancer().build();
+        worker.assign(1, job(J1), 0, 1);
+        let (_, run) = worker.runs[&(job(J1), 0)];
+        worker.step(Event::FailedOnFullDisk { run, usage: &worker.disk(0, outbox_bytes, job(J1), &[held]) });
+        worker.ends(job(J1), 0, RunEnd::Code(1));
+        assert!(next_results(&mut worker).contains(cause), "{held} {outbox_bytes}");
+    }
+}
+
+#[test]
+fn a_start_is_retried_with_growing_pauses_and_then_fails() {
+    let mut worker = a_worker().with_one_load_balancer().build();
+    worker.assign(1, job(J1), 0, 1);
+    for pause in [100, 200, 400, 800, 1600] {
+        assert_eq!(worker.start_fails(job(J1), 0, StartTrouble::NoResources), [""; 0]);
+        assert!(!worker.wait(MS * (pause - 1)).contains(&"start again in 0".to_owned()));
+        assert!(worker.wait(MS).contains(&"start again in 0".to_owned()));
+    }
+    assert_eq!(worker.start_fails(job(J1), 0, StartTrouble::NoResources), ["collect 0 Remains"]);
+    worker.collected(job(J1), 0, false);
+    assert!(next_results(&mut worker).contains("0+1 exit"));
+}
+
+#[test]
+fn a_start_that_the_engine_prevents_uses_no_retry_of_the_chunk() {
+    for (trouble, retries) in [(StartTrouble::EngineAway, 25), (StartTrouble::NoMount, 300)] {
+        let mut worker = a_worker().with_one_load_balancer().build();
+        worker.assign(1, job(J1), 0, 1);
+        for _ in 0..retries {
+            assert_eq!(worker.start_fails(job(J1), 0, trouble), [""; 0]);
+            worker.step(Event::SlotProcessEnded { slot: 0 });
+            assert!(worker.tick().contains(&"start again in 0".to_owned()));
+        }
+        assert_eq!(worker.start_fails(job(J1), 0, trouble), ["collect 0 Remains"]);
+        worker.collected(job(J1), 0, false);
+        assert!(next_results(&mut worker).contains("0+1 interrupted"));
+    }
+}
+
+#[test]
+fn a_canceled_run_is_never_started_again() {
+    let mut worker = a_worker().with_one_load_balancer().build();
+    worker.assign(1, job(J1), 0, 2);
+    worker.start_fails(job(J1), 0, StartTrouble::SlotNotReady);
+    assert_eq!(worker.kill(1, job(J1), 0, 2, 0), ["terminate 1"]);
+    assert_eq!(worker.tick()[0], "collect 0 Remains");
+    assert_eq!(worker.start_fails(job(J1), 1, StartTrouble::NoResources), ["collect 1 Remains"]);
+    assert!(!worker.wait(Duration::from_secs(5)).iter().any(|word| word.contains("start")));
+}
+
+#[test]
+fn a_slot_that_cannot_be_cleaned_stays_occupied() {
+    let mut worker = a_worker().slots(1).with_one_load_balancer().build();
+    worker.assign(1, job(J1), 0, 2);
+    worker.exits(job(J1), 0, RunEnd::Code(0));
+    let (_, run) = worker.runs[&(job(J1), 0)];
+    assert_eq!(worker.step(Event::CleanFailed { run, is_kept: false }), [""; 0]);
+    assert!(worker.wait(Duration::from_secs(1)).contains(&"clean 0".to_owned()));
+    assert_eq!(worker.collected(job(J1), 0, false), ["start j1.1 attempt 1 in 0"]);
 }
 
 #[test]

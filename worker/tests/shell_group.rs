@@ -38,15 +38,15 @@ fn a_run_beyond_its_memory_limit_is_killed_with_all_its_processes() {
     let slot_process = slot.pid();
 
     let mut start = dir.script(&format!("{TAKE}; take 200000000; sleep 1000"));
-    start.memory = 64 * MIB;
+    start.memory = Some(64 * MIB);
     let over = run(&mut slot, start);
     assert_eq!(over.end, RunEnd::OutOfMemory);
-    assert!((60 * MIB..=64 * MIB).contains(&over.memory_peak_bytes), "{over:?}");
+    assert!((60 * MIB..=64 * MIB).contains(&over.memory_peak_bytes.unwrap_or(0)), "{over:?}");
 
     let mut start = dir.script(&format!("{TAKE}; take 20000000"));
-    start.memory = 64 * MIB;
+    start.memory = Some(64 * MIB);
     let within = run(&mut slot, start);
-    assert_eq!((within.end, within.memory_peak_bytes), (RunEnd::Code(0), 0));
+    assert_eq!((within.end, within.memory_peak_bytes), (RunEnd::Code(0), None));
     assert_eq!(dir.stdout(), b"20000000\n");
 
     // The limit applied to that run, not to the slot.
@@ -62,7 +62,7 @@ fn an_out_of_memory_kill_counts_even_if_the_program_exits_with_0() {
     let Some(groups) = some_groups(node) else { return };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script(&format!("{TAKE}; take 200000000; exit 0"));
-    start.memory = 32 * MIB;
+    start.memory = Some(32 * MIB);
     assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
 }
 
@@ -73,7 +73,7 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     for _ in 0..3 {
         let mut start = dir.script("while :; do sleep 1000 & done");
-        start.memory = 24 * MIB;
+        start.memory = Some(24 * MIB);
         assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
     }
     // On a busy machine, killed processes may take longer to end than the slot process waits before it reports.
@@ -88,7 +88,7 @@ fn leftover_in_memory_files_do_not_kill_the_slot_process() {
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let path = format!("/dev/shm/zg-{node}");
     let mut start = dir.script(&format!("head -c 50000000 /dev/zero >{path}; exec tail -c +1 {path} | tail >{path}2"));
-    start.memory = 32 * MIB;
+    start.memory = Some(32 * MIB);
     let ended = run(&mut slot, start).end;
     // The slot process itself needs memory to receive the next command.
     let long = vec![b'x'; 100_000];
@@ -104,7 +104,7 @@ fn a_memory_limit_below_the_current_usage_fails_the_start() {
     let Some(groups) = some_groups(node) else { return };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     let mut start = dir.script("exit 0");
-    start.memory = 1;
+    start.memory = Some(1);
     slot.start(start).expect("short enough");
     let error = match report(&mut slot) {
         SlotReport::Failed { error, .. } => error,

@@ -123,7 +123,7 @@ fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot() {
         let inputs = string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes());
         let change = "cat a.txt sub/b.txt; echo more >>a.txt; rm sub/b.txt; touch sub/new; mv a.txt /tmp/x
             mv /tmp/x ../out/a.txt; ls -R; cat /zg/in/a.txt; echo x 2>/dev/null >/zg/in/a.txt || echo read-only";
-        let start = StartProgram { inputs: inputs.clone(), changes: 1, ..sandboxed.script(change) };
+        let start = StartProgram { inputs: Some(inputs.clone()), changes: 1, ..sandboxed.script(change) };
         assert_eq!(sandboxed.run(start), "a\nb\n.:\nsub\n\n./sub:\nnew\na\nread-only\n");
         assert_eq!(fs::read_to_string(sandboxed.dir.path("zg/out/a.txt")).expect("it is there"), "a\nmore\n");
         assert_eq!(fs::read_to_string(sandboxed.dir.path("job/work/a.txt")).expect("it is there"), "a\n");
@@ -134,7 +134,7 @@ fn inputs_are_in_the_working_directory_and_changes_stay_in_the_slot() {
             chown(sandboxed.dir.path(name), Some(USER), Some(USER)).unwrap_or_default();
         }
         for changes in [2, 2, 3] {
-            let start = StartProgram { inputs: inputs.clone(), changes, ..sandboxed.script("cat a.txt sub/*") };
+            let start = StartProgram { inputs: Some(inputs.clone()), changes, ..sandboxed.script("cat a.txt sub/*") };
             assert_eq!(sandboxed.run(start), "a\nb\n");
         }
         let start = sandboxed.script("ls -A . /zg/in");
@@ -246,7 +246,7 @@ fn a_root_worker_runs_programs_as_other_users() {
     assert_eq!(output, expected);
     // The next program runs as root again, and the slot process can still mount.
     let start = StartProgram {
-        inputs: string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes()),
+        inputs: Some(string(sandboxed.dir.path("job").as_os_str().as_encoded_bytes())),
         ..sandboxed.script("id -u; id -g; cat a.txt")
     };
     assert_eq!(sandboxed.run(start), "0\n0\na\n");

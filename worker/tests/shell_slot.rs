@@ -152,13 +152,13 @@ fn a_program_may_write_to_a_file_of_the_machine() {
     let (mut dir, mut slot) = (SlotDir::new(), a_slot());
     for _ in 0..2 {
         let mut start = dir.script("echo line; echo why >&2");
-        start.stdout_file = string(dir.path("log").as_os_str().as_bytes());
+        start.stdout_file = Some(string(dir.path("log").as_os_str().as_bytes()));
         assert_eq!(run(&mut slot, start).end, RunEnd::Code(0));
     }
     assert_eq!(fs::read(dir.path("log")).expect("it was created"), b"line\nline\n");
     assert!(!dir.path("stdout").exists());
     let mut start = dir.script("true");
-    start.stdout_file = string("/no/such/log");
+    start.stdout_file = Some(string("/no/such/log"));
     let (exit_code, message) = failure(&mut slot, start);
     assert_eq!((exit_code, message.contains("cannot write standard output to /no/such/log")), (126, true), "{message}");
 }

@@ -5,6 +5,7 @@ use fuzz::{Plan, sample};
 use wire::result::Bundle;
 use wire::{ClientKey, Instant, Kind, MasterAddress, NodeId, PeerId, Role, WallTime};
 use worker::core::{Action, CoreConfig, Disturbance, Event, Parcel, RunEnd, ServerAddress, Usage, Worker};
+use worker::core::{DiskUsage, StartTrouble};
 
 use crate::{assert_valid, for_each_plan};
 
@@ -46,7 +47,12 @@ fn perform(worker: &mut Worker, order: &Action, plan: &mut Plan<'_>, now: Instan
     let event = match *order {
         Action::Stage { job } if plan.one_in(5) => Event::StageFailed { job, is_temporary: plan.one_in(3) },
         Action::Stage { job } => Event::Staged { job },
-        Action::Start { run, .. } => {
+        Action::Start { run, .. } | Action::StartAgain { run, .. } if plan.one_in(5) => {
+            use StartTrouble::{EngineAway, NoMount, NoResources, SlotNotReady};
+            let trouble = *plan.pick(&[NoResources, EngineAway, NoMount, SlotNotReady]);
+            Event::StartFailed { run, trouble, at: WallTime(sample::WALL) }
+        }
+        Action::Start { run, .. } | Action::StartAgain { run, .. } => {
             let usage = Usage { duration_us: plan.number(), cpu_us: plan.number(), max_rss_kib: plan.number() };
             let end = match plan.byte() % 6 {
                 0 => RunEnd::Code(plan.byte()),
@@ -57,6 +63,8 @@ fn perform(worker: &mut Worker, order: &Action, plan: &mut Plan<'_>, now: Instan
             };
             Event::Exited { run, end, usage, at: WallTime(sample::WALL) }
         }
+        Action::Collect { run, .. } if plan.one_in(9) => Event::CleanFailed { run, is_kept: plan.one_in(2) },
+        Action::Clean { run, is_kept, .. } => Event::Collected { run, is_kept },
         Action::Collect { run, .. } => Event::Collected { run, is_kept: plan.one_in(2) },
         Action::Upload { run, .. } => {
             let is_refused = plan.one_in(5);
@@ -89,15 +97,14 @@ fn a_worker_survives_any_message() {
                 }
                 8 => match plan.byte() % 3 {
                     0 => worker.step(Event::DiskLow { is_low: plan.one_in(2) }, now, &mut actions),
-                    // The shell reports only running chunks.
                     1 => {
-                        let running = ordered.iter().find_map(|order| match order {
-                            Action::Start { run, .. } => Some(*run),
-                            _ => None,
-                        });
-                        if let Some(run) = running {
-                            worker.step(Event::Overfull { run }, now, &mut actions);
-                        }
+                        let usage = DiskUsage {
+                            free_bytes: plan.number(),
+                            free_bytes_min: plan.number(),
+                            outbox_bytes: plan.number(),
+                            run_bytes: [(u64::from(plan.byte() % 8), plan.number())].into(),
+                        };
+                        worker.step(Event::DiskMeasured { usage: &usage }, now, &mut actions);
                     }
                     _ => worker.step(
                         Event::Disturbed { run: u64::from(plan.byte() % 8), by: Disturbance::Temporary },

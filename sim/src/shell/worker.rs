@@ -6,7 +6,9 @@ use wire::job::Input;
 use wire::record::NodeRecord;
 use wire::result::Bundle;
 use wire::{Duration, FileClass, FixedPart, Instant, JobId, PeerId, Role, SessionReply, ToClient, WallTime};
-use worker::core::{Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, Take, Usage, Worker};
+use worker::core::{
+    Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, StartTrouble, Take, Usage, Worker,
+};
 
 use super::storage::LEASE;
 use crate::context::{SimSettings, TurnContext};
@@ -21,6 +23,9 @@ const RUNS_PER_FILE_MAX: usize = 16;
 /// less.
 const SAVE_INTERVAL: Duration = Duration::from_millis(5);
 
+/// How many starts in a thousand fail in a random run.
+const FAILED_STARTS_PER_MILLE: u64 = 20;
+
 /// An event that the shell delivers after a delay.
 #[derive(Debug)]
 enum Delayed {
@@ -29,6 +34,14 @@ enum Delayed {
     Exited { run: u64, end: RunEnd },
     Collected { run: u64, is_kept: bool },
     Staged { job: JobId },
+}
+
+/// A chunk whose program is about to be started.
+#[derive(Clone, Copy, Debug)]
+struct SimStart {
+    job: JobId,
+    chunk: u32,
+    attempt: u32,
 }
 
 #[derive(Debug)]
@@ -54,6 +67,8 @@ pub struct WorkerShell {
     identity: SimSettings,
     jobs: BTreeMap<JobId, JobDetails>,
     programs: BTreeMap<u64, SimProgram>,
+    /// The runs whose last start has failed.
+    unstarted: BTreeMap<u64, SimStart>,
     delayed: BTreeMap<u64, Delayed>,
     delayed_count: u64,
     /// The storage nodes listed by the masters.
@@ -89,6 +104,7 @@ impl WorkerShell {
             identity: identity.clone(),
             jobs: BTreeMap::new(),
             programs: BTreeMap::new(),
+            unstarted: BTreeMap::new(),
             delayed: BTreeMap::new(),
             delayed_count: 0,
             storages: Vec::new(),
@@ -199,9 +215,14 @@ impl WorkerShell {
                 self.jobs.remove(&job);
                 self.staging.remove(&job);
             }
-            Action::Start { run, job, chunk, attempt, slot: _, memory: _ } => {
-                self.start_program(run, job, chunk, attempt, context)
+            Action::Start { run, job, chunk, attempt, slot: _, memory: _, cpus: _ } => {
+                self.try_start(run, SimStart { job, chunk, attempt }, context);
             }
+            Action::StartAgain { run, slot: _ } => {
+                let start = self.unstarted.remove(&run).expect("only a failed start is retried");
+                self.try_start(run, start, context);
+            }
+            Action::Clean { .. } | Action::Evict { .. } => unreachable!("the simulated disk is never full"),
             // Simulated programs ignore warning signals, and their outputs are collected at once.
             Action::Signal { .. } | Action::StopCollecting { .. } => {}
             Action::Terminate { run, slot: _ } => {
@@ -214,6 +235,7 @@ impl WorkerShell {
                 self.delay(50, 1_000, Delayed::Exited { run, end: RunEnd::Signal(9) }, context);
             }
             Action::Collect { run, take, slot: _ } => {
+                self.unstarted.remove(&run);
                 let is_kept = match take {
                     Take::Everything | Take::Remains | Take::Streams | Take::Heads => self.kept.contains_key(&run),
                     Take::Nothing => {
@@ -256,7 +278,19 @@ impl WorkerShell {
         context.after(delay, self.delayed_count);
     }
 
-    fn start_program(&mut self, run: u64, job: JobId, chunk: u32, attempt: u32, context: &mut TurnContext<'_>) {
+    fn try_start(&mut self, run: u64, start: SimStart, context: &mut TurnContext<'_>) {
+        if !self.identity.is_random || !context.random.happens(FAILED_STARTS_PER_MILLE) {
+            return self.start_program(run, start, context);
+        }
+        let troubles = [StartTrouble::NoResources, StartTrouble::EngineAway, StartTrouble::NoMount];
+        let trouble = troubles[context.random.between(0, 2) as usize];
+        context.note(&mut self.notes, || format!("cannot start run {run}: {trouble:?}"));
+        self.unstarted.insert(run, start);
+        self.step(Event::StartFailed { run, trouble, at: WallTime(context.wall.0) }, context);
+    }
+
+    fn start_program(&mut self, run: u64, start: SimStart, context: &mut TurnContext<'_>) {
+        let SimStart { job, chunk, attempt } = start;
         let details = self.jobs.get(&job).expect("the core sent the job first");
         assert!(chunk < details.chunk_count, "job {job} has no chunk {chunk}");
         let behaviour = Behaviour::parse(&details.spec.command.arguments).expect("the job's body is intact");

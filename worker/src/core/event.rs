@@ -1,5 +1,7 @@
 //! The events that a worker's core takes, the actions that it returns, and the data in them.
 
+use std::collections::BTreeMap;
+
 use wire::job::{EarlySignal, JobAdditions, JobBody, JobSpec};
 use wire::query::AnyQuestion;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
@@ -31,6 +33,36 @@ pub enum RunEnd {
     /// The program could not be started: 127 = not found, 126 = not executable.
     #[bilrost(tag(5), encoding(varint))]
     NotStarted { exit_code: u8 },
+}
+
+impl RunEnd {
+    /// The end of a program that exists, but could not be started.
+    pub const NOT_STARTABLE: Self = Self::NotStarted { exit_code: 126 };
+}
+
+/// Why a program could not be started now, although a later try may succeed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StartTrouble {
+    /// The machine lacks memory, processes or file descriptors.
+    NoResources,
+    /// The Docker Engine is unavailable.
+    EngineAway,
+    /// The inputs are not mounted.
+    NoMount,
+    /// The slot's process is being replaced, or its directories cannot be prepared.
+    SlotNotReady,
+}
+
+/// What fills the worker's disk. All sizes are in bytes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DiskUsage {
+    pub free_bytes: u64,
+    /// The space that must stay free.
+    pub free_bytes_min: u64,
+    /// Outputs that wait for storage.
+    pub outbox_bytes: u64,
+    /// The files of each run whose program has not ended.
+    pub run_bytes: BTreeMap<u64, u64>,
 }
 
 /// Why a run did not get what it needs. If both apply, the later one counts.
@@ -186,6 +218,16 @@ pub enum Event<'a> {
         job: JobId,
         by: Disturbance,
     },
+    /// The program of a run could not be started at `at`, but a later try may succeed.
+    StartFailed {
+        run: u64,
+        trouble: StartTrouble,
+        at: WallTime,
+    },
+    /// The slot's process has ended without a program, so a start that waits for a new process can go on.
+    SlotProcessEnded {
+        slot: SlotIndex,
+    },
     /// The program of a run ended at `at`, and none of its processes is left.
     Exited {
         run: u64,
@@ -198,6 +240,11 @@ pub enum Event<'a> {
         run: u64,
         is_kept: bool,
     },
+    /// Like `Collected`, but the slot could not be cleaned.
+    CleanFailed {
+        run: u64,
+        is_kept: bool,
+    },
     /// The outputs in `parcels` are durably stored in `file`, which is `None` if none of the runs had outputs.
     Uploaded {
         file: Option<&'a StoredFile>,
@@ -207,9 +254,14 @@ pub enum Event<'a> {
     DiskLow {
         is_low: bool,
     },
-    /// The disk is almost full, and this run uses the most of it.
-    Overfull {
+    /// The disk is almost full, and neither the cache nor the trash can give up space.
+    DiskMeasured {
+        usage: &'a DiskUsage,
+    },
+    /// The program of this run has failed while writes to the disk were failing. `Exited` follows.
+    FailedOnFullDisk {
         run: u64,
+        usage: &'a DiskUsage,
     },
     /// Send a query to the masters. The shell chooses the request number.
     Ask {
@@ -297,15 +349,22 @@ pub enum Action {
     RemoveJob {
         job: JobId,
     },
-    /// Start the program of a chunk. Answered by `Exited`.
+    /// Start the program of a chunk. Answered by `Exited` or `StartFailed`.
     Start {
         slot: SlotIndex,
         run: u64,
         job: JobId,
         chunk: u32,
         attempt: u32,
-        /// Memory limit in bytes; 0 = none.
-        memory: u64,
+        /// Memory limit in bytes.
+        memory: Option<u64>,
+        /// The numbers of the CPUs that the program may use.
+        cpus: Vec<u32>,
+    },
+    /// Retry a start that has failed. Answered like `Start`.
+    StartAgain {
+        slot: SlotIndex,
+        run: u64,
     },
     /// Upload the outputs that a running program has written so far. Answered by `Uploaded` with `save` as the run
     /// number, and without a bundle if nothing has changed.
@@ -332,11 +391,26 @@ pub enum Action {
         slot: SlotIndex,
         run: u64,
     },
-    /// Collect the run's outputs and clean its slot. Answered by `Collected`.
+    /// Like `Kill`, because the disk is almost full and the run uses the most of it.
+    Evict {
+        slot: SlotIndex,
+        run: u64,
+        /// Disk space that the run uses.
+        bytes: u64,
+        /// True if there would be room without the outputs that wait for storage.
+        is_engine_to_blame: bool,
+    },
+    /// Collect the run's outputs and clean its slot. Answered by `Collected` or `CleanFailed`.
     Collect {
         slot: SlotIndex,
         run: u64,
         take: Take,
+    },
+    /// Retry the cleaning of a slot. Answered like `Collect`.
+    Clean {
+        slot: SlotIndex,
+        run: u64,
+        is_kept: bool,
     },
     /// Stop reading the run's files, and name the rest as left out.
     StopCollecting {

@@ -23,6 +23,7 @@ impl Worker {
     fn check_slots(&self) {
         let runs: BTreeSet<u64> = self.slots.runs().map(|(_, run)| run.run).collect();
         assert_eq!(runs.len(), self.running_count(), "two slots have the same run");
+        assert_eq!(self.cpus.run_count(), runs.len(), "a run has kept its CPUs");
         let cpus: u64 = self.slots.runs().map(|(_, run)| u64::from(run.need.cpus_milli)).sum();
         let memory: u128 = self.slots.runs().map(|(_, run)| u128::from(run.need.memory)).sum();
         assert!(cpus <= u64::from(self.slots.total().cpus_milli), "{cpus} milli-CPUs are in use");

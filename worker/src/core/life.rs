@@ -13,6 +13,7 @@ use super::event::{Action, Disturbance, JobDetails, RunEnd, SlotIndex, Take, Usa
 use super::job::{StagingState, WorkerJob};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
+use super::retry::FailedStarts;
 use super::settings::{COLLECT_TIME_MAX, HELD_DURATION_MIN, JOBS_MAX, RESULT_HOLD, STOP_GRACE_MAX, UNCONFIRMED_MAX};
 use super::slots::{SlotRun, StopReason};
 use super::{Timer, Worker};
@@ -171,6 +172,9 @@ impl Worker {
                 need,
                 started_at: now,
                 stop: StopReason::No,
+                is_evicted: false,
+                failed_starts: FailedStarts::default(),
+                retry: None,
                 is_warned: false,
                 disturbance,
                 deadline: None,
@@ -179,8 +183,9 @@ impl Worker {
             };
             self.slots.occupy(slot, run);
             self.set_time_limit(slot, now);
-            let memory = need.memory;
-            actions.push(Action::Start { slot, run: run.run, job, chunk: run.chunk, attempt, memory });
+            let memory = Some(need.memory).filter(|bytes| *bytes > 0);
+            let cpus = self.cpus.choose(run.run, need.cpus_milli);
+            actions.push(Action::Start { slot, run: run.run, job, chunk: run.chunk, attempt, memory, cpus });
             self.expect_save(slot, job, now);
             if let Some(peer) = seed_peer {
                 self.send_seed_status(peer, job, StatusState::Running, actions);
@@ -286,33 +291,23 @@ impl Worker {
         run.deadline = Some(deadline);
         self.timers.set(Timer::Deadline(slot), deadline);
         self.stop_time_limit(slot);
-        if !was_stopped && !has_ended {
+        // A run that waits for the retry of its start has no processes, and ends at the next tick.
+        let is_paused = self.end_pause(slot, now);
+        if !was_stopped && !has_ended && !is_paused {
             actions.push(Action::Terminate { slot, run: number });
         }
     }
 
-    /// Kills a run without a SIGTERM, so that it cannot fill the disk further.
-    pub(super) fn on_overfull(&mut self, run: u64, actions: &mut Vec<Action>) {
-        let (slot, held) = self.slots.find(run).expect("the shell reports runs that are in a slot");
-        if held.result.is_some() {
-            return;
-        }
-        if held.stop != StopReason::Canceled {
-            held.stop = StopReason::Overfull;
-        }
-        self.stop_timers(slot);
-        actions.push(Action::Kill { slot, run });
-    }
-
     pub(super) fn on_deadline(&mut self, slot: SlotIndex, actions: &mut Vec<Action>) {
         match self.slots.at(slot) {
+            Some(SlotRun { retry: Some(_), .. }) => {}
             Some(SlotRun { run, result: None, .. }) => actions.push(Action::Kill { slot, run: *run }),
             Some(SlotRun { run, result: Some(_), .. }) => actions.push(Action::StopCollecting { slot, run: *run }),
             None => {}
         }
     }
 
-    fn stop_timers(&mut self, slot: SlotIndex) {
+    pub(super) fn stop_timers(&mut self, slot: SlotIndex) {
         self.stop_time_limit(slot);
         self.timers.stop(Timer::Deadline(slot));
         self.timers.stop(Timer::Save(slot));
@@ -359,6 +354,7 @@ impl Worker {
         let (slot, _) = self.slots.find(run).expect("a run is in its slot until its outputs are collected");
         let SlotRun { job, chunk, attempt, origin, started_at, stop, disturbance, held_until, result, .. } =
             self.slots.release(slot);
+        self.cpus.release(run);
         self.stop_timers(slot);
         self.pace.on_chunk(now.since(started_at));
         if stop == StopReason::Canceled {

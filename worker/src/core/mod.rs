@@ -8,7 +8,9 @@
 #![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 mod assignment;
+mod cpus;
 mod credit;
+mod disk;
 mod event;
 mod invariant;
 mod job;
@@ -18,6 +20,7 @@ mod queue;
 mod registration;
 mod report;
 mod result;
+mod retry;
 mod saves;
 mod settings;
 mod slots;
@@ -29,13 +32,16 @@ use wire::{
     WorkerStatus,
 };
 
-pub use event::{Action, Disturbance, Event, JobDetails, Parcel, RunEnd, SlotIndex, Take, Usage};
+pub use event::{
+    Action, DiskUsage, Disturbance, Event, JobDetails, Parcel, RunEnd, SlotIndex, StartTrouble, Take, Usage,
+};
 pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, RESULT_HOLD,
     ServerAddress, UNCONFIRMED_MAX,
 };
 
 use assignment::Assignment;
+use cpus::CpuLoads;
 use credit::Pace;
 use job::WorkerJobs;
 use question::Questions;
@@ -71,6 +77,8 @@ enum Timer {
     Return,
     /// The next save of the outputs of the run in this slot.
     Save(SlotIndex),
+    /// Retries the start of the run in this slot, or the cleaning of the slot.
+    Retry(SlotIndex),
 }
 
 /// Attempts that have ended on this worker since its start.
@@ -91,6 +99,7 @@ pub struct Worker {
     jobs: WorkerJobs,
     queue: Queue,
     slots: Slots,
+    cpus: CpuLoads,
     results: Results,
     questions: Questions,
     saves: Saves,
@@ -115,6 +124,7 @@ impl Worker {
             jobs: WorkerJobs::default(),
             queue: Queue::default(),
             slots: Slots::new(settings.slots, settings.memory),
+            cpus: CpuLoads::new(&settings.cpus),
             results: Results::default(),
             questions: Questions::default(),
             saves: Saves::new(&settings.left, now),
@@ -141,8 +151,13 @@ impl Worker {
             Event::Received { from, frame } => self.on_frame(from, frame, now, actions),
             Event::Staged { job } => self.on_staged(job),
             Event::StageFailed { job, is_temporary } => self.on_stage_failed(job, is_temporary, now, actions),
+            Event::StartFailed { run, trouble, at } => self.on_start_failed(run, trouble, at, now, actions),
+            Event::SlotProcessEnded { slot } => {
+                self.end_pause(slot, now);
+            }
             Event::Exited { run, end, usage, at } => self.on_exited(run, end, usage, at, now, actions),
             Event::Collected { run, is_kept } => self.on_collected(run, is_kept, now, actions),
+            Event::CleanFailed { run, is_kept } => self.on_clean_failed(run, is_kept, now),
             Event::Uploaded { file, parcels } => {
                 self.results.on_uploaded(file, parcels, now);
                 self.on_saves_stored(file, parcels, now, actions);
@@ -150,17 +165,12 @@ impl Worker {
             Event::Ask { request, question } => self.on_ask(request, question, actions),
             Event::Stop => self.on_stop(now, actions),
             Event::SlotSignaled { slot } => self.return_runs(|other| other == slot, now, actions),
-            Event::DiskLow { is_low } => {
-                if is_low {
-                    self.remove_all_idle_jobs(actions);
-                }
-                self.is_disk_low = is_low;
-                self.stage_queued(actions);
-            }
+            Event::DiskLow { is_low } => self.on_disk_low(is_low, actions),
+            Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
+            Event::FailedOnFullDisk { run, usage } => self.on_failed_on_full_disk(run, usage),
             Event::InputsCounted { counts } => self.inputs = counts,
             Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
             Event::JobDisturbed { job, by } => self.slots.disturb(by, |held| held.job == job && held.result.is_none()),
-            Event::Overfull { run } => self.on_overfull(run, actions),
             Event::Tick { at } => self.on_tick(at, now, actions),
         }
         if self.masters.leader() != leader {
@@ -296,6 +306,7 @@ impl Worker {
                 Timer::Deadline(slot) => self.on_deadline(slot, actions),
                 Timer::Holds => self.release_holds(now),
                 Timer::Return => self.return_all(actions),
+                Timer::Retry(slot) => self.on_retry_due(slot, at, now, actions),
                 Timer::Save(slot) => self.save_run(slot, at, now, actions),
             }
         }

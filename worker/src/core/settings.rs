@@ -57,6 +57,8 @@ pub struct CoreConfig {
     pub pid: u32,
     /// CPUs offered to chunks.
     pub slots: u32,
+    /// The numbers of the CPUs that programs may use.
+    pub cpus: Vec<u32>,
     /// Memory offered to chunks, in bytes.
     pub memory: u64,
     /// The executor for chunks with a container image. `None` = this worker cannot run them.
@@ -99,6 +101,7 @@ impl CoreConfig {
             endpoint: String::new(),
             pid: 0,
             slots,
+            cpus: (0..slots).collect(),
             memory: 4 << 30,
             containers: Some(Executor::Crun),
             sandbox: SandboxLevel::None,

@@ -7,6 +7,7 @@ use wire::{ChunkRange, Instant, JobId};
 
 use super::event::{Disturbance, SlotIndex};
 use super::queue::Origin;
+use super::retry::{FailedStarts, Retry};
 
 /// Number of slots per CPU. More than one, because a chunk may need only a fraction of a CPU.
 const RUNS_PER_CPU_MAX: u32 = 4;
@@ -43,6 +44,11 @@ pub(super) struct SlotRun {
     pub(super) need: Need,
     pub(super) started_at: Instant,
     pub(super) stop: StopReason,
+    /// True once it was killed because the disk is almost full.
+    pub(super) is_evicted: bool,
+    pub(super) failed_starts: FailedStarts,
+    /// Set while `Timer::Retry` runs.
+    pub(super) retry: Option<Retry>,
     /// True once the warning signal before the time limit was sent.
     pub(super) is_warned: bool,
     pub(super) disturbance: Option<Disturbance>,

@@ -8,6 +8,9 @@ use std::path::PathBuf;
 use node::disk::free_bytes;
 use wire::{Duration, Instant};
 
+use super::{Shell, ShellError};
+use crate::core::{DiskUsage, Event, SlotIndex};
+
 /// Assumed maximum write rate of all programs, in bytes per second.
 const FILL_RATE: u64 = 2 << 30;
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -15,9 +18,9 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct DiskMonitor {
     root: PathBuf,
-    pub(super) free_bytes_min: u64,
+    free_bytes_min: u64,
     /// Free bytes at the last measurement.
-    pub(super) free_bytes: u64,
+    free_bytes: u64,
     /// Time of the next measurement.
     pub(super) due: Instant,
 }
@@ -31,20 +34,68 @@ impl DiskMonitor {
         self.free_bytes < self.free_bytes_min
     }
 
-    /// Minimum disk usage, in bytes, for which a run is killed. A run is ended only for its own bytes: they have to be a
-    /// good part of the space that must stay free. Otherwise something else is filling the disk.
-    pub(super) fn held_bytes_min(&self) -> u64 {
-        self.free_bytes_min / 4
-    }
-
     /// True if writes are likely to fail.
     pub(super) fn is_full(&self) -> bool {
         self.free_bytes < 1 << 20
     }
 
-    pub(super) fn measure(&mut self, now: Instant) {
+    fn measure(&mut self, now: Instant) {
         self.free_bytes = free_bytes(&self.root);
         self.due = now + time_to_fill(self.free_bytes.saturating_sub(self.free_bytes_min));
+    }
+}
+
+impl Shell {
+    /// Measures the free disk space, and reports to the core what fills the disk if there is too little.
+    pub(super) fn check_disk(&mut self) -> Result<(), ShellError> {
+        let was_low = self.disk.is_low();
+        self.disk.measure(self.now);
+        // The cache gives way before anything is killed.
+        let mut may_shrink = true;
+        while self.disk.is_low() && may_shrink {
+            may_shrink = self.inputs.give_way();
+            self.disk.measure(self.now);
+        }
+        let is_low = self.disk.is_low();
+        if is_low != was_low {
+            let (free, free_bytes_min) = (self.disk.free_bytes, self.disk.free_bytes_min);
+            if is_low {
+                tracing::error!(free, free_bytes_min, "the disk is almost full: no program starts until space is free");
+            } else {
+                tracing::info!(free, free_bytes_min, "the disk has enough free space again");
+            }
+            self.step(Event::DiskLow { is_low })?;
+        }
+        if is_low && !self.sweeper.is_busy() {
+            self.step(Event::DiskMeasured { usage: &self.disk_usage() })?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn disk_usage(&self) -> DiskUsage {
+        DiskUsage {
+            free_bytes: self.disk.free_bytes,
+            free_bytes_min: self.disk.free_bytes_min,
+            outbox_bytes: self.directory.held_by_outbox(),
+            run_bytes: self.runs.slots.run_bytes(),
+        }
+    }
+
+    /// Kills a run that uses `bytes` of the disk, and notes the reason for its standard error.
+    pub(super) fn evict(&mut self, slot: SlotIndex, run: u64, bytes: u64, is_engine_to_blame: bool) {
+        let [held, free, least] = [bytes, self.disk.free_bytes, self.disk.free_bytes_min].map(mebibytes);
+        let why = if is_engine_to_blame {
+            "this run was stopped because outputs that wait for storage fill the disk of its worker".to_owned()
+        } else {
+            format!(
+                "this run filled the disk of its worker and was killed: it used {held} while {free} were free, and \
+                 {least} must stay free. Only the first part of its standard output and error is kept"
+            )
+        };
+        let current = self.runs.slots.current(slot);
+        tracing::error!(job = %current.run.job.id, chunk = current.run.chunk, slot, run, why);
+        current.overfull = Some(why);
+        self.kill(slot, run);
     }
 }
 

@@ -1,108 +1,212 @@
-//! Mounts inputs, and detects runs that may have read wrong data.
+//! The inputs of programs: how they are fetched, cached and shown.
 //!
-//! A read from the mount can fail, the mount can disappear while programs run, and the kernel reads some files
-//! directly, without the worker's checks. Therefore, when a run ends, the shell first checks whether the run may have
-//! missed an input or read wrong data.
+//! Helper threads (stagers) prepare the files of a job before its first run, and those of a single run before it
+//! starts. The contents of mounted files are fetched when a program reads them.
 
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+pub(super) mod cache;
+mod input_tree;
+mod masters;
+mod mounting;
+mod previous;
+mod results;
+pub(super) mod stage;
+pub(super) mod volumes;
 
-use node::NodeIdentity;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use content::{Store, SupplySettings};
+use node::channel::{self, Inbox};
 use wire::record::InputCounts;
+use wire::{Duration, Instant, JobId};
 
-use super::cache::Cache;
-use super::{Shell, ShellError};
-use crate::config::Config;
-use crate::core::{Disturbance, Event, SlotIndex};
-use crate::mount::{Missed, Mount, MountSettings};
-use crate::slot::SlotEvent;
+use super::order_queue::OrderQueue;
+use super::runs::container::{ContainerRuntime, Images};
+use super::{REPORTS_MAX, Shell, ShellError, Startup, cannot_start_threads};
+use crate::core::{Disturbance, Event};
+use crate::mount::Mount;
 use crate::supply::Supplier;
+use cache::{Cache, CacheLimits};
+use masters::{MasterQueries, MasterQuestion, OpenQuestions, QuestionInbox};
+use mounting::{Mounted, mount};
+use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagingContext, StagingResult};
 
-/// Mounts the input file system. Returns `None` if inputs must be written out instead.
-pub(super) fn mount(
-    config: &Config,
-    identity: &NodeIdentity,
-    cache: &Arc<Cache>,
-    supplier: &Supplier,
-    gate: &Arc<Mutex<()>>,
-) -> Option<Arc<Mount>> {
-    let Some(dir) = config.mount_dir.clone().or_else(runtime_dir) else {
-        tracing::warn!("inputs are written out, not mounted: set mount_dir or $XDG_RUNTIME_DIR, or run as root");
-        return None;
-    };
-    let settings = MountSettings {
-        node: identity.node,
-        boot: identity.boot.0,
-        dir,
-        mtime_s: content::SEALED_AT.as_secs() as i64,
-        read_timeout: config.read_timeout,
-        gate: gate.clone(),
-    };
-    match Mount::open(settings, cache.clone(), supplier.clone()) {
-        Ok(mount) => {
-            tracing::info!(path = %mount.path().display(), "inputs are mounted");
-            Some(Arc::new(mount))
+/// Interval at which reads of programs that are to end are failed.
+const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The state of the inputs. Dropping it unmounts them.
+pub(super) struct InputState {
+    pub(super) cache: Arc<Cache>,
+    pub(super) images: Arc<Images>,
+    pub(super) supplier: Supplier,
+    pub(super) mount: Option<Arc<Mount>>,
+    /// Why the files of these jobs cannot be fetched.
+    pub(super) stage_failures: BTreeMap<JobId, String>,
+    pub(super) stager: OrderQueue<StageOrder>,
+    pub(super) run_stager: OrderQueue<StageOrder>,
+    pub(super) has_masters: bool,
+    staged: Inbox<StagingResult>,
+    /// Queries from the stagers to the masters.
+    questions: QuestionInbox,
+    open_questions: OpenQuestions,
+    /// Counts last reported to the core.
+    reported_counts: InputCounts,
+    /// Time at which the reads of ending programs were last checked.
+    reads_checked_at: Instant,
+    _mounted: Mounted,
+}
+
+impl InputState {
+    /// Opens the cache, mounts the inputs, notes the mount point in the directory, and starts the stagers.
+    pub(super) fn open(
+        startup: &mut Startup<'_>,
+        runtime: Result<ContainerRuntime, String>,
+    ) -> Result<Self, ShellError> {
+        let Startup { config, ourselves, directory, storage, gate, bell } = startup;
+        let cache_limits = CacheLimits {
+            size_max: config.cache_size_max.unwrap_or_else(|| node::disk::total_bytes(directory.root()) / 2),
+            disk: directory.cache(),
+            // The cache gives way before the disk counts as almost full.
+            free_bytes_min: config.free_bytes_min.saturating_add(config.free_bytes_min / 2),
+        };
+        let cache = Arc::new(Cache::new(Store::open(&directory.cache(), ourselves.node)?, cache_limits)?);
+        let certificate = ourselves.certificate.clone();
+        let supplier =
+            Supplier::start(ourselves.node, ourselves.boot, certificate, cache.clone(), SupplySettings::default())?;
+        supplier.set_holders(storage.addresses());
+        let mount = if config.fuse { mount(config, ourselves, &cache, &supplier, gate) } else { None };
+        let mounted = Mounted(mount.clone());
+        if mount.is_some() {
+            // Read the files of local storage nodes in place only if inputs are mounted. Otherwise a program could
+            // write to the store through a hard link.
+            cache.store.borrow_from(&config.storage_dirs);
         }
-        Err(error) => {
-            tracing::warn!(%error, "inputs are written out, not mounted");
-            None
+        directory.mount = mount.as_ref().map(|mount| mount.path().to_owned());
+        let (staged_tx, staged) = channel::to_owner(REPORTS_MAX, bell);
+        let (questions_tx, questions) = channel::to_owner(REPORTS_MAX, bell);
+        let images = Arc::new(Images::new(runtime, directory.images(), config.free_bytes_min));
+        let has_masters = !config.masters.is_empty();
+        let masters = has_masters.then(|| MasterQueries::new(questions_tx));
+        if let Some(masters) = &masters {
+            volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
+        }
+        let context = StagingContext {
+            directory: directory.clone(),
+            cache: cache.clone(),
+            images: images.clone(),
+            supplier: supplier.clone(),
+            mount: mount.clone(),
+            storage: storage.clone(),
+            masters,
+            may_learn_storage: has_masters,
+            has_sandbox: config.sandbox,
+            timeout: config.stage_timeout,
+            free_bytes_min: config.free_bytes_min,
+            gate: gate.clone(),
+        };
+        Ok(Self {
+            cache,
+            images,
+            supplier,
+            mount,
+            stage_failures: BTreeMap::new(),
+            stager: OrderQueue::new(context.start(JOB_STAGERS, &staged_tx).map_err(cannot_start_threads)?),
+            run_stager: OrderQueue::new(context.start(RUN_STAGERS, &staged_tx).map_err(cannot_start_threads)?),
+            has_masters,
+            staged,
+            questions,
+            open_questions: OpenQuestions::new(),
+            reported_counts: InputCounts::default(),
+            reads_checked_at: Instant::default(),
+            _mounted: mounted,
+        })
+    }
+
+    pub(super) fn counts(&self) -> InputCounts {
+        match &self.mount {
+            Some(mount) => mount.counts(),
+            None => InputCounts { bytes_fetched: self.supplier.bytes_fetched(), ..InputCounts::default() },
         }
     }
-}
 
-/// Directory for runtime files of this user.
-fn runtime_dir() -> Option<PathBuf> {
-    let base =
-        if rustix::process::geteuid().is_root() { Some("/run".into()) } else { std::env::var_os("XDG_RUNTIME_DIR") };
-    base.map(|base| PathBuf::from(base).join("ziggurat"))
-}
+    /// The time of the next check for reads of ending programs. `None` without a mount.
+    pub(super) fn reads_check_due(&self) -> Option<Instant> {
+        self.mount.is_some().then_some(self.reads_checked_at + READS_CHECK_INTERVAL)
+    }
 
-/// Unmounts when the worker exits, for whatever reason.
-pub(super) struct Mounted(pub(super) Option<Arc<Mount>>);
+    /// Fails the reads of programs that are to end. `ending` has the process ids of their slot processes.
+    pub(super) fn fail_reads(&mut self, ending: &[u32], now: Instant) {
+        self.reads_checked_at = now;
+        if let Some(mount) = &self.mount {
+            mount.fail_reads_of_ending(ending);
+        }
+    }
 
-impl Drop for Mounted {
-    fn drop(&mut self) {
-        if let Some(mount) = &self.0 {
-            mount.close();
+    /// Frees some disk space. Returns false if the cache has nothing more to give up.
+    pub(super) fn give_way(&self) -> bool {
+        let has_shrunk = self.cache.give_way();
+        if let Some(mount) = &self.mount {
+            mount.close_idle_files();
+        }
+        has_shrunk
+    }
+
+    /// Passes the masters' answer to the stager that has asked.
+    pub(super) fn on_answered(&mut self, request: u64, answer: Result<Vec<u8>, String>) {
+        if let Some(asker) = self.open_questions.remove(&request) {
+            // An error means that the thread has ended.
+            let _ = asker.send(answer);
         }
     }
 }
 
 impl Shell {
-    /// Reports to the core the runs that may have missed an input or read wrong data. Called before the `ended` runs
-    /// are reported.
-    pub(super) fn check_inputs(&mut self, ended: &[(SlotIndex, SlotEvent)]) -> Result<(), ShellError> {
-        let Some(mount) = self.mount.clone() else { return Ok(()) };
-        let mut missed = Vec::new();
-        let mut has_inputs = false;
-        for (slot, _) in ended.iter().filter(|(_, event)| event.is_end()) {
-            let Some(current) = &self.slots.at(*slot).current else { continue };
-            has_inputs |= current.mount.is_some();
-            if current.mount.is_some() && current.mount != mount.current() {
-                // The run may have started without its inputs, or lost them.
-                missed.push(Event::Disturbed { run: current.run.id, by: Disturbance::Temporary });
-            }
+    /// Passes the results and queries of the stagers to the core.
+    pub(super) fn poll_inputs(&mut self) -> Result<(), ShellError> {
+        while let Ok(staged) = self.inputs.staged.try_recv() {
+            self.on_staged(staged)?;
         }
-        if has_inputs {
-            mount.check_open_files();
+        while let Ok(MasterQuestion { request, question, answer }) = self.inputs.questions.try_recv() {
+            self.inputs.open_questions.insert(request, answer);
+            self.step(Event::Ask { request, question })?;
         }
-        for (who, error) in mount.take_missed() {
-            match who {
-                Missed::Process(process) => {
-                    let Some(current) = self.slots.run_of(process) else { continue };
-                    current.note = Some(format!("cannot read an input: {error}"));
-                    missed.push(Event::Disturbed { run: current.run.id, by: error.kind });
-                }
-                Missed::Job(job) => missed.push(Event::JobDisturbed { job, by: error.kind }),
-            }
+        self.inputs.stager.flush();
+        self.inputs.run_stager.flush();
+        let counts = self.inputs.counts();
+        if counts != self.inputs.reported_counts {
+            self.inputs.reported_counts = counts;
+            self.step(Event::InputsCounted { counts })?;
         }
-        missed.into_iter().try_for_each(|event| self.step(event))
+        Ok(())
     }
 
-    pub(super) fn input_counts(&self) -> InputCounts {
-        match &self.mount {
-            Some(mount) => mount.counts(),
-            None => InputCounts { bytes_fetched: self.supplier.bytes_fetched(), ..InputCounts::default() },
+    fn on_staged(&mut self, staged: StagingResult) -> Result<(), ShellError> {
+        let StagingResult { job, run, result } = staged;
+        if let Some(run) = run {
+            return self.on_run_staged(run, result);
+        }
+        if !self.jobs.contains_key(&job) {
+            // The job was removed while its files were being fetched.
+            self.release_inputs(job);
+        }
+        self.inputs.stage_failures.remove(&job);
+        let Err(error) = result else { return self.step(Event::Staged { job }) };
+        tracing::warn!(%job, %error, "cannot fetch the inputs");
+        self.check_disk()?;
+        let is_temporary = error.kind == Disturbance::Temporary;
+        if !is_temporary && self.jobs.contains_key(&job) {
+            self.inputs.stage_failures.insert(job, error.why);
+        }
+        self.step(Event::StageFailed { job, is_temporary })
+    }
+
+    /// Releases cached inputs, images and mounted names that only this job used.
+    pub(super) fn release_inputs(&mut self, job: JobId) {
+        self.inputs.cache.release(job);
+        self.inputs.images.clone().release(job, |path| self.discard(path));
+        // This comes last, because it cancels fetches of files that no job needs any more.
+        if let Some(mount) = &self.inputs.mount {
+            mount.withdraw(job);
         }
     }
 }

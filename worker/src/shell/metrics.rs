@@ -25,8 +25,8 @@ impl Shell {
         let ended = [("finished", finished), ("failed", failed), ("canceled", canceled)];
         let ended = ended.map(|(outcome, count)| (labels(&[("outcome", &outcome)]), count));
         to.counters("worker_chunks_ended", "Attempts that have ended on this worker.", ended);
-        to.gauge("worker_cache_bytes", "Disk space used by cached input files.", self.cache.used());
-        let counts = self.input_counts();
+        to.gauge("worker_cache_bytes", "Disk space used by cached input files.", self.inputs.cache.used());
+        let counts = self.inputs.counts();
         to.counter("worker_input_fetched_bytes", "Bytes of inputs fetched from storage.", counts.bytes_fetched);
         to.counter(
             "worker_input_read_bytes",
@@ -44,7 +44,7 @@ impl Shell {
         to.gauge(
             "worker_outbox_bytes",
             "Memory used by outputs that are not yet stored and confirmed.",
-            self.outbox_memory,
+            self.outputs.outbox_memory,
         );
     }
 }

@@ -51,14 +51,14 @@ pub(super) struct ContainerLaunch<'a> {
     /// See `StartProgram::container`.
     pub(super) directory: &'a CStr,
     /// See `StartProgram::inputs`.
-    pub(super) inputs: &'a CStr,
+    pub(super) inputs: Option<&'a CStr>,
 }
 
 impl ContainerLaunch<'_> {
     /// Returns the process id once the program has been executed, or the operation that failed.
     pub(super) fn start(&self) -> Result<pid_t, (LaunchStep, Errno)> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC).map_err(|errno| (LaunchStep::Isolate, errno))?;
-        let inputs = (!self.inputs.is_empty()).then(|| inputs_options(self.inputs));
+        let inputs = self.inputs.map(inputs_options);
         // SAFETY: the child makes only system calls, so it does not matter what the other thread was doing.
         let pid = unsafe { libc::fork() };
         if pid < 0 {

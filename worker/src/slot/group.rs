@@ -108,10 +108,10 @@ impl Groups {
         for directory in &group.0 {
             fs::create_dir_all(directory).map_err(|error| with_path(error, directory))?;
             if let Some(mut memory) = Memory::open(directory)? {
-                memory.limit(0)?;
+                memory.limit(None)?;
             }
             if let Some(mut cpu_time) = CpuTime::open(directory) {
-                cpu_time.limit(0)?;
+                cpu_time.limit(None)?;
             }
             let tasks = directory.join("pids.max");
             if tasks.exists() {
@@ -268,8 +268,8 @@ pub(super) struct CpuTime {
     /// The suffix that follows the quota in the limit file.
     period: String,
     unlimited: &'static str,
-    /// Current limit in thousandths of a CPU; 0 for none, `None` if unknown.
-    limit: Option<u32>,
+    /// Current limit in thousandths of a CPU, as last written; `None` if unknown.
+    limit: Option<Option<u32>>,
 }
 
 impl CpuTime {
@@ -281,13 +281,15 @@ impl CpuTime {
         Some(CpuTime { file, period, unlimited, limit: None })
     }
 
-    /// Sets the limit in thousandths of a CPU; 0 for none.
-    pub(super) fn limit(&mut self, milli: u32) -> io::Result<()> {
+    /// Sets the limit in thousandths of a CPU.
+    pub(super) fn limit(&mut self, milli: Option<u32>) -> io::Result<()> {
         if self.limit.replace(milli) == Some(milli) {
             return Ok(());
         }
-        let time = u64::from(milli) * CPU_PERIOD_US / 1000;
-        let time = if milli == 0 { self.unlimited.to_owned() } else { time.to_string() };
+        let time = match milli {
+            Some(milli) => (u64::from(milli) * CPU_PERIOD_US / 1000).to_string(),
+            None => self.unlimited.to_owned(),
+        };
         let written = write(&self.file, &format!("{time}{}", self.period));
         written.inspect_err(|_| self.limit = None)
     }
@@ -303,8 +305,8 @@ pub(super) struct Memory {
     peak: Option<fs::File>,
     /// Contains a line `oom_kill N`.
     events: fs::File,
-    /// Current limit; 0 for none, `None` if unknown.
-    limit: Option<u64>,
+    /// Current limit, as last written; `None` if unknown.
+    limit: Option<Option<u64>>,
     /// Number of processes killed for lack of memory when last checked.
     kills: u64,
 }
@@ -331,16 +333,16 @@ impl Memory {
         Ok(Some(memory))
     }
 
-    /// Sets the memory limit of the group in bytes; 0 for none.
-    pub(super) fn limit(&mut self, bytes: u64) -> io::Result<()> {
-        if bytes > 0 {
+    /// Sets the memory limit of the group in bytes.
+    pub(super) fn limit(&mut self, bytes: Option<u64>) -> io::Result<()> {
+        if bytes.is_some() {
             // Reset the peak. Some kernels cannot do that, and report the peak since the group was created.
             self.peak.iter().for_each(|peak| drop(write(peak, "0")));
         }
         if self.limit.replace(bytes) == Some(bytes) {
             return Ok(());
         }
-        let text = if bytes == 0 { self.unlimited.to_owned() } else { bytes.to_string() };
+        let text = bytes.map_or_else(|| self.unlimited.to_owned(), |bytes| bytes.to_string());
         // The limit of memory plus swap cannot be below that of memory alone. Raising needs one order and lowering
         // the other; the kernel rejects the wrong order without harm.
         let raised = self.limits.iter().rev().try_for_each(|limit| write(limit, &text));

@@ -145,8 +145,8 @@ struct RunningProgram {
     main: pid_t,
     started: Instant,
     usage: Usage,
-    /// In bytes; 0 for none.
-    memory_max: u64,
+    /// In bytes.
+    memory_max: Option<u64>,
     is_out_of_memory: bool,
     sweeper: Vec<CString>,
     /// How the main process ended.
@@ -264,7 +264,7 @@ impl SlotProcess {
             // Any reports that are still queued were delayed in the previous iteration.
             let has_delayed = !self.outgoing.is_empty();
             let is_new = self.streams.are_unwatched();
-            let checks_memory = self.running.as_ref().is_some_and(|running| running.memory_max > 0);
+            let checks_memory = self.running.as_ref().is_some_and(|running| running.memory_max.is_some());
             let is_ending = self.running.as_ref().is_some_and(|running| running.grace.is_some())
                 || self.packer.as_ref().is_some_and(|packer| packer.kill_at.is_some());
             let timeouts = [
@@ -401,7 +401,7 @@ impl SlotProcess {
             }
             // Leaving a control group takes milliseconds, so after a run its limit is lifted instead.
             if let Some(memory) = self.memory.as_mut().filter(|_| !is_live) {
-                memory.limit(0)?;
+                memory.limit(None)?;
             }
             pack::start(order, self.sandbox.open_for_packer(order)?, self.exit.as_ref().filter(|_| is_live))
         };
@@ -488,7 +488,7 @@ impl SlotProcess {
         let Some(position) = self.waiting.iter().position(|start| start.run == run) else { return };
         self.waiting.remove(position);
         let end = RunEnd::Signal(signal.as_raw() as u8);
-        self.report(&SlotReport::Exited { run, end, usage: Usage::default(), memory_peak_bytes: 0 });
+        self.report(&SlotReport::Exited { run, end, usage: Usage::default(), memory_peak_bytes: None });
     }
 
     /// Finishes a run that is over, and starts the next one.
@@ -534,7 +534,10 @@ impl SlotProcess {
         {
             // Most likely the limit is too small to start anything, or is below the current usage, which includes
             // in-memory files left by an earlier run.
-            let message = format!("cannot limit memory to {} bytes: {error}", start.memory);
+            let message = match start.memory {
+                Some(bytes) => format!("cannot limit memory to {bytes} bytes: {error}"),
+                None => format!("cannot remove the memory limit: {error}"),
+            };
             let errno = error.raw_os_error().unwrap_or_default();
             let error = StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno, message };
             return self.report(&SlotReport::Failed { run, error });
@@ -579,11 +582,11 @@ impl SlotProcess {
         };
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
-        let mut output = |what: &str, spool: &CStr, file: &CStr| {
+        let mut output = |what: &str, spool: &CStr, file: Option<&CStr>| {
             // Create the pipes as the user, so that the program can reopen them as /dev/stdout.
-            if file.is_empty() {
+            let Some(file) = file else {
                 return self.streams.pipe_to(self.sandbox.host_path(spool)).map_err(in_slot);
-            }
+            };
             let opened = open_stream(&self.sandbox, file, start.is_runtime)
                 .map_err(|errno| not_startable(&format!("cannot write standard {what} to"), file, errno))?;
             if start.is_runtime {
@@ -594,8 +597,8 @@ impl SlotProcess {
         };
         let files = [
             stdin,
-            output("output", &start.stdout, &start.stdout_file)?,
-            output("error", &start.stderr, &start.stderr_file)?,
+            output("output", &start.stdout, start.stdout_file.as_deref())?,
+            output("error", &start.stderr, start.stderr_file.as_deref())?,
         ];
         drop(acting);
         let user = start.user.as_ref().filter(|_| !start.is_runtime);
@@ -611,7 +614,7 @@ impl SlotProcess {
     fn use_cpus(&mut self, start: &StartProgram) -> io::Result<()> {
         if let Some(cpu_time) = &mut self.cpu_time {
             // With whole CPUs, the affinity alone enforces the limit.
-            cpu_time.limit(if start.cpus_milli.is_multiple_of(1000) { 0 } else { start.cpus_milli })?;
+            cpu_time.limit(Some(start.cpus_milli).filter(|milli| !milli.is_multiple_of(1000)))?;
         }
         if !self.is_exposed && self.cpus == start.cpus {
             return Ok(());
@@ -628,7 +631,7 @@ impl SlotProcess {
         if is_out_of_memory && let Some(memory) = &mut self.memory {
             memory_peak_bytes = memory.peak();
             // Lift the limit: in-memory files may still fill the group, and the kernel would kill this process next.
-            if let Err(error) = memory.limit(0) {
+            if let Err(error) = memory.limit(None) {
                 eprintln!("zg-worker slot: cannot remove the memory limit: {error}");
             }
         }
@@ -644,7 +647,7 @@ impl SlotProcess {
             Some(Overflow::Limit | Overflow::Disk) => RunEnd::OutputTooLarge,
             None => end,
         };
-        let memory_peak_bytes = if memory_max > 0 { memory_peak_bytes } else { 0 };
+        let memory_peak_bytes = Some(memory_peak_bytes).filter(|peak| memory_max.is_some() && *peak > 0);
         self.report(&SlotReport::Exited { run, end, usage, memory_peak_bytes });
         // The worker collects the outputs meanwhile. If it has closed the link, the next read notices.
         let _ = self.flush();
@@ -659,7 +662,7 @@ impl SlotProcess {
         let Some(running) = &mut self.running else { return false };
         running.is_out_of_memory |= match &mut self.memory {
             Some(memory) => memory.has_killed(),
-            None => running.memory_max > 0 && running.memory_max < tree::memory_bytes(running.memory_max),
+            None => running.memory_max.is_some_and(|limit| limit < tree::memory_bytes(limit)),
         };
         running.is_out_of_memory
     }

@@ -70,21 +70,21 @@ pub struct StartProgram {
     /// The spool file for standard error.
     #[bilrost(tag(8), encoding(CText))]
     pub stderr: CString,
-    /// A file that the program itself appends its standard output to, instead of the spool file; empty = none.
+    /// A file that the program itself appends its standard output to, instead of the spool file.
     #[bilrost(tag(9), encoding(CText))]
-    pub stdout_file: CString,
+    pub stdout_file: Option<CString>,
     /// The same for standard error.
     #[bilrost(tag(10), encoding(CText))]
-    pub stderr_file: CString,
-    /// A directory whose subdirectory `work` has the inputs for the program's working directory; empty = none.
+    pub stderr_file: Option<CString>,
+    /// A directory whose subdirectory `work` has the inputs for the program's working directory.
     #[bilrost(tag(11), encoding(CText))]
-    pub inputs: CString,
-    /// A directory that the program sees as `/zg/bin`; empty = none.
+    pub inputs: Option<CString>,
+    /// A directory that the program sees as `/zg/bin`.
     #[bilrost(tag(12), encoding(CText))]
-    pub program_directory: CString,
-    /// A directory that the program sees as `/zg/prev`; empty = none.
+    pub program_directory: Option<CString>,
+    /// A directory that the program sees as `/zg/prev`.
     #[bilrost(tag(13), encoding(CText))]
-    pub previous: CString,
+    pub previous: Option<CString>,
     /// Show the machine's `/tmp` instead of a private one.
     #[bilrost(14)]
     pub host_tmp: bool,
@@ -98,18 +98,18 @@ pub struct StartProgram {
     /// Incremented whenever the worker changes the slot's directory.
     #[bilrost(17)]
     pub changes: u64,
-    /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and `root`; otherwise
-    /// empty. The program (the container runtime) starts in this directory, with an overlay mounted at `root`. `lower`
+    /// For a run in a container, a directory that contains `lower`, `points`, `upper`, `work` and `root`.
+    /// The program (the container runtime) starts in this directory, with an overlay mounted at `root`. `lower`
     /// and `points` are the read-only layers, and changes go to `upper`.
     #[bilrost(tag(18), encoding(CText))]
-    pub container: CString,
+    pub container: Option<CString>,
     /// The `argv` of a command that removes the run's leftovers outside this slot, or empty. It runs after all
     /// processes of the run have ended, for whatever reason, and before the end is reported.
     #[bilrost(tag(19), encoding(unpacked<CText>))]
     pub sweeper: Vec<CString>,
-    /// Memory limit for all processes of the run together, in bytes; 0 for none.
+    /// Memory limit for all processes of the run together, in bytes.
     #[bilrost(20)]
-    pub memory: u64,
+    pub memory: Option<u64>,
     /// Limit for standard output and error together, in bytes.
     #[bilrost(21)]
     pub output_size_max: u64,
@@ -178,8 +178,8 @@ pub enum SlotReport {
         /// kernel discards their usage. The maximum resident set size is at least that of the slot process, because the
         /// program starts as a copy of it.
         usage: Usage,
-        /// Peak memory of all processes of the run together if they exceeded its limit, otherwise 0.
-        memory_peak_bytes: u64,
+        /// Peak memory of all processes of the run together, if they exceeded its limit.
+        memory_peak_bytes: Option<u64>,
     },
     #[bilrost(tag(4), message)]
     Failed { run: u64, error: StartError },
@@ -310,18 +310,18 @@ mod tests {
             stdin: string(b"/dev/null"),
             stdout: string(b"/tmp/out"),
             stderr: string(b"/tmp/err"),
-            stdout_file: string(b"/home/u/log"),
-            stderr_file: string(b""),
-            inputs: string(b"/run/in"),
-            program_directory: string(b"/w/bin"),
-            previous: string(b"/w/previous/7"),
+            stdout_file: Some(string(b"/home/u/log")),
+            stderr_file: None,
+            inputs: Some(string(b"/run/in")),
+            program_directory: Some(string(b"/w/bin")),
+            previous: Some(string(b"/w/previous/7")),
             host_tmp: true,
             user: Some(Credentials { user: 1001, group: 100, groups: vec![100, 27], is_of_cluster: true }),
             is_runtime: true,
             changes: 5,
-            container: string(b"/tmp/container"),
+            container: Some(string(b"/tmp/container")),
             sweeper: vec![string(b"/bin/rm"), string(b"-rf"), string(b"/tmp/left")],
-            memory: 1 << 40,
+            memory: Some(1 << 40),
             output_size_max: 1 << 30,
             cpus: vec![0, 3],
             cpus_milli: 1500,
@@ -372,7 +372,7 @@ mod tests {
     #[test]
     fn reports_survive_encoding() {
         let usage = Usage { duration_us: 5, cpu_us: 3, max_rss_kib: 4 };
-        let exited = |end| SlotReport::Exited { run: 2, end, usage, memory_peak_bytes: 6 };
+        let exited = |end| SlotReport::Exited { run: 2, end, usage, memory_peak_bytes: Some(6) };
         let error = StartError { exit_code: 127, errno: 2, message: "no such program: ü".to_owned() };
         let ends = [RunEnd::Code(255), RunEnd::Signal(9), RunEnd::OutOfMemory, RunEnd::OutputTooLarge].map(exited);
         let others = [SlotReport::Ready, SlotReport::Started { run: 1, pid: 99 }, SlotReport::Failed { run: 6, error }];

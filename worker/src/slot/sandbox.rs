@@ -119,9 +119,9 @@ pub(super) struct Sandbox {
 /// The settings that determine the mounts for a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct SandboxMounts {
-    inputs: CString,
-    program: CString,
-    previous: CString,
+    inputs: Option<CString>,
+    program: Option<CString>,
+    previous: Option<CString>,
     host_tmp: bool,
     /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the worker has changed the
     /// slot's directory below it.
@@ -258,7 +258,7 @@ impl Sandbox {
             program: start.program_directory.clone(),
             previous: start.previous.clone(),
             host_tmp: start.host_tmp,
-            changes: if start.inputs.is_empty() { 0 } else { start.changes },
+            changes: if start.inputs.is_none() { 0 } else { start.changes },
         };
         if self.view != view {
             self.hide()?;
@@ -275,20 +275,20 @@ impl Sandbox {
     }
 
     fn show(&mut self, view: &SandboxMounts, user: Option<&Credentials>) -> io::Result<()> {
-        if !view.inputs.is_empty() {
-            self.mount_overlay(&view.inputs)?;
-            self.bind(&with_suffix(&view.inputs, b"/work"), "/zg/in".into())?;
+        if let Some(inputs) = &view.inputs {
+            self.mount_overlay(inputs)?;
+            self.bind(&with_suffix(inputs, b"/work"), "/zg/in".into())?;
             if !statvfs("/zg/in")?.f_flag.contains(StatVfsMountFlags::RDONLY) {
                 // Without FUSE, these are plain copies that all chunks of the job share.
                 mount_remount("/zg/in", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
             }
         }
-        if !view.previous.is_empty() {
-            self.bind(&view.previous, "/zg/prev".into())?;
+        if let Some(previous) = &view.previous {
+            self.bind(previous, "/zg/prev".into())?;
             mount_remount("/zg/prev", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
         }
-        if !view.program.is_empty() {
-            self.bind(&view.program, "/zg/bin".into())?;
+        if let Some(program) = &view.program {
+            self.bind(program, "/zg/bin".into())?;
         }
         if view.host_tmp {
             self.show_below_tmp(Path::new("/tmp"), user)?;

@@ -67,18 +67,18 @@ impl Launcher {
         let program = find_program(start)?;
         let arguments = pointers(start.arguments.iter().map(CString::as_c_str));
         let variables = pointers(start.variables.iter().map(CString::as_c_str));
-        if !start.container.is_empty() {
+        if let Some(container) = &start.container {
             let launch = ContainerLaunch {
                 program: &program,
                 arguments: &arguments,
                 variables: &variables,
                 files,
-                directory: &start.container,
-                inputs: &start.inputs,
+                directory: container,
+                inputs: start.inputs.as_deref(),
             };
             return launch.start().map_err(|(step, errno)| match step {
                 LaunchStep::Isolate => not_startable("cannot create a mount namespace for", &start.program, errno),
-                LaunchStep::Mount => not_startable("cannot mount an overlay in", &start.container, errno),
+                LaunchStep::Mount => not_startable("cannot mount an overlay in", container, errno),
                 LaunchStep::Execute => not_startable("cannot run", &start.program, errno),
             });
         }

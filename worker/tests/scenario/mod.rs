@@ -12,7 +12,9 @@ use wire::{
     InventoryRequest, JobId, Kill, Kind, LeaderHeartbeat, MasterAddress, Message, NodeId, NodeWelcome, PeerId, Record,
     ResultConfirmed, Retract, Role, StatusState, WallTime, WorkerRequest,
 };
-use worker::core::{Action, CoreConfig, Event, LeftRun, Parcel, RunEnd, ServerAddress, Usage, Worker};
+use worker::core::{
+    Action, CoreConfig, DiskUsage, Event, LeftRun, Parcel, RunEnd, ServerAddress, StartTrouble, Usage, Worker,
+};
 
 pub const ME: NodeId = NodeId([0xee; 16]);
 pub const BOOT: u64 = 7 << 32;
@@ -54,6 +56,7 @@ fn server(endpoint: &str) -> ServerAddress {
 impl Builder {
     pub fn slots(mut self, slots: u32) -> Self {
         self.settings.slots = slots;
+        self.settings.cpus = (0..slots).collect();
         self
     }
 
@@ -290,6 +293,22 @@ impl Scenario {
         self.step(Event::Exited { run, end, usage, at: WallTime(10_000_000) })
     }
 
+    pub fn start_fails(&mut self, job: JobId, chunk: u32, trouble: StartTrouble) -> Vec<String> {
+        let (_, run) = self.runs[&(job, chunk)];
+        self.step(Event::StartFailed { run, trouble, at: WallTime(10_000_000) })
+    }
+
+    /// Describes a disk on which 100 bytes must stay free. `held` has the bytes of chunks 0, 1, … of the job.
+    pub fn disk(&self, free_bytes: u64, outbox_bytes: u64, job: JobId, held: &[u64]) -> DiskUsage {
+        let run_bytes = (0..).zip(held).map(|(chunk, bytes)| (self.runs[&(job, chunk)].1, *bytes)).collect();
+        DiskUsage { free_bytes, free_bytes_min: 100, outbox_bytes, run_bytes }
+    }
+
+    /// Reports the usage that `disk` describes.
+    pub fn measures(&mut self, free_bytes: u64, outbox_bytes: u64, job: JobId, held: &[u64]) -> Vec<String> {
+        self.step(Event::DiskMeasured { usage: &self.disk(free_bytes, outbox_bytes, job, held) })
+    }
+
     pub fn collected(&mut self, job: JobId, chunk: u32, is_kept: bool) -> Vec<String> {
         let (_, run) = self.runs[&(job, chunk)];
         self.step(Event::Collected { run, is_kept })
@@ -330,6 +349,10 @@ impl Scenario {
             Action::Start { slot, job, chunk, attempt, .. } => {
                 format!("start {}.{chunk} attempt {attempt} in {slot}", name(*job))
             }
+            Action::StartAgain { slot, .. } => format!("start again in {slot}"),
+            Action::Clean { slot, .. } => format!("clean {slot}"),
+            Action::Evict { slot, is_engine_to_blame: false, .. } => format!("evict {slot}"),
+            Action::Evict { slot, is_engine_to_blame: true, .. } => format!("evict {slot} for the outbox"),
             Action::Save { run, save, has_files, .. } => {
                 format!("save {} as {save}{}", self.chunk_of(*run), if *has_files { " with files" } else { "" })
             }

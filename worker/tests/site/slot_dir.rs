@@ -85,7 +85,7 @@ impl SlotDir {
 pub struct End {
     pub end: RunEnd,
     pub usage: Usage,
-    pub memory_peak_bytes: u64,
+    pub memory_peak_bytes: Option<u64>,
 }
 
 /// The settings of a slot without a sandbox.

@@ -23,8 +23,8 @@ use wire::result::Bundle;
 use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
 
 use super::outbox::{PackedOutputs, RunOutputs};
-use super::storage::{Connections, StorageList};
 use crate::core::Parcel;
+use crate::shell::storage::{Connections, StorageList};
 
 /// Runs that may be queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;
@@ -48,12 +48,12 @@ const FULL_TRIES_MAX: u32 = 4;
 
 /// Outputs that were uploaded.
 #[derive(Debug)]
-pub(super) struct Uploaded {
-    pub(super) file: Option<StoredFile>,
-    pub(super) parcels: Vec<Parcel>,
+pub(crate) struct Uploaded {
+    pub(crate) file: Option<StoredFile>,
+    pub(crate) parcels: Vec<Parcel>,
 }
 
-pub(super) struct Uploader {
+pub(crate) struct Uploader {
     connections: Connections,
     output_size_max: u64,
     disk: OutboxDisk,
@@ -68,10 +68,10 @@ pub(super) struct Uploader {
 
 /// The disk that holds outputs until they are confirmed.
 #[derive(Debug, Clone)]
-pub(super) struct OutboxDisk {
-    pub(super) root: PathBuf,
+pub(crate) struct OutboxDisk {
+    pub(crate) root: PathBuf,
     /// The disk counts as almost full if fewer bytes than this are free.
-    pub(super) free_bytes_min: u64,
+    pub(crate) free_bytes_min: u64,
 }
 
 impl OutboxDisk {
@@ -86,7 +86,7 @@ impl OutboxDisk {
 }
 
 impl Uploader {
-    pub(super) fn start(
+    pub(crate) fn start(
         ourselves: LocalIdentity,
         storage: StorageList,
         output_size_max: u64,

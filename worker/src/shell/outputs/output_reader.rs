@@ -15,37 +15,37 @@ use crate::core::SlotIndex;
 const REQUESTS_MAX: usize = 64;
 
 /// A request to read the output of a run.
-pub(super) struct ReadRequest {
-    pub(super) to: PeerId,
-    pub(super) slot: SlotIndex,
-    pub(super) run: u64,
-    pub(super) path: PathBuf,
-    pub(super) offset: u64,
+pub(crate) struct ReadRequest {
+    pub(crate) to: PeerId,
+    pub(crate) slot: SlotIndex,
+    pub(crate) run: u64,
+    pub(crate) path: PathBuf,
+    pub(crate) offset: u64,
     /// In bytes.
-    pub(super) length: u32,
+    pub(crate) length: u32,
     /// Header of the response.
-    pub(super) answer: OutputRead,
+    pub(crate) answer: OutputRead,
 }
 
 /// The response to a request.
-pub(super) struct ReadResponse {
-    pub(super) to: PeerId,
-    pub(super) slot: SlotIndex,
-    pub(super) run: u64,
+pub(crate) struct ReadResponse {
+    pub(crate) to: PeerId,
+    pub(crate) slot: SlotIndex,
+    pub(crate) run: u64,
     /// Response if the run still occupies the slot.
-    pub(super) frame: Vec<u8>,
+    pub(crate) frame: Vec<u8>,
     /// Response if the run has ended.
-    pub(super) empty: Vec<u8>,
+    pub(crate) empty: Vec<u8>,
 }
 
-pub(super) struct OutputReader {
+pub(crate) struct OutputReader {
     node: NodeId,
     requests: Orders<ReadRequest>,
     read: Inbox<ReadResponse>,
 }
 
 impl OutputReader {
-    pub(super) fn start(node: NodeId, bell: &Bell) -> io::Result<Self> {
+    pub(crate) fn start(node: NodeId, bell: &Bell) -> io::Result<Self> {
         let (requests, waiting) = channel::to_helper::<ReadRequest>(REQUESTS_MAX);
         let (done, read) = channel::to_owner(REQUESTS_MAX, bell);
         thread::Builder::new().name("reader".into()).spawn(move || {
@@ -68,18 +68,18 @@ impl OutputReader {
         Ok(Self { node, requests, read })
     }
 
-    pub(super) fn request(&self, requests: ReadRequest) {
+    pub(crate) fn request(&self, requests: ReadRequest) {
         if self.requests.try_send(requests).is_err() {
             tracing::debug!("too many requests for the output of runs");
         }
     }
 
     /// Returns the response for a run that does not exist.
-    pub(super) fn empty(&self, answer: &OutputRead) -> Vec<u8> {
+    pub(crate) fn empty(&self, answer: &OutputRead) -> Vec<u8> {
         empty(answer, self.node)
     }
 
-    pub(super) fn next(&self) -> Option<ReadResponse> {
+    pub(crate) fn next(&self) -> Option<ReadResponse> {
         self.read.try_recv().ok()
     }
 }

@@ -12,18 +12,18 @@ use content::{Hasher, SourcePart};
 use wire::result::{Bundle, OutputEntry, OutputIndex};
 use wire::{FileId, Hash};
 
-use super::program::ChunkRun;
+use crate::shell::runs::program::ChunkRun;
 use crate::slot::{PackManifest, PackedFile};
 
 /// Bytes of standard output and error that are kept if storage has no room for more.
 const HEADS_SIZE_MAX: u64 = 32 * 1024;
 
 /// Standard output and error up to this size are kept in memory until they are confirmed, in bytes.
-pub(super) const READ_SIZE_MAX: u64 = 16 * 1024;
+pub(crate) const READ_SIZE_MAX: u64 = 16 * 1024;
 
 /// The content of a stream.
 #[derive(Debug)]
-pub(super) enum Piece {
+pub(crate) enum Piece {
     Bytes(Vec<u8>),
     File { path: PathBuf, length: u64 },
 }
@@ -35,7 +35,7 @@ impl Default for Piece {
 }
 
 impl Piece {
-    pub(super) fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes.len() as u64,
             Self::File { length, .. } => *length,
@@ -63,51 +63,51 @@ impl Piece {
 
 /// The outputs of one run, until they are confirmed.
 #[derive(Debug)]
-pub(super) struct RunOutputs {
-    pub(super) run: ChunkRun,
-    pub(super) stdout: Piece,
-    pub(super) stderr: Piece,
+pub(crate) struct RunOutputs {
+    pub(crate) run: ChunkRun,
+    pub(crate) stdout: Piece,
+    pub(crate) stderr: Piece,
     /// A line that the worker adds to standard error.
-    pub(super) note: Option<String>,
+    pub(crate) note: Option<String>,
     /// The pack, if the run has left files.
-    pub(super) pack: Option<PathBuf>,
+    pub(crate) pack: Option<PathBuf>,
     /// Set if not all outputs could be collected.
-    pub(super) failure: Option<String>,
+    pub(crate) failure: Option<String>,
     /// True if the program is still running. Its streams are then read from its slot.
-    pub(super) is_live: bool,
+    pub(crate) is_live: bool,
 }
 
 /// The parts of a bundle, with their lengths.
-pub(super) struct PackedOutputs {
-    pub(super) parts: Vec<SourcePart>,
+pub(crate) struct PackedOutputs {
+    pub(crate) parts: Vec<SourcePart>,
     /// The uploader sets its file and offset.
-    pub(super) bundle: Bundle,
+    pub(crate) bundle: Bundle,
     /// True if something that should have been kept is missing. The chunk then fails.
-    pub(super) is_refused: bool,
+    pub(crate) is_refused: bool,
 }
 
 impl PackedOutputs {
     /// Length in bytes.
-    pub(super) fn length(&self) -> u64 {
+    pub(crate) fn length(&self) -> u64 {
         let bundle = &self.bundle;
         bundle.index_length + bundle.stdout_length + bundle.stderr_length + bundle.outputs_length
     }
 }
 
 impl RunOutputs {
-    pub(super) fn new(run: ChunkRun) -> Self {
+    pub(crate) fn new(run: ChunkRun) -> Self {
         let (stdout, stderr) = Default::default();
         Self { run, stdout, stderr, note: None, pack: None, failure: None, is_live: false }
     }
 
     /// True if nothing needs to be uploaded.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         let has_streams = self.stdout.length() > 0 || self.stderr.length() > 0 || self.note.is_some();
         !has_streams && self.pack.is_none() && self.failure.is_none()
     }
 
     /// Bytes held in memory.
-    pub(super) fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         let memory = |piece: &Piece| match piece {
             Piece::Bytes(bytes) => bytes.len(),
             Piece::File { .. } => 0,
@@ -116,7 +116,7 @@ impl RunOutputs {
     }
 
     /// The files in the outbox that belong to these outputs.
-    pub(super) fn files(&self) -> impl Iterator<Item = &Path> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = &Path> {
         let streams = [&self.stdout, &self.stderr].into_iter().filter_map(|piece| match piece {
             Piece::File { path, .. } if !self.is_live => Some(path.as_path()),
             Piece::File { .. } | Piece::Bytes(_) => None,
@@ -125,7 +125,7 @@ impl RunOutputs {
     }
 
     /// Turns all outputs into a bundle. The files stay in place.
-    pub(super) fn bundle(&self, output_size_max: u64) -> PackedOutputs {
+    pub(crate) fn bundle(&self, output_size_max: u64) -> PackedOutputs {
         let size_max = output_size_max;
         let read = || {
             let manifest =
@@ -139,12 +139,12 @@ impl RunOutputs {
     }
 
     /// A bundle with only the streams. `why` is added as a note that explains the missing files.
-    pub(super) fn bundle_streams(&self, why: String, output_size_max: u64) -> PackedOutputs {
+    pub(crate) fn bundle_streams(&self, why: String, output_size_max: u64) -> PackedOutputs {
         self.without_files(why, output_size_max)
     }
 
     /// A bundle with only the beginning of each stream. `why` is added as a note that explains the truncation.
-    pub(super) fn bundle_heads(&self, why: String) -> PackedOutputs {
+    pub(crate) fn bundle_heads(&self, why: String) -> PackedOutputs {
         self.without_files(why, HEADS_SIZE_MAX)
     }
 

@@ -20,19 +20,19 @@ use rustix::mount::{UnmountFlags, unmount};
 use wire::job::{Service, Volume};
 use wire::{JobId, JobState, WallTime};
 
-use super::directory::Directory;
 use super::masters::MasterQueries;
+use crate::shell::directory::Directory;
 
 /// How often to look for volumes that are no longer reserved.
 const SWEEP_PAUSE: Duration = Duration::from_secs(10);
 
 /// Returns the mount point of a volume.
-pub(super) fn mount_point(directory: &Directory, service: &Service, volume: &Volume) -> PathBuf {
+pub(crate) fn mount_point(directory: &Directory, service: &Service, volume: &Volume) -> PathBuf {
     directory.volumes().join(format!("{}-{}", service.reservation, volume.workload)).join("data")
 }
 
 /// Creates and mounts the volumes of a container.
-pub(super) fn provide(directory: &Directory, job: JobId, service: &Service) -> Result<(), String> {
+pub(crate) fn provide(directory: &Directory, job: JobId, service: &Service) -> Result<(), String> {
     for volume in &service.volumes {
         let at = mount_point(directory, service, volume);
         let made = note_user(&at, job, service.until).and_then(|()| make(&at, volume.size));
@@ -89,7 +89,7 @@ fn execute(command: &mut Command) -> Result<(), String> {
 }
 
 /// Unmounts all volumes. Their files stay for the next start of the worker.
-pub(super) fn unmount_all(directory: &Directory) {
+pub(crate) fn unmount_all(directory: &Directory) {
     for volume in list(directory) {
         let _ = unmount(volume.join("data"), UnmountFlags::DETACH);
     }
@@ -100,7 +100,7 @@ fn list(directory: &Directory) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Starts a thread that deletes the volumes whose reservation has ended.
-pub(super) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<()> {
+pub(crate) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<()> {
     let clock = Clock::new();
     let has_ended = move |volume: &Path| {
         let users = fs::read_to_string(volume.join("users")).unwrap_or_default();

@@ -20,16 +20,16 @@ const ENTRY_SIZE: usize = 16 * 1024;
 
 /// The user that a program runs as.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct UnixUser {
-    pub(super) ids: Credentials,
-    pub(super) name: Vec<u8>,
-    pub(super) home: Vec<u8>,
+pub(crate) struct UnixUser {
+    pub(crate) ids: Credentials,
+    pub(crate) name: Vec<u8>,
+    pub(crate) home: Vec<u8>,
 }
 
 impl UnixUser {
     /// The user that runs this job's programs. `None` = the worker's user or, for operators, the container image's
     /// user.
-    pub(super) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, String> {
+    pub(crate) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, String> {
         let Some(id) = job.user_id else { return Ok(None) };
         let (has_image, is_operator) = (job.spec.inputs.image.is_some(), id == USER_ID_FIRST);
         if !geteuid().is_root() || has_image && is_operator {
@@ -55,7 +55,7 @@ impl UnixUser {
 }
 
 /// The id of the user that owns the inputs of a job.
-pub(super) fn owner_of_inputs(job: &JobDetails, level: SandboxLevel) -> u32 {
+pub(crate) fn owner_of_inputs(job: &JobDetails, level: SandboxLevel) -> u32 {
     let user = UnixUser::of_job(job, level).ok().flatten();
     user.map_or_else(|| geteuid().as_raw(), |user| user.ids.user)
 }
@@ -63,7 +63,7 @@ pub(super) fn owner_of_inputs(job: &JobDetails, level: SandboxLevel) -> u32 {
 /// Changes the owner of a file, or of a directory and its contents. Does nothing if the user already owns it.
 ///
 /// The tree must be one that no program can reach yet, because its names are resolved again for each file.
-pub(super) fn give(path: &Path, user: u32) -> io::Result<()> {
+pub(crate) fn give(path: &Path, user: u32) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     if metadata.uid() != user {
         lchown(path, Some(user), Some(user))?;
@@ -77,7 +77,7 @@ pub(super) fn give(path: &Path, user: u32) -> io::Result<()> {
 }
 
 /// The name of the user that this process runs as.
-pub(super) fn own_name() -> Option<Vec<u8>> {
+pub(crate) fn own_name() -> Option<Vec<u8>> {
     // SAFETY: `look_up` passes pointers that are valid for the call, and the length of its buffer.
     let own = look_up(|entry, buffer, found| unsafe {
         libc::getpwuid_r(geteuid().as_raw(), entry, buffer.as_mut_ptr(), buffer.len(), found)

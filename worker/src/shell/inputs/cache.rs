@@ -15,9 +15,9 @@ use node::disk::free_bytes;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{FileId, Hash, JobId};
 
-use super::disk::mebibytes;
 use crate::lock;
 use crate::mount::AWAITED_SIZE_MAX;
+use crate::shell::disk::mebibytes;
 use crate::supply::FileCache;
 
 /// Bytes to evict at once when the disk is full.
@@ -30,18 +30,18 @@ const BLOCKS_KEPT_MIN: usize = 48;
 
 /// How much space the cache may use.
 #[derive(Clone, Debug)]
-pub(super) struct CacheLimits {
+pub(crate) struct CacheLimits {
     /// The quota, in bytes.
-    pub(super) size_max: u64,
+    pub(crate) size_max: u64,
     /// A directory on the cache's disk.
-    pub(super) disk: PathBuf,
+    pub(crate) disk: PathBuf,
     /// The cache gives way if fewer bytes are free on that disk.
-    pub(super) free_bytes_min: u64,
+    pub(crate) free_bytes_min: u64,
 }
 
 /// A content store whose files other processes may change.
-pub(super) struct Cache {
-    pub(super) store: Store,
+pub(crate) struct Cache {
+    pub(crate) store: Store,
     limits: CacheLimits,
     state: Mutex<CacheState>,
 }
@@ -61,7 +61,7 @@ struct CacheState {
 
 impl Cache {
     /// Opens the cache that an earlier process left, and evicts files until it fits into its limits.
-    pub(super) fn new(store: Store, limits: CacheLimits) -> Result<Self, StoreError> {
+    pub(crate) fn new(store: Store, limits: CacheLimits) -> Result<Self, StoreError> {
         store.empty_trash(std::time::Duration::ZERO)?;
         store.limit_preallocation(limits.size_max / 4);
         let mut quota = Quota::new(limits.size_max, limits.size_max / 10 * 9);
@@ -76,13 +76,13 @@ impl Cache {
     }
 
     /// The quota, in bytes.
-    pub(super) fn size_max(&self) -> u64 {
+    pub(crate) fn size_max(&self) -> u64 {
         self.limits.size_max
     }
 
     /// Returns true if the cache has the complete file. A file that may have been changed is hashed again, and
     /// removed if it is wrong.
-    pub(super) fn holds(&self, file: FileId, hash: Option<Hash>) -> bool {
+    pub(crate) fn holds(&self, file: FileId, hash: Option<Hash>) -> bool {
         if let Some(borrowed) = self.store.borrowed(file) {
             return hash.is_none() || borrowed.hash() == hash;
         }
@@ -106,7 +106,7 @@ impl Cache {
 
     /// Verifies a newly committed file and adds it to the quota, as fetching does.
     #[cfg(test)]
-    pub(super) fn seal(&self, file: FileId) -> Result<(), StoreError> {
+    pub(crate) fn seal(&self, file: FileId) -> Result<(), StoreError> {
         let stat = self.store.stat(file)?;
         assert!(self.store.cached(file, Some(stat.hash), stat.length)?.check()?, "a stored file is right");
         let mut state = self.state();
@@ -116,17 +116,17 @@ impl Cache {
     }
 
     /// Disk space used by cached files, in bytes.
-    pub(super) fn used(&self) -> u64 {
+    pub(crate) fn used(&self) -> u64 {
         self.state().quota.used()
     }
 
     /// Records that a job may read a file, so that fetching it is not canceled. It may still be evicted.
-    pub(super) fn need_for(&self, job: JobId, file: FileId) {
+    pub(crate) fn need_for(&self, job: JobId, file: FileId) {
         self.state().needed.entry(job).or_default().insert(file);
     }
 
     /// Keeps a file that exists only in this cache until the job is released.
-    pub(super) fn keep_for(&self, job: JobId, file: FileId) {
+    pub(crate) fn keep_for(&self, job: JobId, file: FileId) {
         let mut state = self.state();
         if state.kept.entry(job).or_default().insert(file) {
             state.quota.pin(file);
@@ -134,7 +134,7 @@ impl Cache {
     }
 
     /// Calls `use_it`, and meanwhile keeps every block of the file that is or gets into the cache.
-    pub(super) fn with_all_blocks<T>(&self, file: FileId, use_it: impl FnOnce() -> T) -> T {
+    pub(crate) fn with_all_blocks<T>(&self, file: FileId, use_it: impl FnOnce() -> T) -> T {
         self.pin(file);
         self.state().awaited.push(file);
         let used = use_it();
@@ -147,7 +147,7 @@ impl Cache {
     }
 
     /// Releases the files of a job, and evicts files if the cache is too large.
-    pub(super) fn release(&self, job: JobId) {
+    pub(crate) fn release(&self, job: JobId) {
         let mut state = self.state();
         state.needed.remove(&job);
         for file in state.kept.remove(&job).unwrap_or_default() {
@@ -165,7 +165,7 @@ impl Cache {
     }
 
     /// Opens the file for reading. A file that may have been changed is hashed again first.
-    pub(super) fn open(&self, file: FileId, hash: Option<Hash>) -> io::Result<File> {
+    pub(crate) fn open(&self, file: FileId, hash: Option<Hash>) -> io::Result<File> {
         for _ in 0..OPEN_TRIES_MAX {
             let mut opened = None;
             let is_placed = self.place(file, |path| {
@@ -183,7 +183,7 @@ impl Cache {
 
     /// Frees some space: evicts files that are not in use, or else drops old blocks. Returns false if that is not
     /// possible.
-    pub(super) fn give_way(&self) -> bool {
+    pub(crate) fn give_way(&self) -> bool {
         let mut state = self.state();
         let gone = state.quota.make_room(EVICT_SIZE_MIN);
         let has_evicted = !gone.is_empty();

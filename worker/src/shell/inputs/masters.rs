@@ -22,24 +22,24 @@ const FILES_PER_QUERY: usize = 32_768;
 type AnswerSender = mpsc::Sender<Result<Vec<u8>, String>>;
 
 /// A query and the channel for its answer.
-pub(super) struct MasterQuestion {
+pub(crate) struct MasterQuestion {
     pub request: u64,
     pub question: AnyQuestion,
     pub answer: AnswerSender,
 }
 
 /// Unanswered queries, by number.
-pub(super) type OpenQuestions = BTreeMap<u64, AnswerSender>;
+pub(crate) type OpenQuestions = BTreeMap<u64, AnswerSender>;
 
 /// The handle through which a helper thread sends queries. Its methods wait until the masters have answered.
 #[derive(Clone)]
-pub(super) struct MasterQueries {
+pub(crate) struct MasterQueries {
     questions: Outbox<MasterQuestion>,
     last_request: Arc<AtomicU64>,
 }
 
 impl MasterQueries {
-    pub(super) fn new(questions: Outbox<MasterQuestion>) -> Self {
+    pub(crate) fn new(questions: Outbox<MasterQuestion>) -> Self {
         Self { questions, last_request: Arc::default() }
     }
 
@@ -53,19 +53,19 @@ impl MasterQueries {
         Q::read_answer(&body).map_err(|error| error.to_string())
     }
 
-    pub(super) fn job(&self, job: JobId) -> Result<JobRecord, String> {
+    pub(crate) fn job(&self, job: JobId) -> Result<JobRecord, String> {
         self.ask(GetJob { job })
     }
 
     /// Returns the record of a chunk, or `None` if it has been archived to a segment on storage.
-    pub(super) fn chunk(&self, job: JobId, chunk: u32) -> Result<Option<ChunkRecord>, String> {
+    pub(crate) fn chunk(&self, job: JobId, chunk: u32) -> Result<Option<ChunkRecord>, String> {
         let mut records = self.ask(ListChunks { job, page: Paging::new(chunk.into(), 1) })?.items;
         Ok(records.pop().filter(|record| record.chunk == chunk))
     }
 
     /// Returns the segments (archived chunk records) of a job, starting with the one that contains chunk `first`. The
     /// query also makes the masters write any segments that are still missing.
-    pub(super) fn segments(&self, job: JobId, first: u32) -> Result<Vec<SegmentRecord>, String> {
+    pub(crate) fn segments(&self, job: JobId, first: u32) -> Result<Vec<SegmentRecord>, String> {
         let mut segments = Vec::new();
         let mut start = u64::from(first);
         loop {
@@ -77,7 +77,7 @@ impl MasterQueries {
     }
 
     /// Fails unless the trees among the job's inputs may show all these files.
-    pub(super) fn check_shown(&self, job: JobId, files: &[FileId]) -> Result<(), String> {
+    pub(crate) fn check_shown(&self, job: JobId, files: &[FileId]) -> Result<(), String> {
         for files in files.chunks(FILES_PER_QUERY) {
             let FileVerdicts { are_allowed } = self.ask(CheckShown { job, files: files.to_vec() })?;
             if let Some(hidden) = (0..files.len()).find(|position| are_allowed.get(*position) != Some(&true)) {
@@ -88,7 +88,7 @@ impl MasterQueries {
     }
 
     /// The bundles left by the attempts of a chunk before `attempt`, oldest first.
-    pub(super) fn previous(&self, job: JobId, chunk: u32, attempt: u32) -> Result<Vec<Bundle>, String> {
+    pub(crate) fn previous(&self, job: JobId, chunk: u32, attempt: u32) -> Result<Vec<Bundle>, String> {
         let page = Paging { start: None, limit: Some(ATTEMPTS_MAX) };
         let mut records = self.ask(ListRemains { job, first_chunk: chunk, page })?.items;
         records.retain(|record| record.chunk == chunk && record.attempt < attempt);
@@ -98,4 +98,4 @@ impl MasterQueries {
 }
 
 /// The channel on which the main loop receives queries.
-pub(super) type QuestionInbox = Inbox<MasterQuestion>;
+pub(crate) type QuestionInbox = Inbox<MasterQuestion>;

@@ -25,25 +25,25 @@ use wire::tree::{SIZE_MAX, Tree, TreeFile};
 use wire::{ChunkRange, Duration, FileAddress, FileId, Hash, JobId, SandboxLevel};
 
 use super::cache::Cache;
-use super::container::Images;
-use super::directory::{Directory, held_by_tree, place_of};
-use super::disk::mebibytes;
 use super::input_tree::CacheReader;
 use super::masters::MasterQueries;
-use super::program::{ChunkRun, program_name};
-use super::storage::StorageList;
-use super::user::{give, owner_of_inputs};
 use super::volumes;
 use crate::core::{Disturbance, JobDetails};
 use crate::listing::Listing;
 use crate::lock;
 use crate::mount::{AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes};
+use crate::shell::directory::{Directory, held_by_tree, place_of};
+use crate::shell::disk::mebibytes;
+use crate::shell::runs::container::Images;
+use crate::shell::runs::program::{ChunkRun, program_name};
+use crate::shell::runs::user::{give, owner_of_inputs};
+use crate::shell::storage::StorageList;
 use crate::supply::{CachePin, InputError, Supplier};
 
 /// Threads that stage jobs. One slow input must not delay all other jobs.
-pub(super) const JOB_STAGERS: usize = 2;
+pub(crate) const JOB_STAGERS: usize = 2;
 /// Threads that prepare the files of individual runs. Each run occupies its slot while it waits.
-pub(super) const RUN_STAGERS: usize = 4;
+pub(crate) const RUN_STAGERS: usize = 4;
 /// Jobs that may wait for a stager. The core keeps no more jobs than that.
 const ORDERS_MAX: usize = crate::core::JOBS_MAX;
 /// Maximum total size of the inputs that are fetched before the job's first chunk starts, in bytes. The rest is fetched
@@ -55,7 +55,7 @@ const COPY_SIZE: u64 = 16 * BLOCK_SIZE as u64;
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// An order to the stager threads.
-pub(super) enum StageOrder {
+pub(crate) enum StageOrder {
     Job(Arc<JobDetails>),
     /// Prepare the files of a run: its own inputs, and the files left by earlier attempts.
     Run(ChunkRun),
@@ -63,39 +63,39 @@ pub(super) enum StageOrder {
 
 /// The result of staging a job, or the files for a run.
 #[derive(Debug)]
-pub(super) struct StagingResult {
-    pub(super) job: JobId,
-    pub(super) run: Option<u64>,
+pub(crate) struct StagingResult {
+    pub(crate) job: JobId,
+    pub(crate) run: Option<u64>,
     /// For a run: true if earlier attempts have left files.
-    pub(super) result: Result<bool, InputError>,
+    pub(crate) result: Result<bool, InputError>,
 }
 
 /// The data that all stager threads share.
 #[derive(Clone)]
-pub(super) struct StagingContext {
-    pub(super) directory: Directory,
-    pub(super) cache: Arc<Cache>,
-    pub(super) images: Arc<Images>,
-    pub(super) supplier: Supplier,
+pub(crate) struct StagingContext {
+    pub(crate) directory: Directory,
+    pub(crate) cache: Arc<Cache>,
+    pub(crate) images: Arc<Images>,
+    pub(crate) supplier: Supplier,
     /// `None` if inputs are copied to the job's directory instead.
-    pub(super) mount: Option<Arc<Mount>>,
-    pub(super) storage: StorageList,
+    pub(crate) mount: Option<Arc<Mount>>,
+    pub(crate) storage: StorageList,
     /// `None` if the settings name no masters.
-    pub(super) masters: Option<MasterQueries>,
+    pub(crate) masters: Option<MasterQueries>,
     /// False if no master will ever report storage nodes.
-    pub(super) may_learn_storage: bool,
+    pub(crate) may_learn_storage: bool,
     /// False if the worker's settings disable the sandbox.
-    pub(super) has_sandbox: bool,
-    pub(super) timeout: Duration,
+    pub(crate) has_sandbox: bool,
+    pub(crate) timeout: Duration,
     /// With less free space, the disk counts as full.
-    pub(super) free_bytes_min: u64,
+    pub(crate) free_bytes_min: u64,
     /// See `SlotPool`.
-    pub(super) gate: Arc<Mutex<()>>,
+    pub(crate) gate: Arc<Mutex<()>>,
 }
 
 impl StagingContext {
     /// Starts `count` threads, which send their results to `done`.
-    pub(super) fn start(&self, count: usize, done: &Outbox<StagingResult>) -> io::Result<channel::Orders<StageOrder>> {
+    pub(crate) fn start(&self, count: usize, done: &Outbox<StagingResult>) -> io::Result<channel::Orders<StageOrder>> {
         let (orders, waiting) = channel::to_helper::<StageOrder>(ORDERS_MAX);
         for _ in 0..count {
             let (waiting, done, context) = (waiting.clone(), done.clone(), self.clone());
@@ -120,24 +120,24 @@ impl StagingContext {
 }
 
 /// One stager thread.
-pub(super) struct Stager {
-    pub(super) context: StagingContext,
+pub(crate) struct Stager {
+    pub(crate) context: StagingContext,
     /// The id under which files are needed in the cache: the job's id, or `ChunkRun::inputs` for a run's own inputs.
-    pub(super) job: JobId,
+    pub(crate) job: JobId,
 }
 
 /// An input file of a job, or a piece of one.
-pub(super) struct InputFile {
-    pub(super) address: FileAddress,
-    pub(super) hash: Option<Hash>,
+pub(crate) struct InputFile {
+    pub(crate) address: FileAddress,
+    pub(crate) hash: Option<Hash>,
     /// Length of the whole file, if the job specifies it.
-    pub(super) file_length: Option<u64>,
+    pub(crate) file_length: Option<u64>,
     /// Path relative to `Directory::files`.
-    pub(super) path: Vec<u8>,
-    pub(super) is_executable: bool,
-    pub(super) is_tree: bool,
+    pub(crate) path: Vec<u8>,
+    pub(crate) is_executable: bool,
+    pub(crate) is_tree: bool,
     /// The encoded tree, if it exists only in memory.
-    pub(super) tree: Option<Vec<u8>>,
+    pub(crate) tree: Option<Vec<u8>>,
 }
 
 impl Stager {
@@ -221,7 +221,7 @@ impl Stager {
     }
 
     /// The user that owns the inputs.
-    pub(super) fn owner(&self, job: &JobDetails) -> u32 {
+    pub(crate) fn owner(&self, job: &JobDetails) -> u32 {
         let is_separated = self.context.has_sandbox && !job.spec.host.no_sandbox;
         owner_of_inputs(job, if is_separated { SandboxLevel::Full } else { SandboxLevel::None })
     }
@@ -349,7 +349,7 @@ impl Stager {
 
     /// Fails for good if this worker could not provide so many bytes even with nothing else to do, and for now if the
     /// space is taken by other runs.
-    pub(super) fn check_room(&self, what: &str, needed: u64) -> Result<(), InputError> {
+    pub(crate) fn check_room(&self, what: &str, needed: u64) -> Result<(), InputError> {
         let StagingContext { directory, cache, free_bytes_min, .. } = &self.context;
         let free = || free_bytes(directory.root()).saturating_sub(*free_bytes_min);
         if needed <= free() {
@@ -467,7 +467,7 @@ impl Stager {
     }
 
     /// Copies a range of a stored file. The rest of the file need not be cached, nor all of the range at once.
-    pub(super) fn copy_range(
+    pub(crate) fn copy_range(
         &self,
         wanted: Wanted,
         offset: u64,

@@ -13,13 +13,13 @@ use std::sync::Arc;
 use node::remove::metadata;
 use wire::SandboxLevel;
 
-use super::current_run::CurrentRun;
-use super::directory::Directory;
 use super::outbox::{Piece, READ_SIZE_MAX, RunOutputs};
-use super::program::{ChunkRun, links_inputs};
-use super::{Pending, Shell};
-use crate::core::{Disturbance, Parcel, SlotIndex, Take};
+use crate::core::{Disturbance, Event, Parcel, SlotIndex, Take};
 use crate::directory_state::{DirState, directory_state};
+use crate::shell::directory::Directory;
+use crate::shell::runs::current_run::CurrentRun;
+use crate::shell::runs::program::{ChunkRun, links_inputs};
+use crate::shell::{Pending, Shell};
 use crate::slot::{PackOrder, PackScope, WorkingDirectory, c_string};
 
 /// Memory limit for small unconfirmed outputs, in bytes. Further outputs stay on disk.
@@ -27,17 +27,17 @@ const OUTBOX_MEMORY_MAX: usize = 64 << 20;
 
 /// What limits the outputs of runs.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct OutputLimits {
+pub(crate) struct OutputLimits {
     /// Limit for the outputs of a chunk whose job sets none, in bytes.
-    pub(super) size_max: u64,
+    pub(crate) size_max: u64,
     /// No pack grows while its disk has fewer free bytes.
-    pub(super) free_bytes_min: u64,
+    pub(crate) free_bytes_min: u64,
 }
 
 impl Shell {
     /// Collects the outputs of a run that has ended, and cleans its slot.
-    pub(super) fn collect(&mut self, index: SlotIndex, take: Take) {
-        let slot = self.slots.at(index);
+    pub(crate) fn collect(&mut self, index: SlotIndex, take: Take) {
+        let slot = self.runs.slots.at(index);
         slot.is_clean = false;
         let is_untouched = slot.is_untouched();
         let current = slot.current.as_mut().expect("the slot has a run");
@@ -46,16 +46,17 @@ impl Shell {
         let Some(scope) = scope_of(&slot.path, is_untouched, current, take) else {
             return self.finish_collecting(index, None);
         };
-        let order = pack_order(&slot.path, current, current.run.id, scope, &self.directory, self.output_limits);
-        if let Err(why) = order.and_then(|order| self.slots.pack(index, order).map_err(|error| error.to_string())) {
+        let order = pack_order(&slot.path, current, current.run.id, scope, &self.directory, self.outputs.limits);
+        if let Err(why) = order.and_then(|order| self.runs.slots.pack(index, order).map_err(|error| error.to_string()))
+        {
             self.finish_collecting(index, Some(Err(why)));
         }
     }
 
     /// Uploads the outputs that a running program has written so far, using `save` as their run number. Unchanged
     /// streams are skipped unless output files are saved too.
-    pub(super) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
-        let slot = self.slots.at(index);
+    pub(crate) fn save(&mut self, index: SlotIndex, save: u64, has_files: bool) {
+        let slot = self.runs.slots.at(index);
         let current = slot.current.as_mut().expect("only a run in a slot is saved");
         let mut outputs = RunOutputs { is_live: true, ..RunOutputs::new(ChunkRun { id: save, ..current.run.clone() }) };
         // Until the program has started, the spool files contain the output of the previous run.
@@ -68,52 +69,53 @@ impl Shell {
                 current.saving = Some((save, lengths));
             }
             if has_files {
-                let order = pack_order(&slot.path, current, save, PackScope::Save, &self.directory, self.output_limits);
+                let order =
+                    pack_order(&slot.path, current, save, PackScope::Save, &self.directory, self.outputs.limits);
                 outputs.pack = Some(self.directory.outbox(save, "pack"));
-                if !order.is_ok_and(|order| self.slots.pack(index, order).is_ok()) {
+                if !order.is_ok_and(|order| self.runs.slots.pack(index, order).is_ok()) {
                     self.pending.push_back(Pending::NotSaved { save });
                 }
             }
         }
         let outputs = Arc::new(outputs);
-        self.outbox.insert(save, outputs.clone());
+        self.outputs.outbox.insert(save, outputs.clone());
         if outputs.pack.is_none() {
-            self.uploader.push(outputs);
+            self.outputs.uploader.push(outputs);
         }
     }
 
     /// Continues with a run or a save whose packer has ended.
-    pub(super) fn on_packed(&mut self, index: SlotIndex, number: u64, is_interrupted: bool) {
-        if self.slots.at(index).current.as_ref().is_some_and(|current| current.run.id == number) {
+    pub(crate) fn on_packed(&mut self, index: SlotIndex, number: u64, is_interrupted: bool) {
+        if self.runs.slots.at(index).current.as_ref().is_some_and(|current| current.run.id == number) {
             if is_interrupted {
-                self.pending.push_back(Pending::Disturbed { run: number, by: Disturbance::Temporary });
+                self.pending.push_back(Pending::Event(Event::Disturbed { run: number, by: Disturbance::Temporary }));
             }
             return self.finish_collecting(index, Some(Ok(())));
         }
-        match self.outbox.get(&number) {
+        match self.outputs.outbox.get(&number) {
             // A save replaces the one before it, so half of one is worse than none.
             Some(_) if is_interrupted => {
                 tracing::warn!(slot = index, "cannot save all files of a running program: its previous save stays");
                 self.pending.push_back(Pending::NotSaved { save: number });
             }
-            Some(outputs) => self.uploader.push(outputs.clone()),
+            Some(outputs) => self.outputs.uploader.push(outputs.clone()),
             // The run has ended meanwhile.
             None => self.discard(&self.directory.outbox(number, "pack")),
         }
     }
 
     /// Records which saves are stored, so that unchanged streams are not saved again.
-    pub(super) fn on_uploaded(&mut self, parcels: &[Parcel]) {
+    pub(crate) fn on_uploaded(&mut self, parcels: &[Parcel]) {
         for parcel in parcels.iter().filter(|parcel| parcel.bundle.is_some()) {
-            self.slots.on_saved(parcel.run);
+            self.runs.slots.on_saved(parcel.run);
         }
     }
 
     /// Moves the outputs of the slot's run to the outbox, and frees the slot. `packed` is `None` if no packer was
     /// needed, and an error if none could be started.
     fn finish_collecting(&mut self, index: SlotIndex, packed: Option<Result<(), String>>) {
-        let read_size_max = if self.outbox_memory < OUTBOX_MEMORY_MAX { READ_SIZE_MAX } else { 0 };
-        let slot = self.slots.at(index);
+        let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX { READ_SIZE_MAX } else { 0 };
+        let slot = self.runs.slots.at(index);
         let current = slot.current.take().expect("the slot has a run");
         let run = current.run.id;
         let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
@@ -124,8 +126,7 @@ impl Shell {
         }
         let is_kept = !outputs.is_empty();
         if is_kept {
-            self.outbox_memory += outputs.memory();
-            self.outbox.insert(run, Arc::new(outputs));
+            self.outputs.keep(outputs);
         }
         self.free_slot(index, &current, is_kept);
     }
@@ -133,7 +134,7 @@ impl Shell {
 
 /// Selects what the packer takes from a slot. Returns `None` if there is nothing to take. `is_untouched` means that the
 /// program left no files in the slot.
-pub(super) fn scope_of(slot: &Path, is_untouched: bool, current: &CurrentRun, take: Take) -> Option<PackScope> {
+pub(crate) fn scope_of(slot: &Path, is_untouched: bool, current: &CurrentRun, take: Take) -> Option<PackScope> {
     let scope = match take {
         _ if current.not_started.is_some() => return None,
         Take::Nothing | Take::Heads => return None,
@@ -157,7 +158,7 @@ fn has_something(slot: &Path, name: &str) -> bool {
 }
 
 /// The command that packs the files of a run, under the run's number or that of a save.
-pub(super) fn pack_order(
+pub(crate) fn pack_order(
     slot: &Path,
     current: &CurrentRun,
     number: u64,
@@ -196,7 +197,7 @@ pub(super) fn pack_order(
 }
 
 /// Takes the streams of a run that has ended. Those up to `read_size_max` bytes are read into memory.
-pub(super) fn collect_streams(
+pub(crate) fn collect_streams(
     slot: &Path,
     current: &CurrentRun,
     read_size_max: u64,

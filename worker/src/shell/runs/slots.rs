@@ -17,19 +17,17 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 use rustix::process::geteuid;
-use rustix::thread::{CpuSet, sched_getaffinity};
 use wire::{SandboxLevel, WallTime};
 
 use super::container::{self, CONTAINER, UnpackedImage};
-use super::cpus::Cpus;
 use super::current_run::CurrentRun;
-use super::directory::{Directory, held_by_tree, make_empty, make_empty_now, restore_mode};
-use super::left::RunRecord;
-use super::outbox::READ_SIZE_MAX;
-use super::sweep::Sweeper;
 use crate::core::SlotIndex;
 use crate::directory_state::{Snapshot, is_untouched};
 use crate::lock;
+use crate::shell::directory::{Directory, held_by_tree, make_empty, make_empty_now, restore_mode};
+use crate::shell::outputs::left::RunRecord;
+use crate::shell::outputs::outbox::READ_SIZE_MAX;
+use crate::shell::sweep::Sweeper;
 use crate::slot::{Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string};
 
 /// Number of times in a row that a slot process may die before it is ready. After that the worker exits, because this
@@ -44,13 +42,13 @@ const DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
 
 /// One slot.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(crate) struct Slot {
     /// `None` if its process has been reaped or could not be started yet.
     link: Option<SlotLink>,
-    pub(super) path: PathBuf,
-    pub(super) current: Option<CurrentRun>,
+    pub(crate) path: PathBuf,
+    pub(crate) current: Option<CurrentRun>,
     /// True if its directories are ready for the next program.
-    pub(super) is_clean: bool,
+    pub(crate) is_clean: bool,
     /// Snapshot of the directories that programs see, taken when they were last clean. `None` if a later change could
     /// go undetected.
     clean_state: Option<Snapshot>,
@@ -59,33 +57,33 @@ pub(super) struct Slot {
     /// The user id of the account that has used the slot last. See `JobDetails::user_id`.
     account: Option<u32>,
     /// True while its process is exiting because the next run needs a new one.
-    pub(super) is_replaced: bool,
+    pub(crate) is_replaced: bool,
     /// Consecutive deaths of its process before it was ready for a run.
     deaths: u32,
     /// Which mount its process sees (see `Mount::current`). `None` if no run has needed one.
     mount: Option<u64>,
     /// Number of times that the worker has changed the directory that programs see as `/zg`.
-    pub(super) changes: u64,
+    pub(crate) changes: u64,
     /// Set if the slot process died during a container run: the container may still be running and writing here.
-    pub(super) leftover_container: Option<Arc<UnpackedImage>>,
-    pub(super) record: Option<RunRecord>,
+    pub(crate) leftover_container: Option<Arc<UnpackedImage>>,
+    pub(crate) record: Option<RunRecord>,
 }
 
 /// What the next run needs from its slot.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SlotNeeds {
-    pub(super) level: SandboxLevel,
+pub(crate) struct SlotNeeds {
+    pub(crate) level: SandboxLevel,
     /// The number of the mount with its inputs, if it has any. A slot process sees only those mounts that existed when
     /// it was started.
-    pub(super) mount: Option<u64>,
+    pub(crate) mount: Option<u64>,
     /// The user id of its account. Another account gets a new process and new directories, because a program can leave
     /// things in both, and can keep a directory open from another slot.
-    pub(super) account: Option<u32>,
+    pub(crate) account: Option<u32>,
 }
 
 /// All slots that have been used, with one descriptor that is readable when any of them has an event.
 #[derive(Debug)]
-pub(super) struct SlotPool {
+pub(crate) struct SlotPool {
     epoll: OwnedFd,
     slots: BTreeMap<SlotIndex, Slot>,
     /// Locked while a program file is written and while a slot process is started. Between fork and exec, a child holds
@@ -93,28 +91,20 @@ pub(super) struct SlotPool {
     gate: Arc<Mutex<()>>,
     /// Files and directories that programs in a sandbox must not see.
     hidden: Vec<CString>,
-    pub(super) cpus: Cpus,
     /// Dropped last, after all slot processes have ended.
     groups: Groups,
 }
 
 impl SlotPool {
-    /// `chosen` are the CPUs that programs may use; empty = all that this process may use.
-    pub(super) fn new(gate: Arc<Mutex<()>>, hidden: &[PathBuf], chosen: &[u32], groups: Groups) -> io::Result<Self> {
-        let usable = sched_getaffinity(None)?;
-        let usable: Vec<u32> = (0..CpuSet::MAX_CPU).filter(|cpu| usable.is_set(*cpu)).map(|cpu| cpu as u32).collect();
-        if let Some(cpu) = chosen.iter().find(|cpu| !usable.contains(cpu)) {
-            return Err(io::Error::other(format!("the setting `cpus` has {cpu}, but only {usable:?} can be used")));
-        }
-        let cpus = Cpus::new(if chosen.is_empty() { usable } else { chosen.to_vec() });
+    pub(crate) fn new(gate: Arc<Mutex<()>>, hidden: &[PathBuf], groups: Groups) -> io::Result<Self> {
         let hidden = hidden.iter().map(|path| c_path(path)).collect::<io::Result<_>>()?;
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        Ok(Self { epoll, slots: BTreeMap::new(), gate, hidden, cpus, groups })
+        Ok(Self { epoll, slots: BTreeMap::new(), gate, hidden, groups })
     }
 
     /// Finds the best sandbox level that works on this machine by trying each in the slot at `index`. The slot process
     /// keeps running.
-    pub(super) fn find_level(
+    pub(crate) fn find_level(
         &mut self,
         index: SlotIndex,
         mount: Option<u64>,
@@ -133,7 +123,7 @@ impl SlotPool {
     }
 
     /// Returns the slot, which may not be ready yet.
-    pub(super) fn open(&mut self, index: SlotIndex, directory: &Directory) -> &mut Slot {
+    pub(crate) fn open(&mut self, index: SlotIndex, directory: &Directory) -> &mut Slot {
         self.slots.entry(index).or_insert_with(|| Slot {
             link: None,
             path: directory.slot(index),
@@ -151,41 +141,41 @@ impl SlotPool {
         })
     }
 
-    pub(super) fn at(&mut self, index: SlotIndex) -> &mut Slot {
+    pub(crate) fn at(&mut self, index: SlotIndex) -> &mut Slot {
         self.slots.get_mut(&index).expect("a slot is opened before it is used")
     }
 
     /// Returns the run of an occupied slot.
-    pub(super) fn current(&mut self, index: SlotIndex) -> &mut CurrentRun {
+    pub(crate) fn current(&mut self, index: SlotIndex) -> &mut CurrentRun {
         self.at(index).current.as_mut().expect("the slot has a run")
     }
 
     /// Returns the run of the slot process with this process id.
-    pub(super) fn run_of(&mut self, slot_process: u32) -> Option<&mut CurrentRun> {
+    pub(crate) fn run_of(&mut self, slot_process: u32) -> Option<&mut CurrentRun> {
         let is_its = |slot: &&mut Slot| slot.link.as_ref().is_some_and(|link| link.pid() == slot_process);
         self.slots.values_mut().find(is_its)?.current.as_mut()
     }
 
     /// The process ids of the slot processes whose runs were told to end.
-    pub(super) fn ending(&self) -> Vec<u32> {
+    pub(crate) fn ending(&self) -> Vec<u32> {
         let is_ending = |slot: &&Slot| slot.current.as_ref().is_some_and(|current| current.is_ending);
         self.slots.values().filter(is_ending).filter_map(|slot| Some(slot.link.as_ref()?.pid())).collect()
     }
 
     /// The slot that a run occupies.
-    pub(super) fn slot_of(&self, run: u64) -> Option<SlotIndex> {
+    pub(crate) fn slot_of(&self, run: u64) -> Option<SlotIndex> {
         let has_it = |slot: &Slot| slot.current.as_ref().is_some_and(|current| current.run.id == run);
         self.slots.iter().find(|(_, slot)| has_it(slot)).map(|(index, _)| *index)
     }
 
     /// True while this run's program runs in the slot.
-    pub(super) fn is_running(&self, index: SlotIndex, run: u64) -> bool {
+    pub(crate) fn is_running(&self, index: SlotIndex, run: u64) -> bool {
         let current = self.slots.get(&index).and_then(|slot| slot.current.as_ref());
         current.is_some_and(|current| current.run.id == run && current.has_started)
     }
 
     /// Notes that the outputs of a save are stored.
-    pub(super) fn on_saved(&mut self, save: u64) {
+    pub(crate) fn on_saved(&mut self, save: u64) {
         for current in self.slots.values_mut().filter_map(|slot| slot.current.as_mut()) {
             if let Some((_, lengths)) = current.saving.filter(|(number, _)| *number == save) {
                 current.saved = lengths;
@@ -194,29 +184,29 @@ impl SlotPool {
     }
 
     /// Writes a `RunRecord` for each run that has started since the last call and is still running.
-    pub(super) fn record_runs(&mut self, now: WallTime) {
+    pub(crate) fn record_runs(&mut self, now: WallTime) {
         self.slots.values_mut().for_each(|slot| slot.record(now));
     }
 
     /// True if any slot has a run.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.slots.values().any(|slot| slot.current.is_some())
     }
 
-    /// Returns the slot whose run uses the most disk space, and the number of bytes. Returns `None` while a run is
-    /// being killed for filling the disk.
-    pub(super) fn fullest(&self) -> Option<(SlotIndex, u64)> {
-        let busy = || self.slots.iter().filter_map(|(index, slot)| Some((*index, slot, slot.current.as_ref()?)));
-        if busy().any(|(_, _, current)| current.overfull.is_some()) {
-            return None;
+    /// Disk space in bytes that each run uses, unless its program has ended.
+    pub(crate) fn run_bytes(&self) -> BTreeMap<u64, u64> {
+        let mut bytes = BTreeMap::new();
+        for slot in self.slots.values() {
+            if let Some(current) = slot.current.as_ref().filter(|current| current.take.is_none()) {
+                bytes.insert(current.run.id, slot.held_bytes());
+            }
         }
-        let running = busy().filter(|(_, _, current)| current.take.is_none());
-        running.map(|(index, slot, _)| (index, slot.held_bytes())).max_by_key(|(_, held)| *held)
+        bytes
     }
 
     /// Prepares the slot for a run: cleans its directories and starts its process. Returns false if the previous process
     /// has to exit first; `Died` follows then.
-    pub(super) fn make_ready(&mut self, index: SlotIndex, needs: SlotNeeds, sweeper: &mut Sweeper) -> io::Result<bool> {
+    pub(crate) fn make_ready(&mut self, index: SlotIndex, needs: SlotNeeds, sweeper: &mut Sweeper) -> io::Result<bool> {
         let slot = self.at(index);
         let is_foreign = needs.account.zip(slot.account).is_some_and(|(next, last)| next != last);
         let is_outdated = needs.mount.is_some() && slot.mount != needs.mount;
@@ -268,7 +258,7 @@ impl SlotPool {
     }
 
     /// Starts the packer of a slot. If the slot process has died with its sandbox, one without a sandbox does that.
-    pub(super) fn pack(&mut self, index: SlotIndex, order: PackOrder) -> io::Result<()> {
+    pub(crate) fn pack(&mut self, index: SlotIndex, order: PackOrder) -> io::Result<()> {
         if self.at(index).link.is_none() {
             self.spawn(index, SandboxLevel::None)?;
             // It does not know the spool files of this run, so it must not start the next one.
@@ -279,7 +269,7 @@ impl SlotPool {
     }
 
     /// Starts a run in its slot, which is ready. Returns false if the command is too long for any program.
-    pub(super) fn start(&mut self, index: SlotIndex, start: StartProgram) -> io::Result<bool> {
+    pub(crate) fn start(&mut self, index: SlotIndex, start: StartProgram) -> io::Result<bool> {
         let link = self.at(index).link.as_mut().expect("a ready slot has a process");
         let is_started = link.start(start).is_ok();
         if link.wants_write() {
@@ -289,7 +279,7 @@ impl SlotPool {
     }
 
     /// Starts a session command alongside the slot's program. Returns false if the command is too long.
-    pub(super) fn join(&mut self, index: SlotIndex, session: u64, start: StartProgram) -> io::Result<bool> {
+    pub(crate) fn join(&mut self, index: SlotIndex, session: u64, start: StartProgram) -> io::Result<bool> {
         let is_started = self.at(index).link.as_mut().is_some_and(|link| link.join(session, start).is_ok());
         self.update_epoll(index)?;
         Ok(is_started)
@@ -304,7 +294,7 @@ impl SlotPool {
     }
 
     /// Returns all slot events since the last call.
-    pub(super) fn take_events(&mut self) -> io::Result<Vec<(SlotIndex, SlotEvent)>> {
+    pub(crate) fn take_events(&mut self) -> io::Result<Vec<(SlotIndex, SlotEvent)>> {
         let mut ready = Vec::with_capacity(READY_MAX);
         match epoll::wait(&self.epoll, spare_capacity(&mut ready), Some(&Timespec::default())) {
             Ok(_) | Err(Errno::INTR) => {}
@@ -361,7 +351,7 @@ impl AsFd for SlotPool {
 }
 
 impl Slot {
-    pub(super) fn has_process(&self) -> bool {
+    pub(crate) fn has_process(&self) -> bool {
         self.link.is_some()
     }
 
@@ -382,14 +372,14 @@ impl Slot {
     }
 
     /// Disk space that the run uses, in bytes.
-    pub(super) fn held_bytes(&self) -> u64 {
+    fn held_bytes(&self) -> u64 {
         let device = fs::symlink_metadata(&self.path).ok().map(|directory| directory.dev());
         let deleted = self.link.as_ref().zip(device).map_or(0, |(link, device)| link.deleted_open_bytes(device));
         held_by_tree(&self.path) + deleted
     }
 
     /// Opens the port of a reserved container on this address of the machine.
-    pub(super) fn open_port(&mut self, host: IpAddr) -> Result<(), String> {
+    pub(crate) fn open_port(&mut self, host: IpAddr) -> Result<(), String> {
         let current = self.current.as_mut().expect("the slot has a run");
         let service = current.run.job.additions.service.as_ref().filter(|_| current.port.is_none());
         let Some((service, image)) = service.zip(current.image.as_ref()) else { return Ok(()) };
@@ -399,34 +389,34 @@ impl Slot {
         Ok(())
     }
 
-    pub(super) fn remove_leftover_container(&mut self) -> Result<(), String> {
+    pub(crate) fn remove_leftover_container(&mut self) -> Result<(), String> {
         self.leftover_container.as_ref().map_or(Ok(()), |image| image.remove_container(&self.path))?;
         self.leftover_container = None;
         Ok(())
     }
 
     /// Kills a session command of a run.
-    pub(super) fn leave(&mut self, run: u64, session: u64) {
+    pub(crate) fn leave(&mut self, run: u64, session: u64) {
         self.link.iter_mut().for_each(|link| link.leave(run, session));
     }
 
-    pub(super) fn signal(&mut self, run: u64, signal: wire::job::EarlySignal) {
+    pub(crate) fn signal(&mut self, run: u64, signal: wire::job::EarlySignal) {
         self.link.iter_mut().for_each(|link| link.signal(run, signal.number, signal.is_for_children));
     }
 
-    pub(super) fn terminate(&mut self, run: u64) {
+    pub(crate) fn terminate(&mut self, run: u64) {
         if let Some(link) = self.link_of_ending() {
             link.terminate(run);
         }
     }
 
-    pub(super) fn kill(&mut self, run: u64) {
+    pub(crate) fn kill(&mut self, run: u64) {
         if let Some(link) = self.link_of_ending() {
             link.kill(run);
         }
     }
 
-    pub(super) fn stop_pack(&mut self, run: u64) {
+    pub(crate) fn stop_pack(&mut self, run: u64) {
         if let Some(link) = self.link_of_ending() {
             link.stop_pack(run);
         }
@@ -439,7 +429,7 @@ impl Slot {
     }
 
     /// Makes the next program's user (id and group) the owner of the slot's directories. `None` = the worker's user.
-    pub(super) fn give_to(&mut self, user: Option<(u32, u32)>) -> io::Result<()> {
+    pub(crate) fn give_to(&mut self, user: Option<(u32, u32)>) -> io::Result<()> {
         if !geteuid().is_root() {
             return Ok(());
         }
@@ -459,7 +449,7 @@ impl Slot {
     }
 
     /// True if the last program has changed nothing in the directories that it saw. Otherwise they must be cleaned.
-    pub(super) fn is_untouched(&mut self) -> bool {
+    pub(crate) fn is_untouched(&mut self) -> bool {
         self.clean_state = self.clean_state.take().filter(Snapshot::is_current);
         self.clean_state.is_some()
     }
@@ -471,7 +461,7 @@ impl Slot {
 
     /// Empties the slot's directories for the next program. A program may have done anything to them and to the disk:
     /// anything that cannot be moved to the trash is deleted immediately.
-    pub(super) fn clean(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
+    pub(crate) fn clean(&mut self, sweeper: &mut Sweeper) -> io::Result<()> {
         if let Err(error) = self.clean_by_renaming(sweeper) {
             tracing::warn!(slot = %self.path.display(), %error, "cannot clean a slot by renaming: deleting its files now");
             // Restart the slot process, or it would keep the deleted directories mounted.

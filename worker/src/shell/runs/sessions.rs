@@ -19,9 +19,9 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{Duration, Instant, OutputStream, SandboxLevel, SessionCommand, SessionReply, SessionStep, TerminalSize};
 
-use super::Shell;
 use super::program::SessionStreams;
 use crate::core::SlotIndex;
+use crate::shell::Shell;
 
 /// Maximum number of concurrent sessions on a worker.
 const SESSIONS_MAX: usize = 64;
@@ -32,7 +32,7 @@ const REST_TIME: Duration = Duration::from_millis(200);
 
 /// All sessions, by number.
 #[derive(Debug, Default)]
-pub(super) struct Sessions {
+pub(crate) struct Sessions {
     by_number: BTreeMap<u64, ShellSession>,
 }
 
@@ -71,7 +71,7 @@ struct SessionOutput {
 
 impl Shell {
     /// Takes a step of a session, and starts the command if the session is new. Returns the reply and its body.
-    pub(super) fn converse(
+    pub(crate) fn converse(
         &mut self,
         slot: SlotIndex,
         run: u64,
@@ -79,15 +79,15 @@ impl Shell {
         step: &SessionStep,
     ) -> (SessionReply, Vec<u8>) {
         let not_found = (SessionReply::DEFAULT, Vec::new());
-        if !self.slots.is_running(slot, run) {
+        if !self.runs.slots.is_running(slot, run) {
             return not_found;
         }
-        if !self.sessions.by_number.contains_key(&session) {
+        if !self.runs.sessions.by_number.contains_key(&session) {
             // Only a session's first request has the command. Any other request for an unknown session means that the
             // worker has restarted or the session has timed out.
             let Some(command) = &step.start else { return not_found };
             if let Err(why) = self.open_session(slot, run, session, command, step.terminal.is_some()) {
-                self.sessions.by_number.remove(&session);
+                self.runs.sessions.by_number.remove(&session);
                 // A terminal has only one stream.
                 let is_error = step.stream == OutputStream::Error || step.terminal.is_some();
                 let text = if is_error { format!("zg-worker: {why}\n").into_bytes() } else { Vec::new() };
@@ -97,18 +97,18 @@ impl Shell {
                 );
             }
         }
-        let answer = self.sessions.by_number.get_mut(&session).expect("it is open").converse(step, self.now);
+        let answer = self.runs.sessions.by_number.get_mut(&session).expect("it is open").converse(step, self.now);
         if step.is_last {
-            self.sessions.by_number.remove(&session);
-            self.slots.at(slot).leave(run, session);
+            self.runs.sessions.by_number.remove(&session);
+            self.runs.slots.at(slot).leave(run, session);
         }
         answer
     }
 
     /// Ends sessions whose client is gone or whose run has ended.
-    pub(super) fn end_unused_sessions(&mut self) {
-        let (slots, now) = (&mut self.slots, self.now);
-        self.sessions.by_number.retain(|number, session| {
+    pub(crate) fn end_unused_sessions(&mut self) {
+        let (slots, now) = (&mut self.runs.slots, self.now);
+        self.runs.sessions.by_number.retain(|number, session| {
             let is_running = slots.is_running(session.slot, session.run);
             let is_used = now.since(session.used_at) < SILENCE_MAX;
             if is_running && !is_used {
@@ -126,11 +126,11 @@ impl Shell {
         command: &SessionCommand,
         has_terminal: bool,
     ) -> Result<(), String> {
-        let at = self.slots.at(slot);
-        let streams = self.sessions.open(session, has_terminal, (slot, run), &at.path.join("spool"), self.now)?;
+        let at = self.runs.slots.at(slot);
+        let streams = self.runs.sessions.open(session, has_terminal, (slot, run), &at.path.join("spool"), self.now)?;
         let current = at.current.as_ref().expect("the slot has a run");
         let has_sandbox = current.level != SandboxLevel::None;
-        let start = self.environment.join(
+        let start = self.runs.environment.join(
             &current.run,
             &self.directory,
             (&at.path, has_sandbox),
@@ -138,7 +138,7 @@ impl Shell {
             (session, command),
             streams,
         )?;
-        match self.slots.join(slot, session, start) {
+        match self.runs.slots.join(slot, session, start) {
             Ok(true) => Ok(()),
             Ok(false) => Err("the command is too long".to_owned()),
             Err(error) => Err(error.to_string()),
@@ -173,7 +173,7 @@ impl Sessions {
     }
 
     /// Records that the command has started or, if there is an exit code, ended.
-    pub(super) fn on_joined(&mut self, session: u64, exit_code: Option<u8>) {
+    pub(crate) fn on_joined(&mut self, session: u64, exit_code: Option<u8>) {
         if let Some(session) = self.by_number.get_mut(&session) {
             session.has_started = true;
             session.exit_code = exit_code;

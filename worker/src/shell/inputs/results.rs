@@ -10,11 +10,11 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::segment::Segment;
 use wire::{ChunkState, EntryKind, FileAddress, FileId, bytes_text};
 
-use super::directory::place_of;
 use super::masters::MasterQueries;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
 use crate::listing::{Placed, StoredReader, compose, outputs_of, restore};
+use crate::shell::directory::place_of;
 use crate::supply::InputError;
 
 /// Interval at which the masters are polled until they have archived the chunk records of an array.
@@ -23,7 +23,7 @@ const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
 impl Stager {
     /// Returns the results of other jobs that are inputs of this job. If each chunk has its own inputs, `chunk` is the
     /// one about to start.
-    pub(super) fn result_files(&self, job: &JobDetails, chunk: Option<u32>) -> Result<Vec<InputFile>, InputError> {
+    pub(crate) fn result_files(&self, job: &JobDetails, chunk: Option<u32>) -> Result<Vec<InputFile>, InputError> {
         let number = chunk.map(|chunk| job.spec.array.number(chunk));
         let file = |wanted: &ResultInput| {
             let masters = self.context.masters.as_ref().ok_or("this worker has no masters configured")?;
@@ -127,7 +127,7 @@ impl Stager {
         Err(InputError::temporary(why))
     }
 
-    pub(super) fn reader(&self) -> StoredReader<'_> {
+    pub(crate) fn reader(&self) -> StoredReader<'_> {
         let context = &self.context;
         StoredReader { supplier: &context.supplier, cache: &*context.cache, timeout: context.timeout }
     }
@@ -135,7 +135,7 @@ impl Stager {
 
 impl InputFile {
     /// A file of which only the address is known.
-    pub(super) fn new(address: FileAddress, path: Vec<u8>) -> Self {
+    pub(crate) fn new(address: FileAddress, path: Vec<u8>) -> Self {
         let (hash, file_length, tree) = (None, None, None);
         Self { address, hash, file_length, path, is_executable: false, is_tree: false, tree }
     }

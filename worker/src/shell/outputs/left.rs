@@ -18,16 +18,16 @@ use wire::job::{JobOutputs, JobSpec};
 use wire::{DecodeError, JobId, Reader, Record, SandboxLevel, WallTime, Writer};
 
 use super::collect::{OutputLimits, collect_streams, pack_order, scope_of};
-use super::current_run::CurrentRun;
-use super::directory::Directory;
 use super::outbox::{READ_SIZE_MAX, RunOutputs};
-use super::program::ChunkRun;
 use crate::core::{COLLECT_TIME_MAX, JobDetails, LeftRun, Take};
+use crate::shell::directory::Directory;
+use crate::shell::runs::current_run::CurrentRun;
+use crate::shell::runs::program::ChunkRun;
 use crate::slot::{Credentials, PackOrder, SlotLink, SlotSettings, WORKER_EXECUTABLE, c_string};
 
 /// The file that names the run of a slot.
 #[derive(Debug)]
-pub(super) struct RunRecord(File);
+pub(crate) struct RunRecord(File);
 
 /// What the file says about the run.
 #[derive(Debug, bilrost::Message)]
@@ -49,12 +49,12 @@ struct WrittenRun {
 }
 
 impl RunRecord {
-    pub(super) fn create(slot: &Path) -> io::Result<Self> {
+    pub(crate) fn create(slot: &Path) -> io::Result<Self> {
         fs::create_dir_all(slot)?;
         File::create(slot.join("run")).map(Self)
     }
 
-    pub(super) fn set(&self, current: &CurrentRun, started_at: WallTime) -> io::Result<()> {
+    pub(crate) fn set(&self, current: &CurrentRun, started_at: WallTime) -> io::Result<()> {
         let run = &current.run;
         let mut outputs = run.job.spec.outputs.clone();
         // If the job has its own working directory on the machine, its outputs stay there and need not be collected.
@@ -76,7 +76,7 @@ impl RunRecord {
     }
 
     /// Marks the slot as having no run. Called when the run's outputs are collected.
-    pub(super) fn clear(&self) -> io::Result<()> {
+    pub(crate) fn clear(&self) -> io::Result<()> {
         self.0.write_all_at(&[0], 0)
     }
 }
@@ -99,7 +99,7 @@ fn read(slot: &Path, number: u64) -> Result<Option<(CurrentRun, WallTime)>, Deco
 
 /// Returns the runs that the earlier process of this worker left, which are numbered from 1. For each of them, a thread
 /// sends the outputs to `done`. All slots of that process are deleted.
-pub(super) fn collect_left(
+pub(crate) fn collect_left(
     directory: &Directory,
     limits: OutputLimits,
     now: WallTime,

@@ -15,11 +15,11 @@ use crate::lock;
 use crate::supply::InputError;
 
 /// Reads the files of a tree from the cache.
-pub(super) struct CacheReader<'a, O> {
+pub(crate) struct CacheReader<'a, O> {
     /// Locked while an executable file is open for writing.
-    pub(super) gate: &'a Mutex<()>,
+    pub(crate) gate: &'a Mutex<()>,
     /// Brings a file into the cache and opens it.
-    pub(super) open: O,
+    pub(crate) open: O,
 }
 
 impl<O: FnMut(&TreeFile) -> Result<File, InputError>> WriteTree for CacheReader<'_, O> {

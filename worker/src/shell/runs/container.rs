@@ -19,12 +19,12 @@ use node::remove::remove_tree;
 use serde_json::Value;
 use wire::{Executor, FileId, JobId, NodeId};
 
-use super::directory::Directory;
 use super::program::ChunkRun;
-use super::sweep::Sweeper;
-use super::volumes::mount_point;
 use crate::core::RunEnd;
 use crate::lock;
+use crate::shell::directory::Directory;
+use crate::shell::inputs::volumes::mount_point;
+use crate::shell::sweep::Sweeper;
 use crate::slot::{
     Credentials, ENGINE_AWAY, SLOT, StartError, StartProgram, TASKS_MAX, USER_FILES, WORKER_EXECUTABLE, WORKER_NAME,
     c_string,
@@ -35,7 +35,7 @@ use crate::supply::InputError;
 const LIMITS: UnpackLimits = UnpackLimits { bytes_max: 256 << 30, entries_max: 4_000_000 };
 
 /// Directory of a slot that holds the container of its run.
-pub(super) const CONTAINER: &str = "container";
+pub(crate) const CONTAINER: &str = "container";
 /// Files in that directory: the runtime's settings and its log. A Docker Engine uses the same names.
 const SETTINGS: &str = engine::REQUEST;
 const LOG: &str = engine::LOG;
@@ -55,18 +55,18 @@ const NOT_STARTED: i32 = engine::REFUSED;
 
 /// An image that was unpacked, or found to be unusable.
 #[derive(Debug)]
-pub(super) struct UnpackedImage {
+pub(crate) struct UnpackedImage {
     runtime: Result<ContainerRuntime, String>,
     root: PathBuf,
     /// The image, or why it cannot be used.
-    pub(super) image: Result<Image, String>,
+    pub(crate) image: Result<Image, String>,
     /// Environment variables from the image, by name and value.
-    pub(super) variables: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(crate) variables: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 /// The program or service that runs containers.
 #[derive(Clone, Debug)]
-pub(super) enum ContainerRuntime {
+pub(crate) enum ContainerRuntime {
     /// The crun executable.
     Crun(PathBuf),
     Docker(Engine),
@@ -74,7 +74,7 @@ pub(super) enum ContainerRuntime {
 
 /// The images of all current jobs.
 #[derive(Debug)]
-pub(super) struct Images {
+pub(crate) struct Images {
     runtime: Result<ContainerRuntime, String>,
     directory: PathBuf,
     /// Disk space to leave free, in bytes.
@@ -90,7 +90,7 @@ struct ImageEntry {
 }
 
 impl Images {
-    pub(super) fn new(runtime: Result<ContainerRuntime, String>, directory: PathBuf, free_bytes_min: u64) -> Self {
+    pub(crate) fn new(runtime: Result<ContainerRuntime, String>, directory: PathBuf, free_bytes_min: u64) -> Self {
         Self { runtime, directory, free_bytes_min, entries: Mutex::default() }
     }
 
@@ -98,7 +98,7 @@ impl Images {
     ///
     /// If the image is unusable or this worker has no container runtime, this succeeds and records the reason, with
     /// which the job's chunks then fail. An error means a problem with this machine, which may be temporary.
-    pub(super) fn fetch(
+    pub(crate) fn fetch(
         &self,
         job: JobId,
         file: FileId,
@@ -125,13 +125,13 @@ impl Images {
     }
 
     /// Returns the image of a staged job.
-    pub(super) fn at(&self, file: FileId) -> Option<Arc<UnpackedImage>> {
+    pub(crate) fn at(&self, file: FileId) -> Option<Arc<UnpackedImage>> {
         let unpacked = lock(&self.entries).get(&file)?.unpacked.clone();
         lock(&unpacked).clone()
     }
 
     /// Releases the job's images. `discard` deletes the directory of an image that no other job needs.
-    pub(super) fn release(&self, job: JobId, mut discard: impl FnMut(&Path)) {
+    pub(crate) fn release(&self, job: JobId, mut discard: impl FnMut(&Path)) {
         lock(&self.entries).retain(|file, entry| {
             entry.jobs.remove(&job);
             // An image that is still being unpacked stays: the job is released again afterwards.
@@ -151,7 +151,7 @@ impl Images {
     }
 
     /// Removes all images and containers from the Docker Engine, since this worker may never run again.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         if let Ok(ContainerRuntime::Docker(engine)) = &self.runtime
             && let Err(why) = engine.sweep()
         {
@@ -208,7 +208,7 @@ impl UnpackedImage {
     ///
     /// As with Docker, arguments follow the image's entry point, and the image's own arguments are used if there are
     /// none. A program file that comes with the job replaces both.
-    pub(super) fn contain(
+    pub(crate) fn contain(
         &self,
         start: StartProgram,
         run: &ChunkRun,
@@ -220,17 +220,14 @@ impl UnpackedImage {
         let runtime = self.runtime.as_ref().map_err(String::clone)?;
         let image = self.image.as_ref().map_err(|why| format!("cannot use the image: {why}"))?;
         // With inputs, crun starts with an overlay mounted here; see `slot::container`.
-        let zg = if start.inputs.is_empty() || self.has_engine() {
-            slot.join("zg")
-        } else {
-            slot.join(CONTAINER).join("zg")
-        };
+        let zg =
+            if start.inputs.is_none() || self.has_engine() { slot.join("zg") } else { slot.join(CONTAINER).join("zg") };
         let mut mounts = vec![
             BindMount { source: text(zg)?, path: SLOT.into(), is_writable: true },
             BindMount { source: text(slot.join("zg/tmp"))?, path: "/tmp".into(), is_writable: true },
         ];
-        let mut show = |source: &CStr, below: &str, path: &str| {
-            if !source.is_empty() {
+        let mut show = |source: &Option<CString>, below: &str, path: &str| {
+            if let Some(source) = source {
                 let source = format!("{}{below}", c_text(source)?);
                 mounts.push(BindMount { source, path: path.into(), is_writable: false });
             }
@@ -298,7 +295,7 @@ impl UnpackedImage {
                     arguments: RUNTIME_ARGUMENTS.map(CString::from).into(),
                     variables: Vec::new(),
                     directory: path(slot)?,
-                    container: path(&at)?,
+                    container: Some(path(&at)?),
                     ..start
                 })
             }
@@ -312,7 +309,7 @@ impl UnpackedImage {
             ContainerRuntime::Docker(engine) => {
                 let file = self.root.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
                 let has_input = spec.inputs.stdin.is_some();
-                let request = container.request(&engine.image(&file), start.memory, TASKS_MAX, has_input);
+                let request = container.request(&engine.image(&file), start.memory.unwrap_or(0), TASKS_MAX, has_input);
                 remove_tree(&at).and_then(|()| fs::create_dir(&at)).map_err(in_directory)?;
                 fs::write(at.join(SETTINGS), request).map_err(in_directory)?;
                 let name = engine.container(&slot_name(slot));
@@ -328,7 +325,7 @@ impl UnpackedImage {
                     variables: Vec::new(),
                     directory: path(&at)?,
                     // The engine enforces the limit.
-                    memory: 0,
+                    memory: None,
                     ..start
                 })
             }
@@ -337,7 +334,7 @@ impl UnpackedImage {
 
     /// Returns the command that runs `words` inside the slot's running container. The standard streams are taken from
     /// `start`.
-    pub(super) fn join(
+    pub(crate) fn join(
         &self,
         start: StartProgram,
         session: u64,
@@ -382,12 +379,12 @@ impl UnpackedImage {
     }
 
     /// True if a Docker Engine runs its containers.
-    pub(super) fn has_engine(&self) -> bool {
+    pub(crate) fn has_engine(&self) -> bool {
         matches!(self.runtime, Ok(ContainerRuntime::Docker(_)))
     }
 
     /// Returns a function that finds the main process of the slot's container, if the container is running.
-    pub(super) fn process_finder(&self, slot: &Path) -> Box<dyn Fn() -> Option<u32> + Send> {
+    pub(crate) fn process_finder(&self, slot: &Path) -> Box<dyn Fn() -> Option<u32> + Send> {
         match &self.runtime {
             Ok(ContainerRuntime::Docker(engine)) => {
                 let (socket, name) = (engine.socket.clone(), engine.container(&slot_name(slot)));
@@ -404,7 +401,7 @@ impl UnpackedImage {
     }
 
     /// Removes the slot's container from the Docker Engine, where it may still run after the slot process has died.
-    pub(super) fn remove_container(&self, slot: &Path) -> Result<(), String> {
+    pub(crate) fn remove_container(&self, slot: &Path) -> Result<(), String> {
         match &self.runtime {
             Ok(ContainerRuntime::Docker(engine)) => engine::remove(&engine.socket, &engine.container(&slot_name(slot))),
             Ok(ContainerRuntime::Crun(_)) | Err(_) => Ok(()),
@@ -466,7 +463,7 @@ fn give(path: &Path, user: &User) -> io::Result<()> {
 }
 
 /// Keeps the container directory for the next run if the last one changed nothing, and deletes it otherwise.
-pub(super) fn clean(slot: &Path, sweeper: &mut Sweeper) -> io::Result<()> {
+pub(crate) fn clean(slot: &Path, sweeper: &mut Sweeper) -> io::Result<()> {
     let at = slot.join(CONTAINER);
     if !at.exists() {
         return Ok(());
@@ -494,7 +491,7 @@ fn reset(at: &Path) -> io::Result<()> {
 
 impl ContainerRuntime {
     /// Finds the container runtime. The error says why jobs with an image cannot run here.
-    pub(super) fn find(docker_socket: Option<&Path>, node: NodeId) -> Result<Self, String> {
+    pub(crate) fn find(docker_socket: Option<&Path>, node: NodeId) -> Result<Self, String> {
         // Only root can make the container's user the owner of the slot's directories.
         if !rustix::process::geteuid().is_root() {
             return Err("this worker runs no containers: it must run as root".into());
@@ -513,7 +510,7 @@ impl ContainerRuntime {
         Ok(Self::Crun(program))
     }
 
-    pub(super) fn executor(&self) -> Executor {
+    pub(crate) fn executor(&self) -> Executor {
         match self {
             Self::Crun(_) => Executor::Crun,
             Self::Docker(_) => Executor::Docker,
@@ -537,7 +534,7 @@ fn c_text(string: &CStr) -> Result<String, String> {
 /// Determines how a container's program ended from the runtime's exit code. A program killed by a signal has exit
 /// code 128 plus the signal number, as with Docker: the runtime does not distinguish it from a program that exits
 /// with that code.
-pub(super) fn program_end(slot: &Path, code: u8, used: Option<&engine::ContainerUsage>) -> Result<RunEnd, StartError> {
+pub(crate) fn program_end(slot: &Path, code: u8, used: Option<&engine::ContainerUsage>) -> Result<RunEnd, StartError> {
     let is_engine_away = i32::from(code) == engine::AWAY;
     if is_engine_away || i32::from(code) == NOT_STARTED {
         let log = fs::read_to_string(slot.join(CONTAINER).join(LOG)).unwrap_or_default();
@@ -556,7 +553,7 @@ pub(super) fn program_end(slot: &Path, code: u8, used: Option<&engine::Container
 }
 
 /// Resource usage reported by a Docker Engine. With crun, the slot process measures it.
-pub(super) fn usage(slot: &Path) -> Option<engine::ContainerUsage> {
+pub(crate) fn usage(slot: &Path) -> Option<engine::ContainerUsage> {
     serde_json::from_slice(&fs::read(slot.join(CONTAINER).join(engine::USAGE)).ok()?).ok()
 }
 

@@ -10,15 +10,15 @@ use content::{DirectoryEntry, DirectoryHandle, Wanted};
 use wire::result::{Bundle, OutputEntry};
 use wire::{EntryKind, FileAddress, bytes_text};
 
-use super::program::ChunkRun;
 use super::stage::Stager;
-use super::user::give;
 use crate::listing::outputs_of;
+use crate::shell::runs::program::ChunkRun;
+use crate::shell::runs::user::give;
 use crate::supply::InputError;
 
 impl Stager {
     /// Writes the files of earlier attempts. Returns false if there are none.
-    pub(super) fn provide_previous(&self, run: &ChunkRun) -> Result<bool, InputError> {
+    pub(crate) fn provide_previous(&self, run: &ChunkRun) -> Result<bool, InputError> {
         let Some(masters) = self.context.masters.as_ref().filter(|_| run.attempt > 1) else { return Ok(false) };
         let bundles = masters.previous(run.job.id, run.chunk, run.attempt)?;
         if bundles.is_empty() {

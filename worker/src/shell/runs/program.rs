@@ -13,9 +13,9 @@ use wire::limit::NAME_SIZE_MAX;
 use wire::{JobId, NodeId, SessionCommand};
 
 use super::container::UnpackedImage;
-use super::directory::{Directory, place_of};
 use super::user::{UnixUser, own_name};
 use crate::core::JobDetails;
+use crate::shell::directory::{Directory, place_of};
 use crate::slot::{CLUSTER_USER_HOME, SLOT, StartProgram, c_string};
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
@@ -29,37 +29,37 @@ const NAMELESS: &CStr = c"program";
 
 /// The standard streams of a command, as paths on the machine.
 #[derive(Debug, Default)]
-pub(super) struct SessionStreams {
+pub(crate) struct SessionStreams {
     /// A pipe, or the terminal.
-    pub(super) input: CString,
+    pub(crate) input: CString,
     /// Standard output and error; empty for a terminal.
-    pub(super) outputs: [CString; 2],
+    pub(crate) outputs: [CString; 2],
 }
 
 /// One run of a chunk on this worker.
 #[derive(Clone, Debug)]
-pub(super) struct ChunkRun {
+pub(crate) struct ChunkRun {
     /// Number of the run, unique on this worker.
-    pub(super) id: u64,
-    pub(super) job: Arc<JobDetails>,
-    pub(super) chunk: u32,
-    pub(super) attempt: u32,
-    /// Memory limit in bytes; 0 = none.
-    pub(super) memory: u64,
+    pub(crate) id: u64,
+    pub(crate) job: Arc<JobDetails>,
+    pub(crate) chunk: u32,
+    pub(crate) attempt: u32,
+    /// Memory limit in bytes.
+    pub(crate) memory: Option<u64>,
     /// The id under which the run's inputs are published. This is the job's id, unless each chunk has its own inputs.
-    pub(super) inputs: JobId,
+    pub(crate) inputs: JobId,
     /// True if `Directory::previous` has files of earlier attempts.
-    pub(super) has_previous: bool,
+    pub(crate) has_previous: bool,
     /// `None` = the user of the worker.
-    pub(super) user: Option<UnixUser>,
+    pub(crate) user: Option<UnixUser>,
     /// Name of this worker.
-    pub(super) node: Arc<str>,
+    pub(crate) node: Arc<str>,
 }
 
 impl ChunkRun {
     /// A run with the job's memory limit and inputs, as the worker's user.
-    pub(super) fn new(id: u64, job: Arc<JobDetails>, chunk: u32, attempt: u32) -> Self {
-        let (memory, inputs) = (job.spec.limits.memory.unwrap_or(0), job.id);
+    pub(crate) fn new(id: u64, job: Arc<JobDetails>, chunk: u32, attempt: u32) -> Self {
+        let (memory, inputs) = (job.spec.limits.memory, job.id);
         Self { id, job, chunk, attempt, memory, inputs, has_previous: false, user: None, node: "".into() }
     }
 
@@ -81,14 +81,14 @@ impl ChunkRun {
         Some(place.strip_prefix(b"zg/work/")?.split(|byte| *byte == b'/').next()?.to_vec())
     }
 
-    pub(super) fn input_names(&self) -> BTreeSet<Vec<u8>> {
+    pub(crate) fn input_names(&self) -> BTreeSet<Vec<u8>> {
         let results = self.job.spec.inputs.results.iter().map(|result| &result.to);
         let first = |path: &Vec<u8>| path.split(|byte| *byte == b'/').next().unwrap_or_default().to_vec();
         (0..self.job.inputs.len()).filter_map(|position| self.input_name(position)).chain(results.map(first)).collect()
     }
 
     /// True if programs find input files in their working directory.
-    pub(super) fn has_inputs(&self) -> bool {
+    pub(crate) fn has_inputs(&self) -> bool {
         !self.job.spec.inputs.results.is_empty()
             || (0..self.job.inputs.len()).any(|position| self.input_name(position).is_some())
     }
@@ -110,27 +110,27 @@ impl ChunkRun {
 }
 
 /// The slot that a program runs in.
-pub(super) struct SlotPlace<'a> {
+pub(crate) struct SlotPlace<'a> {
     /// The slot's directory on the machine.
-    pub(super) path: &'a Path,
+    pub(crate) path: &'a Path,
     /// True if programs see its subdirectory `zg` as `/zg`.
-    pub(super) has_sandbox: bool,
+    pub(crate) has_sandbox: bool,
     /// See `StartProgram::changes`.
-    pub(super) changes: u64,
-    pub(super) cpus: &'a [u32],
-    pub(super) output_size_max: u64,
+    pub(crate) changes: u64,
+    pub(crate) cpus: &'a [u32],
+    pub(crate) output_size_max: u64,
 }
 
 /// The part of the environment that all programs on this worker share.
 #[derive(Debug)]
-pub(super) struct BaseEnvironment {
+pub(crate) struct BaseEnvironment {
     node: String,
-    pub(super) name: Arc<str>,
+    pub(crate) name: Arc<str>,
     inherited: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl BaseEnvironment {
-    pub(super) fn new(node: NodeId, name: &str) -> Self {
+    pub(crate) fn new(node: NodeId, name: &str) -> Self {
         let inherited = INHERITED.iter().map(|(name, default)| {
             let value = std::env::var_os(name).unwrap_or_else(|| (*default).into());
             (name.as_bytes().to_vec(), value.into_vec())
@@ -141,7 +141,7 @@ impl BaseEnvironment {
     }
 
     /// Returns the command that starts this run. If the run uses an image, this also prepares the slot's container.
-    pub(super) fn start(
+    pub(crate) fn start(
         &self,
         run: &ChunkRun,
         directory: &Directory,
@@ -167,8 +167,8 @@ impl BaseEnvironment {
         let arguments = spec.command.arguments.iter().map(|argument| c_string(replace(argument, pattern, entry)));
         let path = |path: PathBuf| c_string(path.into_os_string().into_vec());
         let file_of = |pattern: &Option<Vec<u8>>| match pattern {
-            None => Ok(Default::default()),
-            Some(pattern) => path(run.path_on_machine(pattern)?),
+            None => Ok(None),
+            Some(pattern) => path(run.path_on_machine(pattern)?).map(Some),
         };
         let mut start = StartProgram {
             run: run.id,
@@ -181,9 +181,9 @@ impl BaseEnvironment {
             stderr: path(slot.path.join("spool/stderr"))?,
             stdout_file: file_of(&spec.host.stdout)?,
             stderr_file: file_of(&spec.host.stderr)?,
-            inputs: if run.has_inputs() { path(files.join("zg"))? } else { Default::default() },
-            program_directory: if has_program_file { path(directory.program(job.id))? } else { Default::default() },
-            previous: if run.has_previous { path(directory.previous(run.id))? } else { Default::default() },
+            inputs: if run.has_inputs() { Some(path(files.join("zg"))?) } else { None },
+            program_directory: if has_program_file { Some(path(directory.program(job.id))?) } else { None },
+            previous: if run.has_previous { Some(path(directory.previous(run.id))?) } else { None },
             host_tmp: spec.host.host_tmp,
             changes: slot.changes,
             user: run.user.as_ref().map(|user| user.ids.clone()),
@@ -222,7 +222,7 @@ impl BaseEnvironment {
 
     /// Returns the start command for a session (`zg job shell`), with the same files, variables and rights as the run's
     /// program. `slot` is the slot's directory and whether programs see it as `/zg`.
-    pub(super) fn join(
+    pub(crate) fn join(
         &self,
         run: &ChunkRun,
         directory: &Directory,
@@ -288,7 +288,7 @@ impl BaseEnvironment {
             ("ZG_SCRATCH_DIR", path(&zg.join("work"))),
             ("ZG_ERROR_FILE", path(&zg.join("error"))),
             ("ZG_CPUS", thousandths(cpus).into()),
-            ("ZG_MEM", run.memory.to_string().into()),
+            ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
             ("ZG_NODE_ID", self.node.clone().into()),
             ("ZG_SUBMIT_DIR", spec.command.submit_dir.clone().unwrap_or_default()),
             ("OMP_NUM_THREADS", (cpus / 1000).max(1).to_string().into()),
@@ -318,12 +318,12 @@ impl BaseEnvironment {
 
 /// True if the inputs are linked into the working directory. Without a sandbox there is no overlay, and a Docker Engine
 /// cannot mount the slot's overlay.
-pub(super) fn links_inputs(has_sandbox: bool, image: Option<&UnpackedImage>) -> bool {
+pub(crate) fn links_inputs(has_sandbox: bool, image: Option<&UnpackedImage>) -> bool {
     image.map_or(!has_sandbox, UnpackedImage::has_engine)
 }
 
 /// Returns the working directory, as the program sees it. `zg` is the slot's directory.
-pub(super) fn working_directory(run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Result<PathBuf, String> {
+pub(crate) fn working_directory(run: &ChunkRun, zg: &Path, image: Option<&UnpackedImage>) -> Result<PathBuf, String> {
     if let Some(cwd) = &run.job.spec.host.cwd {
         return run.path_on_machine(cwd);
     }
@@ -352,7 +352,7 @@ fn thousandths(count: u64) -> String {
 }
 
 /// The file name of a program that comes with its job.
-pub(super) fn program_name(spec: &JobSpec) -> &[u8] {
+pub(crate) fn program_name(spec: &JobSpec) -> &[u8] {
     let name = spec.command.arguments.first().and_then(|word| word.rsplit(|byte| *byte == b'/').next());
     name.filter(|name| !matches!(*name, b"" | b"." | b"..") && name.len() <= NAME_SIZE_MAX)
         .unwrap_or(NAMELESS.to_bytes())

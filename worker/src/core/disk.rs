@@ -1,0 +1,60 @@
+//! Decides which run ends when the disk is almost full, and who is to blame.
+//!
+//! A run is ended only for its own bytes: they have to be a good part of the space that must stay free. Outputs that
+//! wait for storage are the engine's bytes, and a run that ends because of them runs again without using a retry.
+
+use super::Worker;
+use super::event::{Action, DiskUsage, Disturbance};
+use super::slots::StopReason;
+
+impl DiskUsage {
+    /// Minimum disk usage of a run that is blamed, in bytes.
+    fn run_bytes_min(&self) -> u64 {
+        self.free_bytes_min / 4
+    }
+}
+
+impl Worker {
+    pub(super) fn on_disk_low(&mut self, is_low: bool, actions: &mut Vec<Action>) {
+        if is_low {
+            self.remove_all_idle_jobs(actions);
+        }
+        self.is_disk_low = is_low;
+        self.stage_queued(actions);
+    }
+
+    /// Kills the run that uses the most space, without a SIGTERM, so that it cannot fill the disk further. No other
+    /// run is killed until the files of that one are deleted.
+    pub(super) fn on_disk_measured(&mut self, usage: &DiskUsage, actions: &mut Vec<Action>) {
+        if usage.free_bytes >= usage.free_bytes_min || self.slots.runs().any(|(_, held)| held.is_evicted) {
+            return;
+        }
+        // If there would be room without the outbox, a run is ended only to keep the disk from filling up completely.
+        let is_engine_to_blame = usage.free_bytes.saturating_add(usage.outbox_bytes) >= usage.free_bytes_min;
+        if is_engine_to_blame && usage.free_bytes >= usage.run_bytes_min() {
+            return;
+        }
+        let running = self.slots.runs().filter(|(_, held)| held.result.is_none() && held.retry.is_none());
+        let sizes = running.filter_map(|(slot, held)| Some((*usage.run_bytes.get(&held.run)?, slot)));
+        let Some((bytes, slot)) = sizes.max().filter(|(bytes, _)| *bytes >= usage.run_bytes_min()) else { return };
+        let held = self.slots.at(slot).expect("listed above");
+        held.is_evicted = true;
+        if held.stop != StopReason::Canceled {
+            held.stop = StopReason::Overfull;
+        }
+        if is_engine_to_blame {
+            held.disturbance = held.disturbance.max(Some(Disturbance::Temporary));
+        }
+        let run = held.run;
+        self.stop_timers(slot);
+        actions.push(Action::Evict { slot, run, bytes, is_engine_to_blame });
+    }
+
+    /// Excuses a run whose program has failed on a full disk, unless it has filled the disk itself.
+    pub(super) fn on_failed_on_full_disk(&mut self, run: u64, usage: &DiskUsage) {
+        let bytes = usage.run_bytes.get(&run).copied().unwrap_or(0);
+        if bytes < usage.run_bytes_min() || usage.outbox_bytes >= usage.free_bytes_min {
+            self.slots.disturb(Disturbance::Temporary, |held| held.run == run);
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The outputs of programs: how they are collected from slots, wait in the outbox, and are uploaded.
+
+pub(super) mod collect;
+pub(super) mod left;
+pub(super) mod outbox;
+mod output_reader;
+mod upload;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use node::channel::{self, Inbox};
+use wire::WallTime;
+
+use super::order_queue::OrderQueue;
+use super::{REPORTS_MAX, Shell, ShellError, Startup};
+use crate::core::{Action, Event, LeftRun};
+use collect::OutputLimits;
+use left::collect_left;
+use outbox::RunOutputs;
+use output_reader::OutputReader;
+pub(super) use output_reader::ReadRequest;
+use upload::{OutboxDisk, Uploaded, Uploader};
+
+/// The state of the outputs.
+pub(super) struct OutputState {
+    pub(super) limits: OutputLimits,
+    /// Bytes of outputs that the outbox holds in memory.
+    pub(super) outbox_memory: usize,
+    pub(super) reader: OutputReader,
+    outbox: BTreeMap<u64, Arc<RunOutputs>>,
+    /// The outputs of the runs that the earlier process of this worker left.
+    left: Inbox<RunOutputs>,
+    uploader: OrderQueue<Arc<RunOutputs>>,
+    uploaded: Inbox<Uploaded>,
+}
+
+impl OutputState {
+    /// Starts the helper threads. Also returns the runs that the earlier process of this worker left.
+    pub(super) fn start(startup: &Startup<'_>, now: WallTime) -> io::Result<(Self, Vec<LeftRun>)> {
+        let Startup { config, ourselves, directory, storage, bell, .. } = startup;
+        let (uploaded_tx, uploaded) = channel::to_owner(REPORTS_MAX, bell);
+        let disk = OutboxDisk { root: config.dir.clone(), free_bytes_min: config.free_bytes_min };
+        let uploader = Uploader::start(ourselves.clone(), storage.clone(), config.output_size_max, disk, uploaded_tx)?;
+        let limits = OutputLimits { size_max: config.output_size_max, free_bytes_min: config.free_bytes_min / 2 };
+        let (left_tx, left) = channel::to_owner(REPORTS_MAX, bell);
+        let left_runs = collect_left(directory, limits, now, &left_tx)?;
+        let outputs = Self {
+            limits,
+            outbox_memory: 0,
+            reader: OutputReader::start(ourselves.node, bell)?,
+            outbox: BTreeMap::new(),
+            left,
+            uploader: OrderQueue::new(uploader),
+            uploaded,
+        };
+        Ok((outputs, left_runs))
+    }
+
+    /// Puts the outputs of a run into the outbox.
+    fn keep(&mut self, outputs: RunOutputs) {
+        self.outbox_memory += outputs.memory();
+        self.outbox.insert(outputs.run.id, Arc::new(outputs));
+    }
+
+    pub(super) fn upload(&mut self, run: u64) {
+        let outputs = self.outbox.get(&run).expect("outputs are collected before they are uploaded");
+        self.uploader.push(outputs.clone());
+    }
+}
+
+impl Shell {
+    /// Passes the results of the helper threads on.
+    pub(super) fn poll_outputs(&mut self) -> Result<(), ShellError> {
+        while let Ok(outputs) = self.outputs.left.try_recv() {
+            let run = outputs.run.id;
+            self.outputs.keep(outputs);
+            self.outputs.upload(run);
+        }
+        while let Ok(Uploaded { file, parcels }) = self.outputs.uploaded.try_recv() {
+            self.on_uploaded(&parcels);
+            self.step(Event::Uploaded { file: file.as_ref(), parcels: &parcels })?;
+        }
+        while let Some(read) = self.outputs.reader.next() {
+            // If the run has ended, these bytes may belong to the next run in its slot.
+            let frame = if self.runs.slots.is_running(read.slot, read.run) { read.frame } else { read.empty };
+            self.perform(Action::Send { to: read.to, frame })?;
+        }
+        self.outputs.uploader.flush();
+        Ok(())
+    }
+
+    /// Deletes the outputs of a run from the outbox.
+    pub(super) fn release_outputs(&mut self, run: u64) {
+        let outputs = self.outputs.outbox.remove(&run).expect("outputs are collected before they are released");
+        self.outputs.outbox_memory -= outputs.memory();
+        for file in outputs.files() {
+            self.discard(file);
+        }
+    }
+}

@@ -1,0 +1,356 @@
+//! The life of a run in its slot: start, end, and cleanup.
+
+use std::io;
+use std::path::PathBuf;
+
+use wire::{JobId, SandboxLevel};
+
+use super::container;
+use super::current_run::CurrentRun;
+use super::program::{ChunkRun, SlotPlace, working_directory};
+use super::slots::SlotNeeds;
+use super::user::UnixUser;
+use crate::core::{Disturbance, Event, RunEnd, SlotIndex, StartTrouble, Usage};
+use crate::shell::inputs::stage::StageOrder;
+use crate::shell::outputs::left::RunRecord;
+use crate::shell::{Pending, Shell, ShellError};
+use crate::slot::{ENGINE_AWAY, SLOT, SlotEvent, SlotReport, StartError};
+use crate::supply::InputError;
+
+/// The reason given for a run that was stopped before its start.
+const NOT_STARTED: &str = "the program was not started";
+
+impl Shell {
+    /// Puts a run into its slot, and starts it once its files are staged.
+    pub(crate) fn start(&mut self, index: SlotIndex, mut run: ChunkRun, cpus: Vec<u32>) {
+        run.node = self.runs.environment.name.clone();
+        if run.job.has_inputs_for_each() {
+            run.inputs = JobId::now();
+        }
+        let slot = self.runs.slots.open(index, &self.directory);
+        if let Some(why) = self.inputs.stage_failures.get(&run.job.id).cloned() {
+            slot.current = Some(CurrentRun::new(run, self.runs.level));
+            return self.give_up(index, format!("cannot fetch the inputs: {why}"));
+        }
+        // Never start a run without its image: the command would run directly on this machine.
+        let image = run.job.spec.inputs.image.map(|position| {
+            self.inputs.images.at(run.job.inputs[position as usize]).expect("the image of a staged job is unpacked")
+        });
+        let level = if run.job.spec.host.no_sandbox || image.is_some() { SandboxLevel::None } else { self.runs.level };
+        let has_sandbox = level != SandboxLevel::None || image.is_some();
+        let zg = if has_sandbox { PathBuf::from(SLOT) } else { slot.path.join("zg") };
+        // A wrong path is reported when the program starts.
+        let directory = working_directory(&run, &zg, image.as_deref()).unwrap_or_else(|_| zg.join("work"));
+        let foreign_directory = (directory != zg.join("work")).then_some(directory);
+        let needs_files = run.job.has_inputs_for_each() || run.job.additions.service.is_some();
+        let may_have_previous = run.attempt > 1 && self.inputs.has_masters;
+        let order = (needs_files || may_have_previous).then(|| StageOrder::Run(run.clone()));
+        let is_staging = order.is_some();
+        let current = CurrentRun { image, foreign_directory, cpus, is_staging, ..CurrentRun::new(run, level) };
+        self.runs.slots.at(index).current = Some(current);
+        let Some(order) = order else { return self.try_start(index) };
+        self.inputs.run_stager.push(order);
+    }
+
+    /// Handles the result of staging a run: its files are ready, or its inputs could not be fetched.
+    pub(crate) fn on_run_staged(&mut self, run: u64, result: Result<bool, InputError>) -> Result<(), ShellError> {
+        let Some(slot) = self.runs.slots.slot_of(run).filter(|slot| self.runs.slots.current(*slot).is_staging) else {
+            self.discard(&self.directory.previous(run));
+            return Ok(());
+        };
+        self.runs.slots.current(slot).is_staging = false;
+        match result {
+            Ok(has_previous) => {
+                self.runs.slots.current(slot).run.has_previous = has_previous;
+                self.try_start(slot);
+            }
+            Err(InputError { why, kind }) => {
+                self.discard(&self.directory.previous(run));
+                self.pending.push_back(Pending::Event(Event::Disturbed { run, by: kind }));
+                self.give_up(slot, format!("cannot fetch the inputs: {why}"));
+            }
+        }
+        self.settle()
+    }
+
+    /// Starts the slot's current run, or reports why it cannot be started.
+    pub(crate) fn try_start(&mut self, index: SlotIndex) {
+        let current = self.runs.slots.current(index);
+        let level = current.level;
+        if let Some(mount) = self.inputs.mount.as_ref().filter(|_| current.run.job.has_inputs()) {
+            current.mount = mount.current();
+            if current.mount.is_none() {
+                return self.start_failed(index, StartTrouble::NoMount, "its inputs cannot be mounted".to_owned());
+            }
+        }
+        current.not_started = None;
+        let needs = SlotNeeds {
+            level,
+            mount: current.mount,
+            account: Some(current.run.job.user_id.unwrap_or_else(|| rustix::process::geteuid().as_raw())),
+        };
+        match self.runs.slots.make_ready(index, needs, &mut self.sweeper) {
+            Ok(true) => {}
+            Ok(false) => return self.start_failed(index, StartTrouble::SlotNotReady, NOT_STARTED.to_owned()),
+            Err(error) => return self.slot_failed(index, &error),
+        }
+        let job = self.runs.slots.current(index).run.job.clone();
+        // The user database may be slow, so it is read once for each job.
+        let user =
+            match self.runs.users.get(&job.id).map_or_else(|| UnixUser::of_job(&job, level), |user| Ok(user.clone())) {
+                Ok(user) => self.runs.users.entry(job.id).or_insert(user).clone(),
+                Err(why) => return self.give_up(index, format!("cannot run the program: {why}")),
+            };
+        let slot = self.runs.slots.at(index);
+        slot.current.as_mut().expect("the slot has a run").run.user.clone_from(&user);
+        let user = user.map(|user| (user.ids.user, user.ids.group));
+        if let Err(error) = slot.give_to(user) {
+            return self.slot_failed(index, &error);
+        }
+        if let Err(why) = slot.open_port(self.runs.host) {
+            return self.give_up(index, why);
+        }
+        let current = slot.current.as_ref().expect("the slot has a run");
+        let place = SlotPlace {
+            path: &slot.path,
+            has_sandbox: level != SandboxLevel::None,
+            changes: slot.changes,
+            cpus: &current.cpus,
+            output_size_max: self.outputs.limits.size_max,
+        };
+        let why = match self.runs.environment.start(&current.run, &self.directory, &place, current.image.as_deref()) {
+            Ok(start) => {
+                let program = start.program.to_string_lossy().into_owned();
+                self.runs.slots.current(index).ids.clone_from(&start.user);
+                match self.runs.slots.start(index, start) {
+                    Ok(true) => return,
+                    Ok(false) => format!("cannot run {program}: its arguments and environment are too long"),
+                    Err(error) => format!("cannot run {program}: {error}"),
+                }
+            }
+            Err(why) => format!("cannot run the program: {why}"),
+        };
+        self.give_up(index, why);
+    }
+
+    fn slot_failed(&mut self, index: SlotIndex, error: &io::Error) {
+        tracing::error!(slot = index, %error, "the slot is not usable");
+        self.start_failed(index, StartTrouble::SlotNotReady, format!("the slot is not usable: {error}"));
+    }
+
+    /// Reports that the slot's current run cannot be started now. The core decides whether to try again.
+    fn start_failed(&mut self, index: SlotIndex, trouble: StartTrouble, why: String) {
+        let current = self.runs.slots.current(index);
+        current.not_started = Some(why);
+        // Close the port: it may lead to a container that never started.
+        current.port = None;
+        let event = Event::StartFailed { run: current.run.id, trouble, at: self.clock.wall() };
+        self.pending.push_back(Pending::Event(event));
+    }
+
+    /// Reports that the slot's current run can never be started.
+    fn give_up(&mut self, index: SlotIndex, why: String) {
+        self.end_unstarted(index, RunEnd::NOT_STARTABLE, why);
+    }
+
+    fn end_unstarted(&mut self, index: SlotIndex, end: RunEnd, why: String) {
+        let current = self.runs.slots.current(index);
+        current.not_started = Some(why);
+        let event = Event::Exited { run: current.run.id, end, usage: Usage::default(), at: self.clock.wall() };
+        self.pending.push_back(Pending::Event(event));
+    }
+
+    /// Ends the slot's run if it waits for its files.
+    pub(crate) fn cancel_staging(&mut self, slot: SlotIndex, signal: i32) {
+        let current = self.runs.slots.at(slot).current.as_mut();
+        if current.is_some_and(|current| std::mem::take(&mut current.is_staging)) {
+            tracing::info!(slot, "the run was ended before its program started");
+            self.end_unstarted(slot, RunEnd::Signal(signal as u8), NOT_STARTED.to_owned());
+        }
+    }
+
+    pub(crate) fn kill(&mut self, slot: SlotIndex, run: u64) {
+        self.cancel_staging(slot, libc::SIGKILL);
+        self.runs.slots.at(slot).kill(run);
+    }
+
+    pub(crate) fn on_slot_event(&mut self, slot: SlotIndex, event: SlotEvent) -> Result<(), ShellError> {
+        match event {
+            SlotEvent::Reported(SlotReport::Ready) => Ok(()),
+            SlotEvent::Reported(SlotReport::Started { run, pid }) => {
+                tracing::debug!(run, pid, slot, "started");
+                let current = self.runs.slots.at(slot).current.as_mut();
+                if let Some(current) = current.filter(|current| current.run.id == run) {
+                    current.has_started = true;
+                }
+                Ok(())
+            }
+            SlotEvent::Reported(SlotReport::Exited { run, end, usage, memory_peak_bytes }) => {
+                self.on_program_exited(slot, run, end, usage, memory_peak_bytes)
+            }
+            SlotEvent::Reported(SlotReport::Joined { session, exit_code, .. }) => {
+                self.runs.sessions.on_joined(session, exit_code);
+                Ok(())
+            }
+            SlotEvent::Reported(SlotReport::Failed { run, error }) => self.on_start_failed(slot, run, error),
+            SlotEvent::Reported(SlotReport::Packed { number, is_interrupted }) => {
+                self.on_packed(slot, number, is_interrupted);
+                self.settle()
+            }
+            SlotEvent::Reported(SlotReport::Signaled) => self.step(Event::SlotSignaled { slot }),
+            SlotEvent::Died { unfinished, .. } if unfinished.is_empty() => self.on_idle_process_ended(slot),
+            SlotEvent::Died { unfinished: _, status, died_before_ready: true, is_out_of_memory: _ } => {
+                tracing::error!(slot, %status, "a slot process died before it was ready");
+                self.slot_failed(slot, &io::Error::other("the slot process died before it was ready"));
+                self.settle()
+            }
+            SlotEvent::Died { unfinished, status, died_before_ready: false, is_out_of_memory } => {
+                tracing::error!(slot, %status, "a slot process died: its run was killed");
+                for run in unfinished {
+                    let state = self.runs.slots.at(slot);
+                    state.leftover_container = state.current.as_ref().and_then(|current| current.image.clone());
+                    if let Err(why) = state.remove_leftover_container() {
+                        tracing::warn!(slot, why, "cannot remove a container: trying again before the slot is used");
+                    }
+                    let end = if is_out_of_memory {
+                        self.note_out_of_memory(slot, None);
+                        RunEnd::OutOfMemory
+                    } else {
+                        let current = self.runs.slots.current(slot);
+                        // Only a program without a sandbox can kill its slot process.
+                        if current.level != SandboxLevel::None || current.image.is_some() {
+                            self.pending
+                                .push_back(Pending::Event(Event::Disturbed { run, by: Disturbance::Temporary }));
+                        }
+                        RunEnd::Signal(libc::SIGKILL as u8)
+                    };
+                    self.exited(run, end, Usage::default())?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Handles the end of a slot process that ran no program.
+    fn on_idle_process_ended(&mut self, index: SlotIndex) -> Result<(), ShellError> {
+        let slot = self.runs.slots.at(index);
+        if slot.has_process() {
+            // An earlier event has started its successor already.
+            return Ok(());
+        }
+        if !std::mem::take(&mut slot.is_replaced) {
+            tracing::error!(slot = index, "a slot process died");
+        }
+        if let Some(run) = slot.current.as_ref().filter(|current| current.take.is_some()).map(|current| current.run.id)
+        {
+            self.on_packed(index, run, true);
+            return self.settle();
+        }
+        self.step(Event::SlotProcessEnded { slot: index })
+    }
+
+    fn on_program_exited(
+        &mut self,
+        index: SlotIndex,
+        run: u64,
+        mut end: RunEnd,
+        mut usage: Usage,
+        memory_peak_bytes: Option<u64>,
+    ) -> Result<(), ShellError> {
+        if self.runs.slots.current(index).image.is_some() {
+            let path = &self.runs.slots.at(index).path;
+            let used = container::usage(path);
+            if let Some(used) = &used {
+                usage = Usage { cpu_us: used.cpu_us, max_rss_kib: used.memory_bytes / 1024, ..usage };
+            }
+            if let RunEnd::Code(code) = end {
+                match container::program_end(path, code, used.as_ref()) {
+                    Ok(program_end) => end = program_end,
+                    Err(error) => return self.on_start_failed(index, run, error),
+                }
+            }
+        }
+        if end == RunEnd::OutOfMemory {
+            self.note_out_of_memory(index, memory_peak_bytes);
+        }
+        if end == RunEnd::OutputTooLarge {
+            let note = "killed: standard output and error are too large, or the disk is full. The rest is lost";
+            self.runs.slots.current(index).note = Some(note.to_owned());
+        }
+        if end != RunEnd::Code(0) {
+            // The run may have failed because it filled the disk.
+            self.check_disk()?;
+            if self.disk.is_full() {
+                self.step(Event::FailedOnFullDisk { run, usage: &self.disk_usage() })?;
+            }
+        }
+        self.exited(run, end, usage)
+    }
+
+    /// Handles a program that the slot process could not start.
+    fn on_start_failed(&mut self, slot: SlotIndex, run: u64, error: StartError) -> Result<(), ShellError> {
+        let StartError { exit_code, errno, message } = error;
+        let trouble = match errno {
+            libc::EAGAIN | libc::ENOMEM | libc::EMFILE | libc::ENFILE | libc::EBUSY => StartTrouble::NoResources,
+            ENGINE_AWAY => StartTrouble::EngineAway,
+            _ => {
+                self.end_unstarted(slot, RunEnd::NotStarted { exit_code }, message);
+                return self.settle();
+            }
+        };
+        tracing::warn!(slot, run, message, "cannot start a program now");
+        self.start_failed(slot, trouble, message);
+        self.settle()
+    }
+
+    fn exited(&mut self, run: u64, end: RunEnd, usage: Usage) -> Result<(), ShellError> {
+        // A disturbance of the run may be pending.
+        self.settle()?;
+        self.step(Event::Exited { run, end, usage, at: self.clock.wall() })
+    }
+
+    /// Adds a note to standard error that the run was killed for lack of memory. `peak` is its peak memory in bytes, if
+    /// known.
+    fn note_out_of_memory(&mut self, slot: SlotIndex, peak: Option<u64>) {
+        let current = self.runs.slots.current(slot);
+        let note = match (current.run.memory, peak) {
+            (None, _) => "killed: the machine has no memory left (the job has no memory limit)".to_owned(),
+            (Some(limit), None) => format!("killed: out of memory (limit: {limit} bytes)"),
+            (Some(limit), Some(peak)) => format!("killed: out of memory: {peak} bytes used (limit: {limit} bytes)"),
+        };
+        tracing::info!(slot, run = current.run.id, note, "out of memory");
+        current.note = Some(note);
+    }
+
+    /// Releases what a run has used, once its outputs are collected, and cleans its slot.
+    pub(crate) fn free_slot(&mut self, index: SlotIndex, current: &CurrentRun, is_kept: bool) {
+        let run = &current.run;
+        let slot = self.runs.slots.at(index);
+        if current.is_recorded
+            && let Some(Err(error)) = slot.record.as_ref().map(RunRecord::clear)
+        {
+            tracing::warn!(%error, "cannot record the run of a slot");
+            slot.record = None;
+        }
+        if run.has_previous {
+            self.discard(&self.directory.previous(run.id));
+        }
+        if run.inputs != run.job.id {
+            self.release_inputs(run.inputs);
+            self.discard(&self.directory.job(run.inputs));
+        }
+        self.clean(index, run.id, is_kept);
+    }
+
+    /// Cleans the slot and reports the result to the core.
+    pub(crate) fn clean(&mut self, slot: SlotIndex, run: u64, is_kept: bool) {
+        let event = match self.runs.slots.at(slot).clean(&mut self.sweeper) {
+            Ok(()) => Event::Collected { run, is_kept },
+            Err(error) => {
+                tracing::error!(slot, run, %error, "cannot clean the slot");
+                Event::CleanFailed { run, is_kept }
+            }
+        };
+        self.pending.push_back(Pending::Event(event));
+    }
+}
