@@ -30,8 +30,8 @@ pub use graph::{GraphJob, GraphRequest};
 pub use input::{FutureResults, StoredSource};
 pub use lookup::{ParentJob, Referents};
 pub use value::{
-    Account, After, Array, Begin, Causes, Count, Cpus, Delay, Interval, Kept, Memory, OutputPattern, Priority, Program,
-    Signal, Text, Variable,
+    AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, Interval, JobPriority, Kept, MemoryLimit,
+    OutputPattern, ProgramBytes, Signal, Text, Variable,
 };
 
 use crate::{ClientError, JobDraft};
@@ -59,7 +59,7 @@ pub struct JobRequest {
     pub command: Vec<Text>,
     /// Text of a script to run as the program. For a binary: the prefix base64: and its encoded bytes
     #[arg(skip)]
-    pub program: Option<Program>,
+    pub program: Option<ProgramBytes>,
     /// Address of a stored file to run as the program
     #[arg(skip)]
     pub program_file: Option<Text>,
@@ -111,7 +111,7 @@ pub struct JobRequest {
     pub cpus: Option<Cpus>,
     /// Memory that each chunk needs, e.g. 4GiB
     #[arg(long, value_name = "SIZE", help_heading = COMMON)]
-    pub mem: Option<Memory>,
+    pub mem: Option<MemoryLimit>,
     /// Maximum run time of a chunk, e.g. 90s, 1h30m or HH:MM:SS
     #[arg(short, long, value_name = "TIME", help_heading = COMMON)]
     pub time_limit: Option<Interval>,
@@ -213,7 +213,7 @@ pub struct JobRequest {
     pub begin: Option<Begin>,
     /// Priority of the job; higher numbers run first [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = START)]
-    pub priority: Option<Priority>,
+    pub priority: Option<JobPriority>,
     /// Key that makes submitting safe to repeat: the same key does not create a second job
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new(), help_heading = START)]
     pub idempotency_key: Option<String>,
@@ -241,10 +241,10 @@ pub struct JobRequest {
 
     /// Owner of the research protocol that pays for the job; requires --time-limit
     #[arg(long, value_name = "ACCOUNT", help_heading = PAYMENT)]
-    pub protocol: Option<Account>,
+    pub protocol: Option<AccountName>,
     /// Researcher that the job is for [default: your own account]
     #[arg(long, value_name = "ACCOUNT", help_heading = PAYMENT)]
-    pub researcher: Option<Account>,
+    pub researcher: Option<AccountName>,
     /// Run N copies of the job on workers of different owners, and accept the majority's output
     ///
     /// The program's output must be deterministic. Standard error is not compared. A chunk without a majority fails.
@@ -336,7 +336,7 @@ impl JobRequest {
             },
             limits: ChunkLimits {
                 cpus_milli: cpus.map_or(standard.limits.cpus_milli, |cpus| cpus.0),
-                memory: mem.map(Memory::bytes),
+                memory: mem.map(MemoryLimit::bytes),
                 time_limit_ms: time_limit.map(|limit| limit.0),
                 signal: signal.map(|signal| signal.0),
                 grace_ms: grace.map_or(standard.limits.grace_ms, |grace| grace.0),
@@ -379,7 +379,7 @@ impl JobRequest {
         let standard = JobSpec::default();
         Self {
             command: arguments.into_iter().map(Text).collect(),
-            program: unless(draft.program.clone(), Vec::new()).map(Program),
+            program: unless(draft.program.clone(), Vec::new()).map(ProgramBytes),
             program_file,
             array: unless(array, ArraySpec::plain(entries.len().max(1) as u32)).map(Array),
             entries: unless(entries, Vec::new()).map(|entries| entries.into_iter().map(Text).collect()),
@@ -390,7 +390,7 @@ impl JobRequest {
             input,
             output: patterns.into_iter().map(OutputPattern::unchecked).collect(),
             cpus: unless(cpus_milli, standard.limits.cpus_milli).map(Cpus),
-            mem: memory.map(Memory::unchecked),
+            mem: memory.map(MemoryLimit::unchecked),
             time_limit: time_limit_ms.map(Interval),
             name: unless(name, Vec::new()).map(Text),
             replace: replace.map(Text),
@@ -412,15 +412,15 @@ impl JobRequest {
             after: after.iter().map(|after| After::Job { kind: after.kind, job: word_of(after.job) }).collect(),
             hold: is_held,
             begin: begin_at.map(Begin::At),
-            priority: unless(priority, 0).map(Priority),
+            priority: unless(priority, 0).map(JobPriority),
             idempotency_key: None,
             cwd: cwd.map(Text),
             stdout: stdout.map(Text),
             stderr: stderr.map(Text),
             host_tmp,
             no_sandbox,
-            protocol: payment.and_then(|payment| payment.protocol).map(Account),
-            researcher: payment.map(|payment| Account(payment.researcher)),
+            protocol: payment.and_then(|payment| payment.protocol).map(AccountName),
+            researcher: payment.map(|payment| AccountName(payment.researcher)),
             redundancy: redundancy.map(Count),
         }
     }
@@ -468,7 +468,11 @@ fn absolute(field: &str, path: Option<Text>) -> Result<Option<Vec<u8>>, ClientEr
 }
 
 /// A paid job is for its sender, unless it names a researcher. An operator's is for the owner of the protocol.
-fn payment(researcher: Option<Account>, protocol: Option<Account>, referents: &Referents) -> Option<JobPayment> {
+fn payment(
+    researcher: Option<AccountName>,
+    protocol: Option<AccountName>,
+    referents: &Referents,
+) -> Option<JobPayment> {
     let protocol = protocol.map(|owner| owner.0);
     let researcher = match researcher {
         Some(researcher) => researcher.0,

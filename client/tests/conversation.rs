@@ -313,7 +313,7 @@ fn a_refusal_is_returned_at_once_with_the_masters_message() {
     let script = |message: Message<'_>, _| vec![refused(request_of(message), ErrorCode::UnknownJob, "no job '9'")];
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let error = connect(own, &[&master]).job("9").expect_err("there is none");
-    assert_eq!((error.word(), error.to_string().as_str()), ("unknown_job".into(), "no job '9'"));
+    assert_eq!((error.word(), error.to_string().as_str()), ("unknown_job", "no job '9'"));
     assert_eq!(master.received().len(), 1);
 }
 

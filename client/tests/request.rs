@@ -187,7 +187,7 @@ proptest! {
         program in proptest::option::of(prop_oneof![any::<Vec<u8>>(), Just(b"base64:".to_vec())]),
     ) {
         let mut request = JobRequest::from_json(switches.iter().map(|name| (name.to_string(), true.into())).collect())?;
-        request.program = program.map(client::request::Program);
+        request.program = program.map(client::request::ProgramBytes);
         for option in options {
             request = from_flags(&[option]).unwrap().over(&request)?;
         }

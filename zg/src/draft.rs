@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use client::quantity::size_text;
-use client::request::{After, Begin, FutureResults, Program as ProgramBytes, Referents, StoredSource, Text};
+use client::request::{After, Begin, FutureResults, ProgramBytes, Referents, StoredSource, Text};
 use client::{Connection, InputSource, JobDraft, JobRequest, LocalTree, PathSet, Staged, Trust, shape, stage_reader};
 use content::Source;
 use wire::job::replace;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use client::quantity::{age_text, cpus_text, parse_duration_ms, size_text};
-use client::request::{Begin, Memory};
+use client::request::{Begin, MemoryLimit};
 use client::{
     ChunkSelector, Connection, GraphDraft, JobSelector, OutputCursor, ReadError, ReadOutcome, Selector, array_text,
     reason, shape,
@@ -111,7 +111,7 @@ pub enum JobCommand {
         time_limit: Option<u64>,
         /// Memory for each chunk that starts from now on, e.g. 4GiB
         #[arg(long, value_name = "SIZE")]
-        mem: Option<Memory>,
+        mem: Option<MemoryLimit>,
     },
     /// Print a trace of when and where a job's chunks ran, for https://ui.perfetto.dev or chrome://tracing
     Timeline {

@@ -98,11 +98,11 @@ pub fn list(connection: &mut Connection, output: &Output, selection: &Selection)
 }
 
 /// A job, and the directory of its results if it was selected as a part of a graph.
-type Part = (JobRecord, Option<Vec<u8>>);
+type SelectedJob = (JobRecord, Option<Vec<u8>>);
 
 /// The job itself, or the jobs of a graph.
-fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<Part>, Failure> {
-    let mut parts: Vec<Part> = Vec::new();
+fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<SelectedJob>, Failure> {
+    let mut parts: Vec<SelectedJob> = Vec::new();
     for job in connection.jobs_in(found)? {
         let mut directory = found.num_jobs.map(|_| directory_of(&job));
         while let Some(name) = directory.as_mut().filter(|name| parts.iter().any(|(_, it)| it.as_ref() == Some(name))) {

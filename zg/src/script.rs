@@ -222,7 +222,7 @@ mod tests {
 
     #[test]
     fn an_error_names_the_line() {
-        let refused = |text| format!("{:?}", read(text).err().expect("an invalid line"));
+        let refused = |text| format!("{:?}", read(text).expect_err("an invalid line"));
         assert!(refused("#!/bin/sh\n#ZG --cpu 2\n").contains("job.sh:2: unexpected argument '--cpu'"));
         assert!(refused("#!/bin/sh\n#ZG --name 'x\n").contains("job.sh:2: unclosed quote"));
     }

@@ -1,6 +1,7 @@
 //! Looks up the files, jobs and times that a request refers to.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use wire::job::Dependency;
 use wire::record::JobRecord;
@@ -120,8 +121,8 @@ impl Connection {
             self.look_up_job(&job, referents)?;
         }
         for address in files {
-            if !referents.files.contains_key(&address) {
-                referents.files.insert(address, self.describe(&InputSource::Stored(address))?);
+            if let Entry::Vacant(entry) = referents.files.entry(address) {
+                entry.insert(self.describe(&InputSource::Stored(address))?);
             }
         }
         Ok(())

@@ -70,11 +70,11 @@ macro_rules! json_form {
 json_form!(
     ToString::to_string,
     { "type": "string" },
-    Account, After, Array, Begin, Causes, Cpus, Delay, Interval, Memory, OutputPattern, Program, Signal
+    AccountName, After, Array, Begin, Causes, Cpus, Delay, Interval, MemoryLimit, OutputPattern, ProgramBytes, Signal
 );
 json_form!(ToString::to_string, { "type": "string", "enum": ["all", "streams", "none"] }, Kept);
 json_form!(|count| count.0, { "type": "integer", "minimum": Self::MIN, "maximum": u32::MAX }, Count, Count<1>, Count<2>);
-json_form!(|priority| priority.0, { "type": "integer", "minimum": i32::MIN, "maximum": i32::MAX }, Priority);
+json_form!(|priority| priority.0, { "type": "integer", "minimum": i32::MIN, "maximum": i32::MAX }, JobPriority);
 
 /// Reads a list, or a single value as a list of one.
 pub(super) fn list<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Vec<T>, D::Error> {
@@ -213,11 +213,11 @@ pub(super) mod variables {
 
 /// The content of a program. One that is not UTF-8 is written as `base64:`, followed by its bytes in base64.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Program(pub Vec<u8>);
+pub struct ProgramBytes(pub Vec<u8>);
 
 const BASE64: &str = "base64:";
 
-impl FromStr for Program {
+impl FromStr for ProgramBytes {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -228,7 +228,7 @@ impl FromStr for Program {
     }
 }
 
-impl Display for Program {
+impl Display for ProgramBytes {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match str::from_utf8(&self.0) {
             Ok(text) if !text.starts_with(BASE64) => f.write_str(text),
@@ -311,9 +311,9 @@ impl Display for Cpus {
 
 /// A memory limit with which a program can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Memory(u64);
+pub struct MemoryLimit(u64);
 
-impl Memory {
+impl MemoryLimit {
     /// The process that launches the program needs this many bytes.
     const MIN: u64 = 4 << 20;
 
@@ -333,7 +333,7 @@ impl Memory {
     }
 }
 
-impl FromStr for Memory {
+impl FromStr for MemoryLimit {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -343,7 +343,7 @@ impl FromStr for Memory {
 }
 
 /// In the largest unit that needs no fraction, e.g. `4GiB`.
-impl Display for Memory {
+impl Display for MemoryLimit {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
         let (bits, unit) = units.into_iter().find(|(bits, _)| self.0.trailing_zeros() >= *bits).unwrap_or((0, ""));
@@ -408,9 +408,9 @@ impl<const MIN: u32> FromStr for Count<MIN> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Priority(pub i32);
+pub struct JobPriority(pub i32);
 
-impl FromStr for Priority {
+impl FromStr for JobPriority {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -525,9 +525,9 @@ impl Display for Kept {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Account(pub AccountId);
+pub struct AccountName(pub AccountId);
 
-impl FromStr for Account {
+impl FromStr for AccountName {
     type Err = wire::UserNameError;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -535,7 +535,7 @@ impl FromStr for Account {
     }
 }
 
-impl Display for Account {
+impl Display for AccountName {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }

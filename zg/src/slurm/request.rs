@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use clap::ArgMatches;
 use client::JobRequest;
 use client::quantity::parse_size;
-use client::request::{After, Array, Begin, Count, Cpus, Delay, Interval, Memory, Priority, Signal, Text, Variable};
+use client::request::{
+    After, Array, Begin, Count, Cpus, Delay, Interval, JobPriority, MemoryLimit, Signal, Text, Variable,
+};
 use wire::job::EarlySignal;
 use wire::{ArraySpec, DependencyKind, ErrorCode};
 
@@ -64,7 +66,7 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
         begin: text(matches, "begin").map(begin).transpose()?,
         stdin: text(matches, "input").map(Text::from),
         // Priorities above 0 are for operators.
-        priority: nice.map(|nice| Priority(0.max(nice).saturating_neg())),
+        priority: nice.map(|nice| JobPriority(0.max(nice).saturating_neg())),
         crash_limit: matches.get_flag("no-requeue").then_some(Count(1)),
         hold: matches.get_flag("hold"),
         cpus: Some(Cpus(cpus.saturating_mul(1_000))),
@@ -72,7 +74,7 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
         env: inherited(text(matches, "export").unwrap_or("ALL")).into_iter().map(Variable::from).collect(),
         host_tmp: true,
         name: Some(name.clone().into()),
-        mem: mem.map(Memory::new).transpose().map_err(|why| usage("mem", why))?,
+        mem: mem.map(MemoryLimit::new).transpose().map_err(|why| usage("mem", why))?,
         stdout: stdout.map(Text::from),
         stderr: stderr.map(Text::from),
         ..JobRequest::default()
@@ -310,8 +312,8 @@ mod tests {
     fn resources_are_those_of_all_tasks_together() {
         let flags = flags_of("-n 4 -c 2 --mem-per-cpu 500 -t 90").unwrap();
         assert_eq!((flags.cpus, flags.time_limit), (Some(Cpus(8_000)), Some(Interval(5_400_000))));
-        assert_eq!(flags.mem.map(Memory::bytes), Some(4_000 << 20));
-        assert_eq!(flags_of("--mem=4G").unwrap().mem.map(Memory::bytes), Some(4 << 30));
+        assert_eq!(flags.mem.map(MemoryLimit::bytes), Some(4_000 << 20));
+        assert_eq!(flags_of("--mem=4G").unwrap().mem.map(MemoryLimit::bytes), Some(4 << 30));
         assert_eq!(flags_of("--mem=0").unwrap().mem, None);
     }
 

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use client::request::{Program, Text};
+use client::request::{ProgramBytes, Text};
 use client::{Connection, JobRequest, Submitted};
 use wire::record::JobRecord;
 
@@ -72,7 +72,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let mut connection = context.connect()?;
     let command = [&[[OsString::from("./"), name].join("".as_ref())], arguments].concat();
     let command = command.into_iter().map(Text::from).collect();
-    let request = JobRequest { command, program: Some(Program(content)), ..request };
+    let request = JobRequest { command, program: Some(ProgramBytes(content)), ..request };
     let draft = draft::prepare(&mut connection, request, &context.output)?;
     if matches.get_flag("test-only") {
         connection.check_fit(std::slice::from_ref(&draft))?;
