@@ -4,7 +4,8 @@ use std::path::Path;
 
 use globset::{GlobBuilder, GlobMatcher};
 
-/// As in a shell: `*`, `?`, `[a-z]` and `{a,b}` match within a name, `**` matches any directories, and `\` escapes.
+/// As in a shell: `*`, `?`, and `[a-z]` match within a name, `**` matches any directories, `{a,b}` matches either
+/// text, and `\` escapes.
 #[derive(Clone, Debug)]
 pub struct PathPattern(GlobMatcher);
 
@@ -43,6 +44,23 @@ impl PathPattern {
         pattern
     }
 
+    /// Expands the braces: returns patterns without them that together match the same paths.
+    pub fn alternatives(&self) -> Vec<String> {
+        let mut done = Vec::new();
+        let mut open = vec![self.as_str().to_owned()];
+        while let Some(text) = open.pop() {
+            let marks = first_braces(&text);
+            let (Some(start), Some(end)) = (marks.first(), marks.last()) else {
+                done.push(text);
+                continue;
+            };
+            for pair in marks.windows(2).rev() {
+                open.push([&text[..*start], &text[pair[0] + 1..pair[1]], &text[end + 1..]].concat());
+            }
+        }
+        done
+    }
+
     pub fn as_str(&self) -> &str {
         self.0.glob().glob()
     }
@@ -50,6 +68,35 @@ impl PathPattern {
     pub fn matches(&self, path: impl AsRef<Path>) -> bool {
         self.0.is_match(path)
     }
+}
+
+/// The positions of the first `{` of a valid pattern, of its commas, and of its `}`. Empty if it has no braces.
+fn first_braces(text: &str) -> Vec<usize> {
+    let (mut marks, mut depth) = (Vec::new(), 0);
+    let mut bytes = text.bytes().enumerate();
+    while let Some((position, byte)) = bytes.next() {
+        match (byte, depth) {
+            (b'\\', _) => drop(bytes.next()),
+            (b'[', _) => {
+                // The first character of a class may be `]`.
+                bytes.find(|(_, byte)| !b"!^".contains(byte));
+                bytes.find(|(_, byte)| *byte == b']');
+            }
+            (b'{', 0) => {
+                marks.push(position);
+                depth = 1;
+            }
+            (b',', 1) => marks.push(position),
+            (b'}', 1) => {
+                marks.push(position);
+                return marks;
+            }
+            (b'{', _) => depth += 1,
+            (b'}', 2..) => depth -= 1,
+            _ => {}
+        }
+    }
+    Vec::new()
 }
 
 impl PartialEq for PathPattern {

@@ -51,7 +51,10 @@ fn submission(call: &Call) -> Result<Map<String, Value>, Problem> {
     call.researcher()?;
     let mut fields = call.fields.0.clone();
     if let Some(key) = call.idempotency_key() {
-        fields.entry("idempotency_key").or_insert(key.into());
+        let key = Value::from(key);
+        if fields.insert("idempotency_key".into(), key.clone()).is_some_and(|own| !own.is_null() && own != key) {
+            return Err(Problem::field("idempotency_key", "it differs from the header Idempotency-Key"));
+        }
     }
     Ok(fields)
 }

@@ -31,15 +31,15 @@ fn a_job_is_selected_by_number_uuid_prefix_or_last() {
     for (request, id) in [(1, one), (2, two)] {
         master.receives(CLIENT_PEER, submit(request, id.parse().unwrap(), &a_spec(3)));
     }
-    for (text, number) in [("1", 1), ("2", 2), ("last", 2), (one, 1), ("11113", 2), ("11112222", 1), ("1111-3333", 2)] {
+    for (text, number) in [("1", 1), ("2", 2), ("last", 2), (one, 1), ("11112222", 1), ("1111-3333", 2)] {
         assert_eq!(job_by(&mut master, text).map(|job| job.number), Ok(number), "{text}");
     }
     assert_eq!(master.asks(GetJob { job: one.parse().unwrap() }).unwrap().number, 1);
     let too_long = format!("{one}0");
-    for text in ["3", "abcdef", "111", "", "job one", "%", &too_long] {
+    for text in ["3", "abcdef", "11113", "", "job one", "%", &too_long] {
         assert_eq!(job_by(&mut master, text), Err((ErrorCode::UnknownJob, format!("no job '{text}'"))));
     }
-    let (code, detail) = job_by(&mut master, "1111").unwrap_err();
+    let (code, detail) = job_by(&mut master, "11-11").unwrap_err();
     assert!(code == ErrorCode::UnknownJob && detail.contains(one) && detail.contains(two), "{detail}");
 }
 
@@ -298,4 +298,11 @@ fn a_name_selects_the_newest_job_and_a_change_refuses_an_ambiguous_one() {
     assert!(code == ErrorCode::InvalidRequest && text.contains("1,2"), "{text}");
     master.receives(CLIENT_PEER, cancel(9, J1, 0, 1));
     assert_eq!(master.asks(change()).unwrap().number, 2);
+    for (number, name) in [(6, "99"), (7, "idx")] {
+        let spec = JobSpec { name: name.into(), ..a_spec(1) };
+        master.receives(CLIENT_PEER, submit(10 + u64::from(number), JobId([number; 16]), &spec));
+    }
+    assert!(job_by(&mut master, "99").is_err(), "a number is never a name");
+    master.receives(CLIENT_PEER, cancel(20, JobId([7; 16]), 0, 1));
+    assert!(master.asks(change()).unwrap_err().1.contains("is 7, but 2 is unfinished"));
 }

@@ -57,8 +57,33 @@ impl InputContent {
 /// Builds the job of a request, and stores its files.
 pub fn prepare(connection: &mut Connection, request: JobRequest, output: &Output) -> Result<JobDraft, Failure> {
     let mut builder = DraftBuilder::new(connection, output);
-    builder.add(request)?;
+    builder.add(with_program(request)?)?;
     Ok(builder.finish()?.pop().expect("a job was added"))
+}
+
+/// If the program is a local file, adds it to the request, together with the options in its `#ZG` lines.
+pub fn with_program(request: JobRequest) -> Result<JobRequest, Failure> {
+    check_command_size(&request.command)?;
+    if request.program.is_some() || request.program_file.is_some() {
+        return Ok(request);
+    }
+    let command: Vec<OsString> = request.command.iter().map(|word| word.as_os_str().into()).collect();
+    let Program::Shipped { path, head } = Program::of(&command, &request)? else {
+        script::warn_of_unsent(&command);
+        return Ok(request);
+    };
+    if head.is_empty() {
+        return Err(Failure::usage(format!("program {} is empty", path.display())));
+    }
+    script::check_line_ends(&path, &head)?;
+    script::warn_of_unread(script::PREFIX, &path, &head);
+    let mut request = request.over(&script::flags(&path, &head)?)?;
+    if head.len() <= limit::PROGRAM_SIZE_MAX {
+        request.program = Some(ProgramBytes(head));
+    } else {
+        request.program_file = Some(path.into());
+    }
+    Ok(request)
 }
 
 fn check_command_size(command: &[Text]) -> Result<(), Failure> {
@@ -84,6 +109,9 @@ fn replace_local_values(request: &mut JobRequest) -> Result<(), Failure> {
     let here = std::env::current_dir()
         .map_err(|error| Failure::new(ErrorCode::LocalFile, format!("cannot find the current directory: {error}")))?;
     for path in [&mut request.cwd, &mut request.stdout, &mut request.stderr].into_iter().flatten() {
+        if path.0.is_empty() {
+            return Err(Failure::usage("the path of --cwd, --stdout or --stderr is empty"));
+        }
         *path = Text(absolute_pattern(&here, path.as_path()));
     }
     request.submit_dir.get_or_insert(here.into());
@@ -96,6 +124,11 @@ fn replace_local_values(request: &mut JobRequest) -> Result<(), Failure> {
 
 fn read_entries(request: &mut JobRequest) -> Result<(), Failure> {
     let Some(path) = request.each_line.take() else { return Ok(()) };
+    if request.entries.is_some() {
+        return Err(
+            Failure::usage("each_line and entries both give the lines of the chunks").hint("Remove one of them")
+        );
+    }
     if is_stdin(path.as_path()) && request.stdin.as_ref().is_some_and(|stdin| is_stdin(stdin.as_path())) {
         let message = "--each-line and --stdin cannot both read standard input";
         return Err(Failure::usage(message).hint("Write one of them to a file first"));
@@ -148,12 +181,8 @@ impl<'a> DraftBuilder<'a> {
         }
     }
 
-    /// Adds a job, which may depend on those added earlier.
+    /// Adds a job, which may depend on those added earlier. The request has passed `with_program`.
     pub fn add(&mut self, mut request: JobRequest) -> Result<(), Failure> {
-        check_command_size(&request.command)?;
-        if request.program.is_none() && request.program_file.is_none() {
-            request = self.with_program(request)?;
-        }
         replace_local_values(&mut request)?;
         read_entries(&mut request)?;
         self.replace_inputs(&mut request)?;
@@ -170,27 +199,6 @@ impl<'a> DraftBuilder<'a> {
     pub fn finish(mut self) -> Result<Vec<JobDraft>, Failure> {
         self.upload()?;
         Ok(self.drafts)
-    }
-
-    /// If the program is a local file, adds it to the request, together with the options in its `#ZG` lines.
-    fn with_program(&mut self, request: JobRequest) -> Result<JobRequest, Failure> {
-        let command: Vec<OsString> = request.command.iter().map(|word| word.as_os_str().into()).collect();
-        let Program::Shipped { path, head } = Program::of(&command, &request)? else {
-            script::warn_of_unsent(&command);
-            return Ok(request);
-        };
-        if head.is_empty() {
-            return Err(Failure::usage(format!("program {} is empty", path.display())));
-        }
-        script::check_line_ends(&path, &head)?;
-        script::warn_of_unread(script::PREFIX, &path, &head);
-        let mut request = request.over(&script::flags(&path, &head)?)?;
-        if head.len() <= limit::PROGRAM_SIZE_MAX {
-            request.program = Some(ProgramBytes(head));
-        } else {
-            request.program_file = Some(path.into());
-        }
-        Ok(request)
     }
 
     /// The number of the newest job if `word` is `last`.
@@ -215,7 +223,14 @@ impl<'a> DraftBuilder<'a> {
         let listed = request.uses.clone();
         let (mut placed, mut selected) = (Vec::new(), PathSet::default());
         for word in &words {
-            let is_results = FutureResults::parse(word).is_some();
+            // The inputs of a printed request are final, even if they contain the text of `-I`.
+            let results = FutureResults::parse(word);
+            let is_listed = results.as_ref().is_some_and(|results| listed.contains(&results.job.into()));
+            if is_listed || StoredSource::parse(word).is_some() {
+                placed.push(word.clone());
+                continue;
+            }
+            let is_results = results.is_some();
             let each: Option<Vec<Text>> = match for_each_chunk(request, word)? {
                 Some(names) if !is_results => {
                     for name in names {
@@ -232,10 +247,8 @@ impl<'a> DraftBuilder<'a> {
                 each.sort_by(|one, other| one.0.cmp(&other.0));
                 each.dedup();
                 for word in each {
-                    self.add_results(word, &listed, request, &mut placed)?;
+                    self.add_results(word, request, &mut placed)?;
                 }
-            } else if StoredSource::parse(word).is_some() {
-                placed.push(word.clone());
             } else {
                 let inputs = inputs(word.as_os_str())?;
                 check_count(placed.len() + inputs.len(), "Pass the directory that contains them: --input DIR")?;
@@ -258,14 +271,8 @@ impl<'a> DraftBuilder<'a> {
     }
 
     /// Adds results of another job to `placed`. Existing results become stored files. The others stay as they are, and
-    /// so do those that each chunk reads from its counterpart, and those of the `listed` jobs of a printed request.
-    fn add_results(
-        &mut self,
-        mut word: Text,
-        listed: &[Text],
-        request: &mut JobRequest,
-        placed: &mut Vec<Text>,
-    ) -> Result<(), Failure> {
+    /// so do those that each chunk reads from its counterpart.
+    fn add_results(&mut self, mut word: Text, request: &mut JobRequest, placed: &mut Vec<Text>) -> Result<(), Failure> {
         let wanted =
             FutureResults::parse(&word).ok_or_else(|| Failure::usage(format!("--input {word} is not UTF-8")))?;
         if let Some(number) = self.last_job(wanted.job)? {
@@ -283,7 +290,7 @@ impl<'a> DraftBuilder<'a> {
         let is_awaited = self.referents.dependencies(&request.after)?.iter().any(|after| after.job == parent.job);
         // `.finished` selects the chunks that have finished by now, unless this job waits for the other one anyway.
         let do_exist = wanted.is_partial && !is_awaited || parent.has_ended && !wanted.is_same_chunk;
-        if !do_exist || listed.contains(&wanted.job.into()) {
+        if !do_exist {
             placed.push(word);
             return Ok(());
         }

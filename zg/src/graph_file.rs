@@ -6,7 +6,7 @@ use client::request::{GraphJob, GraphRequest};
 use client::{Connection, GraphDraft, JobRequest};
 use serde_json::{Map, Value};
 
-use super::draft::DraftBuilder;
+use super::draft::{DraftBuilder, with_program};
 use super::failure::Failure;
 use super::local;
 use super::output::Output;
@@ -20,19 +20,23 @@ pub fn prepare(
 ) -> Result<GraphDraft, Failure> {
     let file = path.display().to_string();
     let object = read(path)?;
-    let has_list = object.contains_key("job");
     let mut request = GraphRequest::from_json(object).map_err(|error| Failure::from(error).at(&file))?;
-    let key = given.idempotency_key.take().or(request.shared.idempotency_key.take());
-    let graph = connection.new_job_id(key.as_deref())?;
-    let stem = || has_list.then(|| path.file_stem().unwrap_or_default().into());
+    let mut key = given.idempotency_key.take().or(request.shared.idempotency_key.take());
     let name = given.name.take();
-    if !has_list && name.is_some() {
-        request.job[0].name = name.clone();
+    // Every option may name a job of the graph, so the jobs are completed before they are ordered.
+    for job in &mut request.job {
+        *job = with_program(given.over(job)?).map_err(|failure| failure.at(&file))?;
     }
-    let name = name.or(request.shared.name.take()).or_else(stem).unwrap_or_default().0;
+    if let [job] = &mut request.job[..] {
+        job.name = name.clone().or(job.name.take());
+        key = key.or(job.idempotency_key.take());
+    }
+    let graph = connection.new_job_id(key.as_deref())?;
+    let stem = request.has_list.then(|| path.file_stem().unwrap_or_default().into());
+    let name = name.or(request.shared.name.take()).or(stem).unwrap_or_default().0;
     let mut builder = DraftBuilder::new(connection, output);
     for GraphJob { place, request } in request.ordered(graph).map_err(|error| Failure::from(error).at(&file))? {
-        builder.add(given.over(&request)?).map_err(|failure| failure.at(&format!("{file}: {place}")))?;
+        builder.add(request).map_err(|failure| failure.at(&format!("{file}: {place}")))?;
     }
     Ok(GraphDraft { graph, name, jobs: builder.finish()? })
 }

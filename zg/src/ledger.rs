@@ -131,7 +131,10 @@ pub fn own_account(cluster: &Cluster) -> Option<Name> {
 }
 
 fn parse_name(text: &str) -> Result<Name, Failure> {
-    text.parse().map_err(|rejection| Failure::from(rejection).exit(2))
+    match text.parse() {
+        Ok(account) => Ok(Name::of(account)),
+        Err(_) => text.parse().map_err(|rejection| Failure::from(rejection).exit(2)),
+    }
 }
 
 fn open_account(context: &Context, arguments: Map<String, Value>) -> CommandResult {

@@ -25,11 +25,18 @@ pub fn expand(word: &OsStr) -> Result<Option<Vec<PathBuf>>, Failure> {
 
 /// Finds all files that match `pattern`.
 fn find(pattern: &str) -> Result<Vec<PathBuf>, Failure> {
-    let components = Path::new(pattern).iter().map(|component| PathPattern::new(&component.to_string_lossy()));
-    let components: Vec<PathPattern> =
-        components.collect::<Result<_, _>>().map_err(|error| Failure::usage(error.to_string()))?;
+    let parse = |text: &str| PathPattern::new(text).map_err(|error| Failure::usage(error.to_string()));
     let mut found = Vec::new();
-    find_below(Path::new(""), &components, &mut found)?;
+    // Braces come first, as in a shell: they may contain slashes and name hidden files.
+    for alternative in parse(pattern)?.alternatives() {
+        let components = Path::new(&alternative).iter().map(|component| parse(&component.to_string_lossy()));
+        let components: Vec<PathPattern> = components.collect::<Result<_, _>>()?;
+        if !components.is_empty() {
+            find_below(Path::new(""), &components, &mut found)?;
+        }
+    }
+    found.sort();
+    found.dedup();
     Ok(found)
 }
 

@@ -41,7 +41,7 @@ impl Selection {
     /// The selected job. A graph can be selected only as a whole.
     fn find(&self, connection: &mut Connection) -> Result<JobRecord, ClientError> {
         let ChunkSelector { job, chunks, state } = &self.results.chunks;
-        let is_whole = chunks.is_none() && state.is_none() && self.attempt.is_none();
+        let is_whole = chunks.is_none() && state.is_none() && self.attempt.is_none() && self.results.pattern.is_none();
         if is_whole { connection.job_or_graph(job) } else { connection.job(job) }
     }
 
@@ -94,7 +94,7 @@ pub fn list(connection: &mut Connection, output: &Output, selection: &Selection)
     if output.is_json() {
         output.value("results", serde_json::json!(values), String::new);
     }
-    exit.map_or_else(|| report_empty_graph(output, &found, selection), Ok)
+    exit.map_or_else(|| report_empty_graph(output, &found), Ok)
 }
 
 /// A job, and the directory of its results if it was selected as a part of a graph.
@@ -113,11 +113,7 @@ fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<SelectedJ
     Ok(parts)
 }
 
-fn report_empty_graph(output: &Output, graph: &JobRecord, selection: &Selection) -> CommandResult {
-    if selection.results.pattern.is_some() {
-        let message = format!("graph {} has no such result", graph.number);
-        return Err(Failure::new(ErrorCode::NotFound, message).hint(format!("See: zg job ls {}", graph.number)));
-    }
+fn report_empty_graph(output: &Output, graph: &JobRecord) -> CommandResult {
     output.note(&format!("zg: graph {0} has no files. See: zg job info {0}", graph.number));
     Ok(u8::from(graph.state != JobState::Finished))
 }
@@ -284,7 +280,7 @@ pub fn get(
     }
     report_failures(&fetched.failed);
     if total == 0 && fetched.failed.is_empty() {
-        return report_empty_graph(output, &found, selection);
+        return report_empty_graph(output, &found);
     }
     let value = json!({
         "path": directory.to_string_lossy(),
@@ -362,7 +358,9 @@ pub fn as_inputs(
     }
     let exact = pattern.filter(|_| !results.has_wildcard());
     let last = pattern.and_then(|pattern| pattern.rsplit('/').next());
-    let own_name = last.filter(|last| !PathPattern::has_wildcard(last)).map(|name| name.as_bytes().to_vec());
+    // The last slash may be inside braces, as in `{d/a,b}.txt`.
+    let is_plain = |last: &&str| exact.is_some() || !PathPattern::has_wildcard(last) && !last.contains('}');
+    let own_name = last.filter(is_plain).map(|name| name.as_bytes().to_vec());
     let matches: Vec<&ResultEntry> = found.iter().filter(|result| result.is_match).collect();
     let are_files = !matches.is_empty() && matches.iter().all(|result| result.entry.kind == EntryKind::File);
     let names_file = target.is_none_or(|target| !is_here && !target.ends_with('/'));

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use client::request::Text;
 use client::{Connection, GraphDraft, JobRequest};
-use wire::ErrorCode;
+use wire::{ErrorCode, JobState};
 
 use super::attend::{self, Attendance, HEADING};
 use super::context::{CommandResult, Context};
@@ -152,9 +152,13 @@ impl RunCommand {
         // Data may have arrived in the pipe after the first check.
         note_unread();
         let mut missing = 0;
-        if self.attendance.get.is_some() {
+        if is_graph || self.attendance.get.is_some() {
             let ended = connection.job_by_id(submitted.job)?;
             missing = self.attendance.get_results(&mut connection, output, &ended)?;
+            // A graph also succeeds without the jobs that would only have run after a failure.
+            if is_graph && ended.state == JobState::Finished {
+                return Ok(missing);
+            }
         }
         if unfinished > 0 {
             let message = format!("{unfinished} of {chunk_count} chunks did not finish");

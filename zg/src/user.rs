@@ -193,6 +193,7 @@ fn to_json(account: &AccountRecord) -> Value {
     let of_kind = |kind| account.keys.iter().filter(move |key| key.kind == kind);
     json!({
         "name": account.account.name(),
+        "ledger_id": account.account.name().map(|_| ledger::Name::of(account.account).to_string()),
         "created_at": account.created_at.and_then(shape::time),
         "unix_user": account.user_name,
         "unix_id": account.user_id,
@@ -214,10 +215,11 @@ fn list(connection: &mut Connection, output: &Output) -> CommandResult {
                 value["tokens"].to_string(),
                 value["open_invitations"].to_string(),
                 account.created_at.and_then(shape::time).unwrap_or_default(),
+                value["ledger_id"].as_str().unwrap_or_default().to_owned(),
             ]
         };
         output.table(
-            &["NAME", ">KEYS", ">TOKENS", ">INVITATIONS", "CREATED"],
+            &["NAME", ">KEYS", ">TOKENS", ">INVITATIONS", "CREATED", "LEDGER ID"],
             &accounts.iter().map(row).collect::<Vec<_>>(),
         )
     });

@@ -3,14 +3,14 @@
 //! The keys beside `job` apply to all jobs. The jobs are sorted so that each depends only on earlier ones, and their
 //! names are replaced by their UUIDs, so a name of the graph is never mistaken for another job.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use content::hash_bytes;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 use wire::JobId;
 
-use super::{After, JobRequest, Text};
+use super::{After, FutureResults, JobRequest, Text};
 use crate::ClientError;
 
 /// Jobs that are accepted together or not at all. They refer to each other by name in `after` and `input`.
@@ -21,6 +21,9 @@ pub struct GraphRequest {
     /// The name and the idempotency key are those of the graph. The other options are already merged into the jobs.
     #[serde(flatten)]
     pub shared: JobRequest,
+    /// False for a single job without `job`. Its name may select an earlier job.
+    #[schemars(skip)]
+    pub has_list: bool,
 }
 
 /// A job of a graph, ready to be built.
@@ -39,39 +42,50 @@ impl GraphRequest {
                 return Err(ClientError::field("job", "not a list of jobs. In TOML, begin each job with [[job]]"));
             }
             None => {
-                let mut job = JobRequest::from_json(with_underscores(object))?;
+                let mut job = JobRequest::from_json(with_underscores(object)?)?;
                 let shared = JobRequest { idempotency_key: job.idempotency_key.take(), ..JobRequest::default() };
-                return Ok(Self { job: vec![job], shared });
+                return Ok(Self { job: vec![job], shared, has_list: false });
             }
         };
-        let shared = JobRequest::from_json(with_underscores(object))?;
+        let shared = JobRequest::from_json(with_underscores(object)?)?;
         let mut jobs = Vec::new();
         for (position, table) in tables.into_iter().enumerate() {
             let Value::Object(table) = table else {
                 return Err(ClientError::field("job", format!("job {} is not a table", position + 1)));
             };
             let place = place_of(table.get("name").and_then(Value::as_str), position);
-            jobs.push(read_job(with_underscores(table), &shared).map_err(|error| error.at(&place))?);
+            jobs.push(read_job(table, &shared).map_err(|error| error.at(&place))?);
         }
-        Ok(Self { job: jobs, shared })
+        let mut names = BTreeSet::new();
+        for name in jobs.iter().filter_map(|job| job.name.as_ref()) {
+            if !names.insert(&name.0) {
+                return Err(ClientError::field("job", format!("two jobs are named '{name}'")));
+            }
+        }
+        // A graph of one job is submitted as that job.
+        if let [job] = &mut jobs[..] {
+            job.name = job.name.take().or(shared.name.clone());
+        }
+        Ok(Self { job: jobs, shared, has_list: true })
     }
 
     /// The jobs in the order of their dependencies. Their IDs are derived from `graph`, so that a repeated request has
-    /// the same ones.
+    /// the same ones. The jobs must have all their options by now, also those of the command line and of scripts.
     pub fn ordered(self, graph: JobId) -> Result<Vec<GraphJob>, ClientError> {
         let id_of = |position: usize| graph.part(hash_bytes(&[&graph.0[..], &position.to_le_bytes()].concat()));
-        let mut names = BTreeMap::new();
-        for (position, job) in self.job.iter().enumerate() {
-            let Some(name) = job.name.as_ref().map(Text::to_string) else { continue };
-            if names.insert(name.clone(), position).is_some() {
-                return Err(ClientError::field("job", format!("two jobs are named '{name}'")));
+        let mut names = GraphNames::new();
+        for (position, job) in self.job.iter().enumerate().filter(|_| self.has_list) {
+            if let Some(name) = &job.name {
+                names.entry(name.to_string()).or_default().push(position);
             }
         }
         let (mut jobs, mut needs) = (Vec::new(), Vec::new());
         for (position, mut request) in self.job.into_iter().enumerate() {
-            needs.push(replace_names(&mut request, &names, id_of));
-            request.idempotency_key = Some(id_of(position).to_string());
             let place = place_of(request.name.as_ref().map(Text::to_string).as_deref(), position);
+            if request.idempotency_key.replace(id_of(position).to_string()).is_some() {
+                return Err(ClientError::field("idempotency_key", "only the whole graph can have one").at(&place));
+            }
+            needs.push(replace_names(&mut request, &names, id_of).map_err(|error| error.at(&place))?);
             jobs.push(Some(GraphJob { place, request }));
         }
         let order = in_order(&needs).map_err(|waiting| {
@@ -87,12 +101,20 @@ fn place_of(name: Option<&str>, position: usize) -> String {
 }
 
 /// Keys may be written like the flags, as in `time-limit`.
-fn with_underscores(object: Map<String, Value>) -> Map<String, Value> {
-    object.into_iter().map(|(key, value)| (key.replace('-', "_"), value)).collect()
+fn with_underscores(object: Map<String, Value>) -> Result<Map<String, Value>, ClientError> {
+    let mut renamed = Map::new();
+    for (key, value) in object {
+        let key = key.replace('-', "_");
+        if renamed.insert(key.clone(), value).is_some() {
+            return Err(ClientError::field(&key, "it is given twice, with '-' and with '_'"));
+        }
+    }
+    Ok(renamed)
 }
 
 fn read_job(table: Map<String, Value>, shared: &JobRequest) -> Result<JobRequest, ClientError> {
     const PROGRAM_KEYS: [&str; 3] = ["command", "program", "program_file"];
+    let table = with_underscores(table)?;
     let has_program = PROGRAM_KEYS.iter().any(|key| table.contains_key(*key));
     let mut inherited = shared.to_json();
     inherited.retain(|key, _| match key.as_str() {
@@ -101,36 +123,49 @@ fn read_job(table: Map<String, Value>, shared: &JobRequest) -> Result<JobRequest
         key if PROGRAM_KEYS.contains(&key) => !has_program,
         key => table.get(key) != Some(&Value::Bool(false)),
     });
-    let own = JobRequest::from_json(table)?;
-    if own.idempotency_key.is_some() {
-        return Err(ClientError::field("idempotency_key", "only the whole graph can have one"));
-    }
-    own.over(&JobRequest::from_json(inherited)?)
+    JobRequest::from_json(table)?.over(&JobRequest::from_json(inherited)?)
 }
 
+/// The positions of the jobs with each name. Several jobs may have the name that their script sets.
+type GraphNames = BTreeMap<String, Vec<usize>>;
+
 /// Replaces the names of the graph's jobs with their UUIDs. Returns the positions of these jobs.
-fn replace_names(job: &mut JobRequest, names: &BTreeMap<String, usize>, id_of: impl Fn(usize) -> JobId) -> Vec<usize> {
+fn replace_names(
+    job: &mut JobRequest,
+    names: &GraphNames,
+    id_of: impl Fn(usize) -> JobId,
+) -> Result<Vec<usize>, ClientError> {
     let mut needs = Vec::new();
-    for condition in &mut job.after {
-        let After::Job { job: word, .. } = condition else { continue };
-        if let Some(position) = names.get(word.strip_prefix("name:").unwrap_or(word)) {
-            *word = id_of(*position).to_string();
+    let mut select = |word: &str| match names.get(word.strip_prefix("name:").unwrap_or(word)).map(Vec::as_slice) {
+        None => Ok(None),
+        Some([position]) => {
             needs.push(*position);
+            Ok(Some(id_of(*position).to_string()))
+        }
+        Some(_) => Err(ClientError::field("job", format!("several jobs are named '{word}': give each its own name"))),
+    };
+    for condition in &mut job.after {
+        if let After::Job { job: word, .. } = condition
+            && let Some(id) = select(word)?
+        {
+            *word = id;
+        }
+    }
+    for word in &mut job.uses {
+        if let Some(id) = select(&word.to_string())? {
+            *word = id.into();
         }
     }
     for input in &mut job.input {
-        let Some(word) = str::from_utf8(&input.0).ok().and_then(|text| text.strip_prefix("job:")) else { continue };
-        let word = word.strip_prefix("name:").unwrap_or(word);
-        // A name may contain the characters that end it, so the longest one counts.
-        let is_named = |name: &&String| {
-            word.strip_prefix(name.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '/', ':']))
-        };
-        if let Some(name) = names.keys().filter(is_named).max_by_key(|name| name.len()) {
-            *input = format!("job:{}{}", id_of(names[name]), &word[name.len()..]).into();
-            needs.push(names[name]);
+        let Some(results) = FutureResults::parse(input) else { continue };
+        // In `job:step.1`, a job named `step.1` comes before chunk 1 of `step`.
+        let with_chunk = results.chunk.map(|chunk| format!("{}.{chunk}", results.job));
+        let word = with_chunk.as_deref().filter(|name| names.contains_key(*name)).unwrap_or(results.job);
+        if let Some(id) = select(word)? {
+            *input = format!("job:{id}{}", &results.word[word.len()..]).into();
         }
     }
-    needs
+    Ok(needs)
 }
 
 /// Sorts positions so that each comes after those that it needs. If there is a cycle, returns those that are left.

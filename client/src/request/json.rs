@@ -13,6 +13,9 @@ impl JobRequest {
         if let Some(field) = object.keys().find(|field| !known.contains_key(*field)) {
             return Err(ClientError::UnknownField { field: field.clone() });
         }
+        if object.get("idempotency_key").is_some_and(|key| key == "") {
+            return Err(ClientError::field("idempotency_key", "it is empty; omit it to submit without a key"));
+        }
         serde_path_to_error::deserialize(Value::Object(object))
             .map_err(|error| ClientError::field(&error.path().to_string(), error.inner()))
     }
@@ -39,6 +42,16 @@ impl JobRequest {
 
     /// Adds the options of `base` that this request does not set. The values of repeatable options add up.
     pub fn over(&self, base: &Self) -> Result<Self, ClientError> {
+        let mut base = base.clone();
+        // These options say the same in two ways, so this request's way replaces both.
+        if self.entries.is_some() || self.each_line.is_some() {
+            base.entries = None;
+            base.each_line = None;
+        }
+        for own in self.env.iter().chain(&self.chunk_env) {
+            base.env.retain(|variable| variable.name != own.name);
+            base.chunk_env.retain(|variable| variable.name != own.name);
+        }
         let mut merged = base.to_json();
         for (name, own) in self.to_json() {
             let is_repeatable = !matches!(name.as_str(), "command" | "entries");

@@ -3,6 +3,7 @@
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches};
 use client::argument::describe;
+use ledger::Name;
 use ledger::action::{ActionField, ROLES, Type};
 use serde_json::{Map, Value};
 
@@ -10,6 +11,10 @@ use super::table::{CommandSpec, Operation};
 
 /// The contract of the market's token.
 const TOKEN_CONTRACT: &str = "zgtoken";
+
+/// The arguments of lists and views that name an account.
+const ACCOUNT_FILTERS: [&str; 8] =
+    ["account", "owner", "researcher", "worker", "dispatcher", "customer", "client", "tester"];
 
 /// Stands for an empty list of roles.
 const NO_ROLE: &str = "none";
@@ -133,7 +138,26 @@ impl CommandSpec {
             ArgumentDefault::Fixed(value) => Some(value.into()),
             ArgumentDefault::Computed | ArgumentDefault::None => None,
         };
-        let value = |field: &ActionField| Some((field.0.to_owned(), given(field).or_else(|| default(field.0))?));
-        self.arguments().iter().filter_map(value).collect()
+        let mut values = Map::new();
+        for field in &self.arguments() {
+            let Some(mut value) = given(field).or_else(|| default(field.0)) else { continue };
+            let is_name = matches!(field.1, Type::Name | Type::Optional(Type::Name) | Type::List(Type::Name));
+            if is_name || ACCOUNT_FILTERS.contains(&field.0) && !matches!(self.operation, Operation::Act(_)) {
+                replace_user_names(&mut value);
+            }
+            values.insert(field.0.to_owned(), value);
+        }
+        values
+    }
+}
+
+/// Replaces user names by the ids of their accounts in the ledger.
+fn replace_user_names(value: &mut Value) {
+    if let Value::Array(items) = value {
+        for item in items {
+            replace_user_names(item);
+        }
+    } else if let Some(Ok(account)) = value.as_str().map(str::parse) {
+        *value = Name::of(account).to_string().into();
     }
 }

@@ -29,6 +29,9 @@ fn on_one_cluster() {
         requests::rest_submits_a_graph_once,
         requests::a_name_selects_a_job_in_every_verb,
         requests::accounts_have_ordinary_user_names,
+        requests::every_option_of_a_graph_names_its_own_jobs_first,
+        requests::the_stronger_of_two_spellings_of_an_option_counts,
+        requests::braces_mean_the_same_in_inputs_outputs_and_results,
         access::a_token_allows_its_scope_until_it_is_revoked_or_expires,
         access::status_is_answered_while_storage_is_silent,
     ];

@@ -87,5 +87,51 @@ pub fn accounts_have_ordinary_user_names(dev: &Dev) {
         let job = http.post("/api/v1/jobs", &json!({ "command": ["true"] })).json()["number"].to_string();
         assert_eq!(dev.wait(&job)["owner"], name);
         dev.zg(&["--cluster", name, "account", "info"]).expect_success();
+        dev.zg(&["account", "issue", name, "5.0000 ZIG"]).expect_success();
+        assert!(dev.zg(&["account", "balances", name]).text().contains("5.0000 ZIG"));
     }
+}
+
+pub fn every_option_of_a_graph_names_its_own_jobs_first(dev: &Dev) {
+    let run = |text: &str| {
+        dev.write("own.toml", text);
+        dev.zg(&["run", "--file", "own.toml"]).expect_success().text()
+    };
+    for name in ["prep", "prep.v2"] {
+        dev.zg(&["run", "--name", name, "--", "sh", "-c", "echo old > v"]).expect_success();
+    }
+    dev.write("use.sh", "#!/bin/sh\n#ZG --name use --input job:prep:p\ncat p/v\n");
+    let jobs = "[[job]]\ncommand = ['./use.sh']\n[[job]]\ncommand = ['./use.sh']\n\
+                [[job]]\nname = 'prep'\ncommand = ['sh', '-c', 'echo new > v']\n\
+                [[job]]\nafter = 'prep'\ninput = 'job:prep.v2/v'\ncommand = ['cat', 'v']\n\
+                [[job]]\nafter = 'fail:prep'\ncommand = ['false']";
+    let printed = run(jobs);
+    assert_eq!((printed.matches("new").count(), printed.matches("old").count()), (2, 1), "{printed}");
+    dev.zg(&["job", "get", "last/*/v", "some"]).expect_error(2, &["is a graph"]);
+}
+
+pub fn the_stronger_of_two_spellings_of_an_option_counts(dev: &Dev) {
+    dev.write("show.sh", "#!/bin/sh\n#ZG --each-line shared --chunk-env A=script\necho $ZG_ENTRY $A\n");
+    dev.write("shared", "one\ntwo\n");
+    dev.write("show.toml", "entries = ['own']\ncommand = ['./show.sh']");
+    assert_eq!(dev.zg(&["run", "--env", "A=flag", "--file", "show.toml"]).text(), "own flag\n");
+    for both in
+        ["entries = ['a']\neach_line = 'shared'", "time_limit = '1h'\ntime-limit = '1s'", "idempotency_key = ''"]
+    {
+        dev.write("both.toml", format!("command = ['true']\n{both}"));
+        dev.zg(&["submit", "--file", "both.toml"]).expect_error(2, &["both.toml"]);
+    }
+}
+
+pub fn braces_mean_the_same_in_inputs_outputs_and_results(dev: &Dev) {
+    let pattern = "{.h,e/a,[b]}.csv";
+    std::fs::create_dir(dev.folder().join("e")).expect("made");
+    for name in [".h.csv", "e/a.csv", "b.csv", "other.csv"] {
+        dev.write(name, name);
+    }
+    let listed = |input: &str| dev.zg(&["run", "--input", input, "--", "ls", "-A"]).expect_success().text();
+    assert_eq!(listed(pattern), ".h.csv\na.csv\nb.csv\n");
+    let make = "mkdir e; touch .h.csv e/a.csv b.csv other.csv";
+    dev.zg(&["run", "--name", "braces", "--output", pattern, "--", "sh", "-c", make]).expect_success();
+    assert_eq!(listed("job:braces/{e/a,.h,b}.csv"), ".h.csv\na.csv\nb.csv\n");
 }

@@ -12,6 +12,8 @@ use super::super::state::{AcceptedJob, Caller, JobGraph};
 
 /// Shortest prefix of a uuid that selects a job.
 const PREFIX_DIGITS_MIN: usize = 4;
+/// The same for a prefix that looks like a number. A mistyped number must not match a uuid by chance.
+const NUMERIC_PREFIX_DIGITS_MIN: usize = 8;
 /// Number of jobs that an error lists.
 const LISTED_MAX: usize = 10;
 
@@ -56,6 +58,12 @@ impl Core {
             self.named(by, name, find.is_for_change)?
         } else if word == "last" {
             self.last(by)
+        } else if !word.starts_with('0') && word.bytes().all(|byte| byte.is_ascii_digit()) {
+            // A number is never a name, or its meaning would change when its job is forgotten.
+            match self.identified(by, word) {
+                None if word.len() >= NUMERIC_PREFIX_DIGITS_MIN => self.prefixed(by, word)?,
+                found => found,
+            }
         } else if let Some(found) = self.identified(by, word) {
             Some(found)
         } else if let Some(found) = self.named(by, word, find.is_for_change)? {
@@ -108,6 +116,11 @@ impl Core {
             JobOrGraph::Graph(graph) => self.state.jobs_of(graph).any(AcceptedJob::is_live),
         };
         let live: Vec<JobOrGraph<'_>> = named.filter(is_live).collect();
+        if let ([only], Some(newest)) = (&live[..], newest.filter(|newest| !is_live(newest))) {
+            let (newest, only) = (newest.number(), only.number());
+            let detail = format!("the newest job named '{name}' is {newest}, but {only} is unfinished. Use a number");
+            return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
+        }
         if live.len() < 2 {
             return Ok(newest);
         }

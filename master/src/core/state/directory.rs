@@ -24,8 +24,8 @@ const KEYS_MAX: usize = 18_000;
 const _: () =
     assert!(KEYS_MAX * size_of::<AdmittedKey>() + wire::limit::BLOCK_SIZE <= wire::limit::FRAME_SIZE_MAX - 1024);
 
-/// The ledger's accounts of the operators and the gateways.
-const RESERVED: [&str; 2] = [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT];
+/// The ledger's accounts of the operators, the gateways and the currency, and the word for all accounts.
+const RESERVED: [&str; 4] = [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT, "zgtoken", "all"];
 
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
