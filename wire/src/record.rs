@@ -157,6 +157,7 @@ pub struct AdmittedKey {
     pub key: ClientKey,
     /// The node that it belongs to; nil for the keys of people.
     pub node: NodeId,
+    /// The account's id in the ledger; `u64::MAX` = the operators', 0 = the key has no account's limits.
     pub account: U64,
     /// A `Role`; 0 = the key is revoked.
     pub role: u8,

@@ -16,8 +16,8 @@ const PARTS_MAX: usize = 4096;
 /// The open `watch`, and the parts of its answer so far.
 #[derive(Debug)]
 pub(super) struct LogWatch {
-    /// Number of the open request; 0 = none.
-    request: u64,
+    /// Number of the open request.
+    request: Option<u64>,
     /// The master to which the request was sent.
     pub to: Option<PeerId>,
     /// The parts received so far, in order.
@@ -28,21 +28,17 @@ pub(super) struct LogWatch {
 
 impl Default for LogWatch {
     fn default() -> Self {
-        Self { request: 0, to: None, parts: Vec::new(), wants_snapshot: true }
+        Self { request: None, to: None, parts: Vec::new(), wants_snapshot: true }
     }
 }
 
 impl LoadBalancer {
     /// Requests new events. An answer to an earlier watch is ignored from now on.
     pub(super) fn send_watch(&mut self) {
-        self.watch.request = self.number_request();
+        let request = self.number_request();
+        self.watch.request = Some(request);
         self.watch.parts.clear();
-        let watch = Watch {
-            request: self.watch.request,
-            after: self.log.index,
-            is_fresh: self.watch.wants_snapshot,
-            ..Watch::DEFAULT
-        };
+        let watch = Watch { request, after: self.log.index, is_fresh: self.watch.wants_snapshot, ..Watch::DEFAULT };
         self.send(self.leader(), &watch, &[]);
         self.watch.to = Some(self.leader());
         self.timers.set(Timer::Watch, self.now + WATCH_TIMEOUT);
@@ -50,14 +46,14 @@ impl LoadBalancer {
 
     /// Sends the first watch, or repeats an unanswered one to the next master.
     pub(super) fn on_watch_timeout(&mut self) {
-        if self.watch.request != 0 {
+        if self.watch.request.is_some() {
             self.masters.try_next();
         }
         self.send_watch();
     }
 
     pub(super) fn on_watch_batch(&mut self, from: PeerId, frame: &[u8], batch: &WatchBatch) {
-        let is_answer = self.masters.contains(from) && batch.request == self.watch.request;
+        let is_answer = self.masters.contains(from) && Some(batch.request) == self.watch.request;
         let (part, parts) = (usize::from(batch.part), usize::from(batch.parts));
         if !is_answer || part != self.watch.parts.len() || part >= parts || parts > PARTS_MAX {
             return;

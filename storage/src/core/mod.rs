@@ -304,7 +304,8 @@ impl Storage {
         // `None` = all files.
         let mut readable = None;
         let keyed = self.keyed_peer(key);
-        let (account, is_worker) = keyed.map_or((0, false), |keyed| (keyed.account, keyed.is_worker));
+        let account = keyed.and_then(|keyed| keyed.account);
+        let is_worker = keyed.is_some_and(|keyed| keyed.is_worker);
         if let Some(keyed) = keyed {
             readable = self.readable(from, keyed, frame, &message);
             if readable.is_none() {
@@ -320,7 +321,7 @@ impl Storage {
                 Err(refusal(ErrorCode::NotAllowed, "this key does not allow storing files"))
             }
             ToStorage::PutBegin(begin, _) => {
-                self.on_put_begin((from, account), sender, &begin, may_read(FileId::of(begin.hash)))
+                self.on_put_begin(from, account, sender, &begin, may_read(FileId::of(begin.hash)))
             }
             ToStorage::PutBlock(block, _) => self.on_put_block(from, sender, &block, payload),
             ToStorage::PutCommit(commit, _) => {

@@ -41,12 +41,20 @@ struct WaitingMessage {
     since: Instant,
 }
 
+/// An account with a limit of its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum LimitedAccount {
+    Operators,
+    /// A user's id in the ledger.
+    User(u64),
+}
+
 /// A peer whose rights the masters decide.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyedPeer {
     key: ClientKey,
-    /// The account whose limits apply; 0 = none, for a worker that serves all accounts.
-    pub account: u64,
+    /// The account whose limits apply. `None` for a worker that serves all accounts.
+    pub account: Option<LimitedAccount>,
     pub is_worker: bool,
 }
 
@@ -83,7 +91,11 @@ impl Storage {
         // The masters sort their list. A key that it lacks counts with the operators' tokens.
         let keys = self.masters.keys();
         let listed = keys.binary_search_by_key(&key, |listed| listed.key).ok().map(|position| keys[position]);
-        let account = listed.map_or(u64::MAX, |listed| listed.account.get());
+        let account = match listed.map(|listed| listed.account.get()) {
+            Some(0) => None,
+            None | Some(u64::MAX) => Some(LimitedAccount::Operators),
+            Some(id) => Some(LimitedAccount::User(id)),
+        };
         Some(KeyedPeer { key, account, is_worker: listed.is_some_and(|listed| listed.role == Role::Worker as u8) })
     }
 

@@ -9,6 +9,7 @@ use wire::{ErrorCode, FileClass, FileId, Hash, Kind, NodeId, PeerId, PutAck, Put
 
 use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
 use super::pending::{AwaitedReceipts, PendingOrder, UploadKey};
+use super::readers::LimitedAccount;
 use super::upload_table::{Upload, UploadState};
 use super::{Storage, Timer, busy, refusal};
 
@@ -22,7 +23,8 @@ impl Storage {
     /// `may_read` is true if the sender may learn that this file is stored. Otherwise it has to send all bytes.
     pub(super) fn on_put_begin(
         &mut self,
-        (from, account): (PeerId, u64),
+        from: PeerId,
+        account: Option<LimitedAccount>,
         sender: NodeId,
         begin: &PutBegin,
         may_read: bool,
@@ -47,7 +49,7 @@ impl Storage {
                 // A sender that has restarted numbers its uploads from the beginning, so the old upload is abandoned.
                 (UploadState::Open, false) => {
                     self.abort_upload(key);
-                    self.on_put_begin((from, account), sender, begin, may_read)
+                    self.on_put_begin(from, account, sender, begin, may_read)
                 }
                 (UploadState::Beginning | UploadState::Checking { .. } | UploadState::Committing, false) => {
                     Err(busy("another upload with this number is in progress"))
@@ -62,11 +64,11 @@ impl Storage {
         let of_account = self.uploads.open.values().filter(|upload| upload.account == account).count();
         let (open, max) = (self.uploads.open.len(), limits.uploads_max);
         let account_max = (max / 8).max(1);
-        if account != 0 && of_account >= account_max {
+        if account.is_some() && of_account >= account_max {
             return Err(busy(format!("this account has {account_max} simultaneous uploads, which is the limit")));
         }
         // A tenth stays free for nodes, so that results can always be stored.
-        if open >= if account == 0 { max } else { max - max / 10 } {
+        if open >= if account.is_none() { max } else { max - max / 10 } {
             return Err(busy(format!("the limit of {max} simultaneous uploads is reached")));
         }
         if !begin.hash.is_nil() && !self.renew_lease(FileId::of(begin.hash)) {

@@ -6,6 +6,7 @@ use wire::{FileId, Hash, Instant, PeerId};
 
 use super::disk::DiskOrder;
 use super::pending::UploadKey;
+use super::readers::LimitedAccount;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UploadState {
@@ -31,8 +32,8 @@ pub struct Upload {
     pub is_result: bool,
     /// The sender must not learn whether this content is stored already.
     pub is_secret: bool,
-    /// The account whose limit applies; 0 = none.
-    pub account: u64,
+    /// The account whose limit applies.
+    pub account: Option<LimitedAccount>,
     pub state: UploadState,
     /// Length of the prefix that is on disk, in bytes.
     pub contiguous: u64,
