@@ -101,7 +101,8 @@ fn build() -> Result<PathBuf> {
         if copied.contains(&*member) {
             let mut paths = Vec::new();
             tidy::list(&root().join(&member), &format!("{member}/"), &mut paths)?;
-            for path in paths {
+            // Golden bytes are not text, and only tests need them.
+            for path in paths.into_iter().filter(|path| !path.contains("/tests/golden/")) {
                 let mut text = changed.get(&*path).map_or_else(|| read(&path), |text| Ok(text.clone()))?;
                 if path == format!("{member}/src/lib.rs") {
                     text = without_shell(&text) + SWITCH;
@@ -125,7 +126,7 @@ fn build() -> Result<PathBuf> {
     Ok(target.join("debug/sim"))
 }
 
-/// Removes the modules that the simulator does not use from a role's `lib.rs`. This shortens the build.
+/// Removes `main` and the modules that the simulator does not use from a role's `lib.rs`. This shortens the build.
 fn without_shell(library: &str) -> String {
     if !library.contains("pub mod core;") {
         return library.to_owned();
@@ -134,7 +135,9 @@ fn without_shell(library: &str) -> String {
         let module = line.trim_start_matches("pub ").strip_prefix("mod ");
         module.is_some_and(|module| !["config;", "core;"].contains(&module))
     };
-    let kept = library.lines().filter(|line| !is_shell(line));
+    // `main` is the last item, or comes from a module of its own.
+    let library = library.split("/// Runs `zg-").next().unwrap_or(library);
+    let kept = library.lines().filter(|line| !is_shell(line) && !line.ends_with("::main;"));
     ["#![allow(unused)]"].into_iter().chain(kept).collect::<Vec<_>>().join("\n")
 }
 

@@ -127,7 +127,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         &[edit(
             "master/src/core/mod.rs",
             "ToMaster::Query(..) =>",
-            "ToMaster::Query(fixed, body) if BUG => self.on_query((from, by), &fixed, body, turn),
+            "ToMaster::Query(fixed, body) if BUG => self.on_query(from, by, &fixed, body, turn),
             ToMaster::Query(..) =>",
         )],
     ),
