@@ -25,7 +25,7 @@ fn a_sparse_file_of_15_terabytes_costs_its_slot_a_minute_beyond_the_time_limit()
     let dev = Dev::start(1);
     let job = dev.submit(&["--time-limit", "2s", "--", "sh", "-c", "echo 42 > small; truncate -s 15000G huge"]);
     dev.zg(&["run", "--array", "1-100", "--", "sh", "-c", "echo x > f"]).expect_success();
-    assert_eq!(dev.job(&job)["state"], "running");
+    dev.wait_until("the job is listed as running", || dev.job(&job)["state"] == "running");
     dev.zg(&["job", "wait", &job]);
     assert_eq!(dev.job(&job)["state"], "failed");
     assert!(dev.zg(&["job", "logs", "--stderr", &job]).text().contains("'huge' is not kept"));
