@@ -54,7 +54,7 @@ impl OutputReader {
                 let frame = match read_at(&path, offset, length) {
                     Ok((written, bytes)) => OutputRead { length: written, ..answer }.frame(node, &bytes),
                     // The file appears with the first output.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => empty.clone(),
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => answer.frame(node, b""),
                     Err(error) => {
                         tracing::warn!(slot, run, %error, "cannot read the output of a run");
                         empty.clone()
