@@ -209,7 +209,7 @@ fn read_all(connection: &mut Connection, job: JobId) -> Duration {
 fn cluster() {
     let cluster = BenchCluster::start(&["--masters", "3", "--workers", "1"]);
     let mut connection = connect(&cluster);
-    let wait = |connection: &mut Connection, job: JobId| connection.wait_job(job, None, |_| {}).expect("it ends");
+    let wait = |connection: &mut Connection, job: JobId| connection.wait_job(job, None, |_, _| {}).expect("it ends");
 
     // The first job is a warm-up.
     let first = connection.submit(&a_million()).expect("accepted");

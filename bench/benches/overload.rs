@@ -58,7 +58,7 @@ fn submit(cluster: &BenchCluster, clients: usize) -> Measured {
                     let mut draft = JobDraft::new(Vec::new());
                     (draft.spec.command.is_noop, draft.program) = (true, vec![b'#'; PROGRAM_SIZE]);
                     connection.submit(&draft).expect("it is accepted in the end");
-                    connection.wait_job(draft.job, None, |_| {}).expect("it ends");
+                    connection.wait_job(draft.job, None, |_, _| {}).expect("it ends");
                     done.fetch_add(u64::from(!is_over.load(Ordering::Relaxed)), Ordering::Relaxed);
                 }
             });

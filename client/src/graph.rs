@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use wire::graph::GraphBody;
 use wire::job::{Dependency, ResultInput};
 use wire::record::JobRecord;
-use wire::{DependencyKind, ErrorCode, FixedPart, JobId, JobState, SubmitGraph, ToClient, bytes_text, limit};
+use wire::{
+    ChunkRange, DependencyKind, ErrorCode, FixedPart, JobId, JobState, SubmitGraph, ToClient, bytes_text, limit,
+};
 
-use crate::{ClientError, Connection, JobDraft, JobRequest, Submitted};
+use crate::{ClientError, Connection, JobDraft, JobRequest, Resumption, Submitted};
 
 /// Jobs that have not been submitted. Each may depend only on earlier jobs of the graph and on existing jobs.
 #[derive(Debug, Clone)]
@@ -16,11 +18,23 @@ pub struct GraphDraft {
     pub graph: JobId,
     pub name: Vec<u8>,
     pub jobs: Vec<JobDraft>,
+    /// Those of `jobs` that take over the results of earlier jobs.
+    pub resumed: Vec<Resumption>,
+}
+
+/// The chunks of a job to run again.
+#[derive(Debug, Clone, Copy)]
+pub enum Rerun<'a> {
+    All,
+    /// These chunks, as a job of their own.
+    Only(&'a [u32]),
+    /// These chunks, none of which has finished. If possible, the new job has the results of the finished ones too.
+    Repair(&'a [u32]),
 }
 
 impl GraphDraft {
     pub fn new(name: Vec<u8>, jobs: Vec<JobDraft>) -> Self {
-        Self { graph: JobId::now(), name, jobs }
+        Self { graph: JobId::now(), name, jobs, resumed: Vec::new() }
     }
 }
 
@@ -28,6 +42,10 @@ impl Connection {
     /// Submits all jobs of a graph, or none. Returns when a majority of the masters has stored them. The jobs are
     /// numbered consecutively after the graph. A single job is submitted by itself.
     pub fn submit_graph(&mut self, draft: &GraphDraft) -> Result<Submitted, ClientError> {
+        if draft.resumed.is_empty() { self.submit_jobs(draft) } else { self.submit_resumed(draft) }
+    }
+
+    pub(crate) fn submit_jobs(&mut self, draft: &GraphDraft) -> Result<Submitted, ClientError> {
         if let [job] = &draft.jobs[..] {
             let mut job = job.clone();
             if job.spec.name.is_empty() {
@@ -87,17 +105,23 @@ impl Connection {
         Ok(Some(JobRequest::of(&draft, |job| numbers.get(&job).cloned().unwrap_or_else(|| job.to_string()))))
     }
 
-    /// Builds a graph that reruns the given chunks of `job` (`None` = all). `with_dependents` adds the jobs that were
+    /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs that were
     /// aborted because of it. The new jobs have the same dependencies on each other as the old ones.
     pub fn again(
         &mut self,
         job: &JobRecord,
-        chunks: Option<&[u32]>,
+        rerun: Rerun<'_>,
         with_dependents: bool,
     ) -> Result<GraphDraft, ClientError> {
         let mut first = self.definition(job)?;
-        if let Some(chunks) = chunks {
-            first.retain(chunks);
+        let mut resumed = Vec::new();
+        match rerun {
+            Rerun::All => {}
+            Rerun::Repair(chunks) if self.can_resume(job, &first)?.is_ok() => {
+                let only = Some(chunks.iter().copied().map(ChunkRange::one).collect());
+                resumed.push(Resumption { job: first.job, earlier: job.clone(), only });
+            }
+            Rerun::Only(chunks) | Rerun::Repair(chunks) => first.retain(chunks),
         }
         first.start_at_once();
         self.wait_for_results(&mut first, job)?;
@@ -140,9 +164,13 @@ impl Connection {
             (rest.spec.inputs.results, rest.spec.array) = (others, draft.spec.array.clone());
             self.wait_for_results(&mut rest, &dependent)?;
             draft.spec.start.after.extend(rest.spec.start.after);
+            if !resumed.is_empty() && self.can_resume(&dependent, &draft)?.is_ok() {
+                resumed.push(Resumption { job: draft.job, earlier: dependent.clone(), only: None });
+            }
             again.push((dependent, draft));
         }
-        Ok(GraphDraft::new(job.name.clone(), again.into_iter().map(|(_, draft)| draft).collect()))
+        let jobs = again.into_iter().map(|(_, draft)| draft).collect();
+        Ok(GraphDraft { resumed, ..GraphDraft::new(job.name.clone(), jobs) })
     }
 
     /// Makes a resubmitted job wait for the results that it uses. Fails if some of them will never exist.

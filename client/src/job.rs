@@ -68,7 +68,7 @@ impl JobDraft {
         Ok(fixed.frame(sender, &JobBody::encode(&self.program, &self.inputs, &self.spec)))
     }
 
-    /// Keeps only some chunks, with their numbers and lines. `chunks` are positions in the array, in order.
+    /// Keeps only some chunks, with their numbers, and so with their rows. `chunks` are positions in the array, in order.
     pub fn retain(&mut self, chunks: &[u32]) {
         let array = &mut self.spec.array;
         let mut parts: Vec<(u64, u64, u64)> = Vec::new();
@@ -79,9 +79,6 @@ impl JobDraft {
             }
         }
         array.parts = parts;
-        if !self.spec.entries.is_empty() {
-            self.spec.entries = chunks.iter().map(|chunk| self.spec.entries[*chunk as usize].clone()).collect();
-        }
     }
 
     /// Checks the draft as far as that is possible without the cluster.
@@ -93,7 +90,7 @@ impl JobDraft {
             size_of::<wire::layout::SubmitJob>() + JobBody::encode(&self.program, &self.inputs, &self.spec).len();
         if size > limit::SUBMIT_SIZE_MAX {
             let max = limit::SUBMIT_SIZE_MAX;
-            let what = "program, arguments, environment, lines and inputs";
+            let what = "program, arguments, environment, table and inputs";
             return Err(ClientError::Request(format!("{what} take {size} bytes in total, the limit is {max}")));
         }
         Ok(())
@@ -228,22 +225,20 @@ mod tests {
     #[test]
     fn lines_beyond_the_limit_are_refused_with_size_and_limit() {
         let mut draft = a_draft();
-        draft.spec.entries = vec![vec![b'x'; 1000]; 3000];
-        draft.spec.array = ArraySpec::plain(3000);
+        let rows = wire::job::FactorRows::Listed { cells: vec![vec![b'x'; 1000]; 3000] };
+        draft.spec.table.factors = vec![wire::job::TableFactor { columns: vec!["line".into()], rows }];
+        draft.spec.array = ArraySpec::parse("1-3000").unwrap();
         let error = draft.check().unwrap_err().to_string();
-        assert!(error.contains("lines") && error.contains("the limit is 2031616"), "{error}");
+        assert!(error.contains("table") && error.contains("the limit is 2031616"), "{error}");
     }
 
     #[test]
-    fn some_chunks_keep_their_numbers_and_lines() {
+    fn some_chunks_keep_their_numbers() {
         let mut draft = a_draft();
         draft.spec.array = ArraySpec::parse("1-9:2").unwrap();
-        draft.spec.entries = ["a", "b", "c", "d", "e"].map(|line| line.into()).to_vec();
         draft.retain(&[0, 3, 4]);
         assert_eq!(draft.spec.array.parts, [(1, 1, 1), (7, 7, 1), (9, 9, 1)]);
-        assert_eq!(draft.spec.entries, [b"a", b"d", b"e"]);
         draft.spec.array = ArraySpec::parse("0-9%2").unwrap();
-        draft.spec.entries.clear();
         draft.retain(&[2, 3, 4, 9]);
         assert_eq!((draft.spec.array.parts, draft.spec.array.running_max), (vec![(2, 4, 1), (9, 9, 1)], Some(2)));
     }

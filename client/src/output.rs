@@ -231,12 +231,14 @@ impl Connection {
             if is_done {
                 return Ok(outcome);
             }
-            after = self.wait_for_output(cursor, after)?;
+            after = self.wait_for_output(cursor, Some(after))?;
         }
     }
 
-    /// Waits for `OUTPUT_INTERVAL`, or until the chunk ends after log index `after`. Returns the next value of `after`.
-    fn wait_for_output(&mut self, cursor: &OutputCursor, mut after: u64) -> Result<u64, ClientError> {
+    /// Waits for `OUTPUT_INTERVAL`, or until the chunk ends after log index `after` (`None` = now). Returns the next value
+    /// of `after`.
+    pub fn wait_for_output(&mut self, cursor: &OutputCursor, after: Option<u64>) -> Result<u64, ClientError> {
+        let mut after = after.unwrap_or(self.index);
         let end = self.clock.now() + OUTPUT_INTERVAL;
         while self.clock.now() < end {
             let change = self.watch_job(cursor.job, after, Some(end))?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use wire::query::{ListJobs, Paging};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord, StatusRecord};
-use wire::{Cause, ChunkState, DependencyKind, JobState, NodeState, Role};
+use wire::{Cause, ChunkState, DependencyKind, JobState, NodeState, OutputStream, Role};
 
 use crate::quantity::{cpus_text, size_text};
 use crate::{ClientError, Connection};
@@ -28,7 +28,7 @@ pub struct FailureGroup {
     pub example: (u64, String),
 }
 
-/// Number of bytes at the end of standard error that are searched for the last line.
+/// Number of bytes at the end of a stream that are searched for each of its last lines.
 const LAST_LINE_SIZE_MAX: u64 = 1024;
 /// Maximum number of failure groups for which an example is read.
 const EXAMPLES_MAX: usize = 10;
@@ -85,29 +85,33 @@ impl Connection {
         groups.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
         let mut failures = Vec::new();
         for (position, (cause, (count, chunk))) in groups.into_iter().enumerate() {
-            let line = if position < EXAMPLES_MAX { self.last_error_line(&chunk) } else { String::new() };
+            let line = if position < EXAMPLES_MAX {
+                self.last_lines(&chunk, OutputStream::Error, 1).concat()
+            } else {
+                String::new()
+            };
             failures.push(FailureGroup { cause, count, example: (job.array.number(chunk.chunk), line) });
         }
         Ok(failures)
     }
 
-    /// The last line of a chunk's standard error; empty if there is none, or storage does not answer.
-    fn last_error_line(&mut self, chunk: &ChunkRecord) -> String {
+    /// The last lines that a chunk has written to a stream; none if storage does not answer.
+    pub fn last_lines(&mut self, chunk: &ChunkRecord, stream: OutputStream, count: usize) -> Vec<String> {
         let bundle = chunk.result.as_ref().and_then(|result| result.bundle);
-        let Some(mut address) = bundle.and_then(|bundle| bundle.stderr()) else { return String::new() };
-        if let Some((offset, length)) = &mut address.piece {
-            let skipped = length.saturating_sub(LAST_LINE_SIZE_MAX);
-            (*offset, *length) = (*offset + skipped, *length - skipped);
-        }
-        let mut bytes = Vec::new();
-        if self.read_to(address, &mut bytes).is_err() {
-            return String::new();
-        }
-        String::from_utf8_lossy(&bytes).trim_end().lines().last().unwrap_or_default().to_owned()
+        let Some(address) = bundle.and_then(|bundle| bundle.stream(stream)) else { return Vec::new() };
+        let length = address.piece.map_or(0, |(_, length)| length);
+        let end = address.skip(length.saturating_sub(LAST_LINE_SIZE_MAX * count as u64));
+        let bytes = end.and_then(|end| self.read_bytes(end).ok()).unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        // A progress bar overwrites its line.
+        let shown = |line: &str| line.rsplit('\r').find(|part| !part.is_empty()).unwrap_or_default().to_owned();
+        let lines: Vec<String> = text.trim_end().lines().map(shown).collect();
+        lines[lines.len().saturating_sub(count)..].to_vec()
     }
 }
 
-fn cause_text(chunk: &ChunkRecord) -> String {
+/// Why a chunk failed, such as `exit 4`.
+pub fn cause_text(chunk: &ChunkRecord) -> String {
     let result = chunk.result.as_ref();
     let number = result.and_then(|result| result.exit_code.or(result.signal));
     match (cause(chunk).unwrap_or("unknown"), number) {

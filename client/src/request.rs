@@ -13,6 +13,9 @@ mod graph;
 mod input;
 mod json;
 mod lookup;
+mod project;
+mod shell;
+mod table;
 mod value;
 
 use std::collections::BTreeMap;
@@ -22,13 +25,16 @@ use clap::builder::NonEmptyStringValueParser;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::job::{
-    ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, RetryPolicy, StartRules,
+    ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, JobTable, Project, RetryPolicy,
+    StartRules, TemplateNames,
 };
 use wire::{ArraySpec, JobId};
 
 pub use graph::{GraphJob, GraphRequest};
 pub use input::{FutureResults, StoredSource};
 pub use lookup::{ParentJob, Referents};
+pub use project::ProjectRequest;
+pub use table::{TableSource, TableSources, split_column};
 pub use value::{
     AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, Interval, JobPriority, Kept, MemoryLimit,
     OutputPattern, ProgramBytes, Signal, Text, Variable,
@@ -52,6 +58,7 @@ const NOOP_NAME: &[u8] = b":noop";
 // clap would show a doc comment here as the description of each command that takes these options.
 #[derive(Args, Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(transform = table::describe_short_forms)]
 #[schemars(description = "The options of `zg submit`. Files are addresses of stored files, and paths are absolute.")]
 pub struct JobRequest {
     /// The program, which is looked up on the worker, and its arguments
@@ -63,9 +70,6 @@ pub struct JobRequest {
     /// Address of a stored file to run as the program
     #[arg(skip)]
     pub program_file: Option<Text>,
-    /// Run one chunk for each entry; $ZG_ENTRY contains it
-    #[arg(skip)]
-    pub entries: Option<Vec<Text>>,
     /// Jobs whose results are among the inputs. They cannot be deleted before this job has ended
     #[arg(skip)]
     #[serde(deserialize_with = "value::list")]
@@ -73,23 +77,25 @@ pub struct JobRequest {
     /// Value of $ZG_SUBMIT_DIR; zg sets it to its current directory
     #[arg(skip)]
     pub submit_dir: Option<Text>,
+    /// Paths at which the folder and the software appear; zg derives them from its options
+    #[arg(skip)]
+    pub project: Option<ProjectRequest>,
 
     /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
     ///
-    /// Add %N to run at most N chunks at the same time, e.g. 1-1000%50.
+    /// Add %N to run at most N chunks at the same time, e.g. 1-1000%50. If the job has a table, the numbers select its
+    /// rows, which count from 1.
     #[arg(short, long, value_name = "LIST", allow_hyphen_values = true, help_heading = COMMON)]
     pub array: Option<Array>,
-    /// Run one chunk for each line of a file; $ZG_ENTRY contains the line
-    ///
-    /// FILE can be - for standard input.
-    #[arg(long, value_name = "FILE", help_heading = COMMON)]
-    #[schemars(skip)]
-    pub each_line: Option<Text>,
     /// File or directory that each chunk finds in its working directory; can be repeated
     ///
     /// SRC is a local path, the UUID of a stored file, or a quoted pattern such as '*.csv'. DST is the path that the
     /// program uses [default: the name of SRC]; for a pattern, DST is the directory in which the files appear.
     /// $ZG_INPUT_DIR contains the same files, read-only. With executable:UUID, a stored file can be run.
+    ///
+    /// `--input .` makes this folder the working directory. That is the default if the command names something in it,
+    /// or if it has a Makefile, pyproject.toml or .zgignore. Its files then keep their paths, even ignored ones. A path
+    /// with a column, such as 'reads/{sample}.fq', gives each chunk only its own file.
     ///
     /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by `zg job ls`. If DST is `.`,
     /// the results are placed directly in the working directory. A quoted pattern such as 'job:JOB/*/part.txt'
@@ -118,22 +124,52 @@ pub struct JobRequest {
     /// Name of the job, by which other commands can select it
     #[arg(short = 'J', long, help_heading = COMMON)]
     pub name: Option<Text>,
+    /// Run at most N chunks at the same time; 0 = no limit
+    #[arg(short, long, value_name = "N", help_heading = COMMON)]
+    pub jobs: Option<Count>,
 
-    /// Replace STR in the arguments with the line of --each-line, or else with the chunk's number
+    /// The factors of the job's table. Each combination of their rows is a chunk, and {NAME} is its cell of a column
+    #[command(flatten)]
+    pub table: TableSources,
+
+    /// Command line for sh, instead of COMMAND, e.g. 'gzip < {file} > {file.name}.gz'
     ///
-    /// As in xargs. STR is also replaced in --input, once for each chunk: `-I {} --input {}` sends the files that the
-    /// lines name, and every chunk finds them under the same relative paths. Without this option, arguments reach the
-    /// program as they were typed.
+    /// The values of columns are quoted, so that a file name is never code. Do not put quotes around them.
+    #[arg(long, value_name = "SCRIPT", help_heading = COMMAND)]
+    pub shell: Option<Text>,
+    /// Send a venv, a conda environment or another prefix, and put its bin first in PATH; can be repeated
+    ///
+    /// It appears read-only at the path that it has here, and workers fetch only the files that are read. An environment
+    /// is sent by default if the program lies in it, or if it is active and the folder is sent. job:JOB/DIR is an
+    /// environment that another job has built.
+    #[arg(long, value_name = "DIR", help_heading = COMMAND)]
+    #[serde(deserialize_with = "value::list")]
+    #[schemars(skip)]
+    pub software: Vec<Text>,
+    /// Do not send this folder by default
+    #[arg(long, help_heading = COMMAND)]
+    #[schemars(skip)]
+    pub no_input: bool,
+    /// Replace STR in the arguments with the chunk's line or file, or else with its number
+    ///
+    /// As in xargs. STR is also replaced in --input: `-I {} --input {}` gives each chunk the file that its line names.
     #[arg(short = 'I', long, value_name = "STR", help_heading = COMMAND)]
     pub replace: Option<Text>,
     /// Set an environment variable; without a value, copy it from this shell
+    ///
+    /// 'PREFIX*' copies all variables that begin with PREFIX. Those that find software, such as PATH, and the locale and
+    /// the time zone are copied by default.
     #[arg(long, value_name = "NAME[=VALUE]", help_heading = COMMAND)]
     #[serde(with = "value::variables")]
     #[schemars(with = "BTreeMap<String, Text>")]
     pub env: Vec<Variable>,
+    /// Copy all environment variables from this shell, including any secrets in them
+    #[arg(long, help_heading = COMMAND)]
+    #[schemars(skip)]
+    pub env_all: bool,
     /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
     ///
-    /// The value may contain %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), and %{NODE}, the name of
+    /// The value may contain columns, and %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), and %{NODE}, the name of
     /// the worker. %{CHUNK:4} is padded with zeros to four digits, and %% is a percent sign.
     #[arg(long, value_name = "NAME=VALUE", help_heading = COMMAND)]
     #[serde(with = "value::variables")]
@@ -142,7 +178,7 @@ pub struct JobRequest {
     /// File for the program's standard input: a local path, or the UUID of a stored file
     ///
     /// If FILE is -, the standard input of this command is used. It is read to its end before the job starts, and every
-    /// chunk gets all of it.
+    /// chunk gets all of it. With a column, as in `--stdin {file}`, each chunk reads its own file.
     #[arg(long, value_name = "FILE", help_heading = COMMAND)]
     pub stdin: Option<Text>,
     /// Container image to run the command in
@@ -259,11 +295,16 @@ impl JobRequest {
             command,
             program,
             program_file,
-            entries,
             uses,
             submit_dir,
+            project,
             array: _,
-            each_line,
+            jobs: _,
+            table,
+            shell,
+            software,
+            no_input: _,
+            env_all,
             input,
             output,
             cpus,
@@ -300,26 +341,30 @@ impl JobRequest {
             researcher,
             redundancy,
         } = self.clone();
-        if let Some(path) = each_line {
-            return Err(ClientError::local_form(
-                "each_line",
-                format!("the file '{path}'"),
-                "pass its lines as entries",
-            ));
+        if let Some(path) = software.first() {
+            return Err(ClientError::local_form("software", format!("'{path}'"), "store it, and name it in project"));
         }
-        let arguments = arguments(command, noop, image.is_some())?;
+        if env_all {
+            return Err(ClientError::local_form("env_all", "the environment".to_owned(), "list the variables in env"));
+        }
+        let (table, project) = (table.to_table()?, Project::from(project.unwrap_or_default()));
+        let names = TemplateNames { columns: table.columns(), replace: replace.as_ref().map(|text| &text.0[..]) };
+        let arguments = match &shell {
+            Some(script) => shell_arguments(script, &command, &names)?,
+            None => arguments(command, noop, image.is_some())?,
+        };
         let standard = JobSpec::default();
         let spec = JobSpec {
             name: name.unwrap_or_default().0,
-            array: self.chunks()?,
-            entries: entries.into_iter().flatten().map(|entry| entry.0).collect(),
+            array: self.chunks(&table),
             command: Invocation {
-                replace: replace.map(|text| replaced(text, &arguments)).transpose()?,
+                replace: replace.map(|text| replaced(text, &arguments, &project)).transpose()?,
                 arguments,
                 environment: Variable::collect("env", env)?,
                 chunk_environment: Variable::collect("chunk_env", chunk_env)?,
                 submit_dir: submit_dir.map(|path| path.0).filter(|path| !path.is_empty()),
                 is_noop: noop,
+                is_shell: shell.is_some(),
             },
             inputs: JobInputs { prefetch, ..JobInputs::default() },
             outputs: JobOutputs {
@@ -356,6 +401,8 @@ impl JobRequest {
             },
             payment: payment(researcher, protocol, referents),
             redundancy: redundancy.map(|count| count.0),
+            table,
+            project,
         };
         let program = program.map(|program| program.0).unwrap_or_default();
         let mut draft = JobDraft { job: JobId::NIL, spec, program, inputs: Vec::new() };
@@ -367,9 +414,24 @@ impl JobRequest {
     /// selects another job.
     pub fn of(draft: &JobDraft, word_of: impl Fn(JobId) -> String) -> Self {
         let input::Sources { program_file, image, input, stdin, uses } = input::Sources::of(draft, &word_of);
-        let JobSpec { name, array, entries, command, inputs, outputs, host, limits, retry, start, payment, redundancy } =
-            draft.spec.clone();
-        let Invocation { arguments, environment, chunk_environment, replace, submit_dir, is_noop } = command;
+        let JobSpec {
+            name,
+            array,
+            command,
+            inputs,
+            outputs,
+            host,
+            limits,
+            retry,
+            start,
+            payment,
+            redundancy,
+            table,
+            project,
+        } = draft.spec.clone();
+        let Invocation { mut arguments, environment, chunk_environment, replace, submit_dir, is_noop, is_shell } =
+            command;
+        let shell = is_shell.then(|| std::mem::take(&mut arguments).pop()).flatten().map(Text);
         let JobInputs { prefetch, files: _, stdin: _, program: _, image: _, results: _, uses: _ } = inputs;
         let JobOutputs { patterns, save_every_ms, keep } = outputs;
         let HostAccess { cwd, stdout, stderr, no_sandbox, host_tmp } = host;
@@ -381,12 +443,17 @@ impl JobRequest {
             command: arguments.into_iter().map(Text).collect(),
             program: unless(draft.program.clone(), Vec::new()).map(ProgramBytes),
             program_file,
-            array: unless(array, ArraySpec::plain(entries.len().max(1) as u32)).map(Array),
-            entries: unless(entries, Vec::new()).map(|entries| entries.into_iter().map(Text).collect()),
+            array: unless(array, all_rows(&table)).map(Array),
+            jobs: None,
+            table: TableSources(table.factors.into_iter().map(TableSource::of).collect()),
+            shell,
+            software: Vec::new(),
+            no_input: false,
+            env_all: false,
+            project: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
             // Even if it is empty. Otherwise `zg` would add its own directory.
             submit_dir: Some(Text(submit_dir.unwrap_or_default())),
-            each_line: None,
             input,
             output: patterns.into_iter().map(OutputPattern::unchecked).collect(),
             cpus: unless(cpus_milli, standard.limits.cpus_milli).map(Cpus),
@@ -425,19 +492,36 @@ impl JobRequest {
         }
     }
 
-    /// The numbers of the job's chunks.
-    pub fn chunks(&self) -> Result<ArraySpec, ClientError> {
-        let count = self.entries.as_ref().map_or(1, Vec::len);
-        if count == 0 {
-            return Err(ClientError::field("entries", "the list is empty, but a job needs at least one chunk"));
-        }
-        let plain = || ArraySpec::plain(u32::try_from(count).unwrap_or(u32::MAX));
-        Ok(self.array.clone().map_or_else(plain, |array| array.0))
+    /// The numbers of the job's chunks. `table` is its table, and has been checked.
+    pub fn chunks(&self, table: &JobTable) -> ArraySpec {
+        let array = self.array.clone().map_or_else(|| all_rows(table), |array| array.0);
+        let running_max = self.jobs.map_or(array.running_max, |count| unless(count.0, 0));
+        ArraySpec { running_max, ..array }
     }
 }
 
 fn unless<T: PartialEq>(value: T, standard: T) -> Option<T> {
     (value != standard).then_some(value)
+}
+
+/// A chunk for each row. A job without a table has the single chunk 0.
+fn all_rows(table: &JobTable) -> ArraySpec {
+    if table.is_empty() {
+        ArraySpec::plain(1)
+    } else {
+        ArraySpec { parts: vec![(1, table.count(), 1)], running_max: None }
+    }
+}
+
+fn shell_arguments(script: &Text, command: &[Text], names: &TemplateNames<'_>) -> Result<Vec<Vec<u8>>, ClientError> {
+    if let Some(word) = command.first() {
+        return Err(ClientError::field(
+            "shell",
+            format!("it replaces the command '{word}'; put the whole script in quotes"),
+        ));
+    }
+    shell::check(&script.0, names).map_err(|why| ClientError::field("shell", why))?;
+    Ok(vec![b"sh".to_vec(), b"-c".to_vec(), script.0.clone()])
 }
 
 fn arguments(command: Vec<Text>, is_noop: bool, has_image: bool) -> Result<Vec<Vec<u8>>, ClientError> {
@@ -451,11 +535,12 @@ fn arguments(command: Vec<Text>, is_noop: bool, has_image: bool) -> Result<Vec<V
     Err(ClientError::field("command", r#"no command given; for example: ["sh", "-c", "make all"]"#))
 }
 
-fn replaced(text: Text, arguments: &[Vec<u8>]) -> Result<Vec<u8>, ClientError> {
-    if arguments.iter().any(|argument| text.is_in(argument)) {
+fn replaced(text: Text, arguments: &[Vec<u8>], project: &Project) -> Result<Vec<u8>, ClientError> {
+    if arguments.iter().chain(project.chunk_inputs.iter().map(|input| &input.path)).any(|argument| text.is_in(argument))
+    {
         return Ok(text.0);
     }
-    Err(ClientError::field("replace", format!("the command does not contain '{text}'")))
+    Err(ClientError::field("replace", format!("no argument and no input contains '{text}'")))
 }
 
 fn absolute(field: &str, path: Option<Text>) -> Result<Option<Vec<u8>>, ClientError> {

@@ -4,10 +4,12 @@
 //! A job that was not submitted as an array has its files directly in its directory. Nothing is stored in this form:
 //! the directory is composed from the records of the chunks, and from the index of each chunk's outputs.
 
+mod destination;
+
 use std::borrow::Cow;
 use std::ffi::OsStr;
 use std::fs::{File, FileTimes, Permissions};
-use std::io::{self, ErrorKind, Read, Seek, Write};
+use std::io::{self, ErrorKind, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -19,6 +21,9 @@ use wire::record::{ChunkRecord, JobRecord};
 use wire::result::OutputEntry;
 use wire::{ChunkState, EntryKind, ErrorCode, FileAddress, Hash};
 
+pub use destination::Destination;
+
+use crate::index::FileStamp;
 use crate::{ChunkSelector, ClientError, Connection, ParseError, ReadError};
 
 /// Number of chunks whose outputs are listed in one page.
@@ -129,6 +134,8 @@ pub struct ResultEntry {
     pub place: Option<FileAddress>,
     /// True if the pattern selects this path itself, and not only a directory above it.
     pub is_match: bool,
+    /// Index of the chunk that has made it.
+    pub chunk: u32,
 }
 
 /// Which files to list for a chunk that has not finished.
@@ -208,7 +215,8 @@ impl<'a> ResultPages<'a> {
 
     fn add(&self, run: &ChunkRecord, outputs: &[OutputEntry], found: &mut Vec<ResultEntry>) {
         let Some(bundle) = run.result.and_then(|result| result.bundle) else { return };
-        let directory = self.job.array.directory(run.chunk).unwrap_or_default();
+        let chunk = run.chunk;
+        let directory = self.job.array.directory(chunk).unwrap_or_default();
         let has_directory = self.selector.single().is_none() && !directory.is_empty();
         let full =
             |name: &[u8]| if has_directory { [directory.as_bytes(), b"/", name].concat() } else { name.to_vec() };
@@ -219,16 +227,23 @@ impl<'a> ResultPages<'a> {
             let target = if is_match { follow(entry, &outputs) } else { None };
             let Some((target, place)) = target else {
                 let path = full(&entry.name);
-                found.push(ResultEntry { path, entry: (*entry).clone(), place: *place, is_match });
+                found.push(ResultEntry { path, entry: (*entry).clone(), place: *place, is_match, chunk });
                 continue;
             };
             // A link that is selected by name is replaced by its target.
-            found.push(ResultEntry { path: full(&entry.name), entry: target.clone(), place, is_match });
+            let named = OutputEntry { name: entry.name.clone(), ..target.clone() };
+            found.push(ResultEntry { path: full(&entry.name), entry: named, place, is_match, chunk });
             let below = [&target.name[..], b"/"].concat();
             for (inner, place) in outputs.iter().filter(|_| target.kind == EntryKind::Directory) {
                 let Some(rest) = inner.name.strip_prefix(&below[..]) else { continue };
-                let path = full(&[&entry.name[..], b"/", rest].concat());
-                found.push(ResultEntry { path, entry: (*inner).clone(), place: *place, is_match: false });
+                let name = [&entry.name[..], b"/", rest].concat();
+                found.push(ResultEntry {
+                    path: full(&name),
+                    entry: OutputEntry { name, ..(*inner).clone() },
+                    place: *place,
+                    is_match: false,
+                    chunk,
+                });
             }
         }
     }
@@ -298,30 +313,27 @@ impl Connection {
         if result.entry.holes.is_empty() { check(result, &writer.hasher.finish()) } else { Ok(()) }
     }
 
-    /// Writes results to files below `root`, without following any link there. Large files that exist from an earlier
-    /// call are not fetched again.
+    /// Writes results to files below `root`, without following any link there. Large files that are there
+    /// already are not fetched again.
     pub fn fetch_results(
         &mut self,
         results: &[ResultEntry],
         root: &DirectoryHandle,
+        known: &mut Destination,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
         let of_kind = |kind| results.iter().filter(move |result| result.entry.kind == kind);
         let is_small = |result: &&ResultEntry| result.entry.length <= SMALL_SIZE_MAX && result.entry.holes.is_empty();
         let (mut small, large): (Vec<_>, Vec<_>) = of_kind(EntryKind::File).partition(is_small);
-        self.fetch_small(&mut small, root, fetched)?;
+        self.fetch_small(&mut small, root, known, fetched)?;
         for result in large {
             let to = root.entry(&result.path).map_err(ReadError::Output);
-            match to.and_then(|to| self.fetch_large(result, &to)) {
-                Ok(()) => fetched.add(result),
-                Err(error) => fetched.fail(result, error)?,
-            }
+            fetched.add(result, to.and_then(|to| self.fetch_large(result, &to, known)), known)?;
         }
         for result in of_kind(EntryKind::Symlink) {
-            match root.entry(&result.path).and_then(|to| write_link(result, &to)) {
-                Ok(()) => fetched.files += 1,
-                Err(error) => fetched.fail(result, ReadError::Output(error))?,
-            }
+            let create = |part: &DirectoryEntry| part.create_link(&result.entry.target, result.entry.modified());
+            let written = root.entry(&result.path).and_then(|to| place(result, &to, known, create));
+            fetched.add(result, written.map_err(ReadError::Output), known)?;
         }
         // Directories are last, because creating files changes their times.
         for result in of_kind(EntryKind::Directory).rev() {
@@ -339,6 +351,7 @@ impl Connection {
         &mut self,
         small: &mut [&ResultEntry],
         root: &DirectoryHandle,
+        known: &mut Destination,
         fetched: &mut Fetched,
     ) -> Result<(), ReadError> {
         let piece = |result: &ResultEntry| {
@@ -386,38 +399,31 @@ impl Connection {
                     Err(error) => fetched.fail(result, error)?,
                 }
             }
-            for ((result, ..), written) in files.iter().zip(write_all(&files, root)) {
-                match written {
-                    Ok(()) => fetched.add(result),
-                    Err(error) => fetched.fail(result, ReadError::Output(error))?,
-                }
+            for ((result, ..), written) in files.iter().zip(write_all(&files, root, known)) {
+                fetched.add(result, written.map_err(ReadError::Output), known)?;
             }
         }
         Ok(())
     }
 
-    fn fetch_large(&mut self, result: &ResultEntry, to: &DirectoryEntry) -> Result<(), ReadError> {
-        if to.stat().map_err(ReadError::Output)?.is_some() {
-            let there = to.open().and_then(|file| file.metadata()).ok().filter(|there| there.is_file());
-            let is_complete = there.is_some_and(|there| {
-                there.len() == result.entry.length && there.modified().is_ok_and(|at| at == modified(result))
-            });
-            return if is_complete { Ok(()) } else { Err(ReadError::Output(different_file())) };
-        }
-        // The file appears under its name only when it is complete. An interrupted call may have left a part.
-        let part_name = format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8]));
-        let part = to.sibling(part_name.as_bytes()).map_err(ReadError::Output)?;
-        let mut file = part.remove().and_then(|()| part.create_file(0o600)).map_err(ReadError::Output)?;
-        let seek = |file: &mut &mut File, length: u64| file.seek_relative(length as i64);
-        let read = self.read_parts(result, &mut PartWriter::new(result, &mut file, seek));
-        let read = read.and_then(|()| file.set_len(result.entry.length).map_err(ReadError::Output));
-        if let Err(error) = read {
-            // The first error is the one to report.
-            let _ = part.remove();
-            return Err(error);
-        }
-        let finished = finish(&file, result).and_then(|()| part.rename_to(to));
-        finished.map_err(ReadError::Output)
+    fn fetch_large(
+        &mut self,
+        result: &ResultEntry,
+        to: &DirectoryEntry,
+        known: &Destination,
+    ) -> Result<FileStamp, ReadError> {
+        let mut failure = None;
+        let placed = place(result, to, known, |part| {
+            let mut file = part.create_file(0o600)?;
+            let seek = |file: &mut &mut File, length: u64| file.seek_relative(length as i64);
+            failure = self.read_parts(result, &mut PartWriter::new(result, &mut file, seek)).err();
+            if failure.is_some() {
+                return Err(ErrorKind::Interrupted.into());
+            }
+            file.set_len(result.entry.length)?;
+            finish(&file, result)
+        });
+        placed.map_err(|error| failure.unwrap_or(ReadError::Output(error)))
     }
 }
 
@@ -468,9 +474,20 @@ impl<W: Write> Write for PartWriter<W> {
 }
 
 impl Fetched {
-    fn add(&mut self, result: &ResultEntry) {
+    /// Counts a result that was written, or notes why it was not.
+    fn add(
+        &mut self,
+        result: &ResultEntry,
+        written: Result<FileStamp, ReadError>,
+        known: &mut Destination,
+    ) -> Result<(), ReadError> {
+        match written {
+            Ok(stamp) => known.record(result, stamp),
+            Err(error) => return self.fail(result, error),
+        }
         self.files += 1;
         self.bytes += result.entry.length;
+        Ok(())
     }
 
     /// Notes a file that cannot be fetched or written. Returns errors that would affect all files.
@@ -492,9 +509,13 @@ fn check(result: &ResultEntry, hash: &Hash) -> Result<(), ReadError> {
 }
 
 /// Writes small files on several threads, since creating a file takes longer than writing it.
-fn write_all(files: &[(&ResultEntry, Cow<'_, [u8]>)], root: &DirectoryHandle) -> Vec<io::Result<()>> {
-    let write = |files: &[(&ResultEntry, Cow<'_, [u8]>)]| -> Vec<io::Result<()>> {
-        files.iter().map(|(result, bytes)| write_small(result, bytes, &root.entry(&result.path)?)).collect()
+fn write_all(
+    files: &[(&ResultEntry, Cow<'_, [u8]>)],
+    root: &DirectoryHandle,
+    known: &Destination,
+) -> Vec<io::Result<FileStamp>> {
+    let write = |files: &[(&ResultEntry, Cow<'_, [u8]>)]| -> Vec<io::Result<FileStamp>> {
+        files.iter().map(|(result, bytes)| write_small(result, bytes, &root.entry(&result.path)?, known)).collect()
     };
     let threads = thread::available_parallelism().map_or(1, usize::from).min(WRITERS_MAX);
     if files.len() < FILES_PER_WRITER_MIN * threads {
@@ -507,36 +528,33 @@ fn write_all(files: &[(&ResultEntry, Cow<'_, [u8]>)], root: &DirectoryHandle) ->
     })
 }
 
-/// Writes a small file. An existing file must hold the same content, or a prefix of it from an interrupted write.
-fn write_small(result: &ResultEntry, bytes: &[u8], to: &DirectoryEntry) -> io::Result<()> {
-    let mut file = match to.create_file(0o600) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let there = to.open().ok().filter(|file| file.metadata().is_ok_and(|there| there.is_file()));
-            let mut known = Vec::new();
-            there.ok_or_else(different_file)?.take(SMALL_SIZE_MAX + 1).read_to_end(&mut known)?;
-            if !bytes.starts_with(&known) {
-                return Err(different_file());
-            }
-            to.remove()?;
-            to.create_file(0o600)?
-        }
-        created => created?,
-    };
-    file.write_all(bytes)?;
-    finish(&file, result)
+fn write_small(result: &ResultEntry, bytes: &[u8], to: &DirectoryEntry, known: &Destination) -> io::Result<FileStamp> {
+    place(result, to, known, |part| {
+        let mut file = part.create_file(0o600)?;
+        file.write_all(bytes)?;
+        finish(&file, result)
+    })
 }
 
-fn write_link(result: &ResultEntry, to: &DirectoryEntry) -> io::Result<()> {
-    let target = &result.entry.target;
-    if to.link_target().is_ok_and(|there| there == *target) {
-        Ok(())
-    } else {
-        to.create_link(target, result.entry.modified())
+/// Gives `to` the content of a result, unless it has that. `create` writes it under another name, so that it appears
+/// only when it is complete.
+fn place(
+    result: &ResultEntry,
+    to: &DirectoryEntry,
+    known: &Destination,
+    create: impl FnOnce(&DirectoryEntry) -> io::Result<()>,
+) -> io::Result<FileStamp> {
+    if !known.has(result, to)? {
+        let part = to.sibling(format!(".zg-part-{}", wire::hex(&hash_bytes(&result.path).0[..8])).as_bytes())?;
+        // An interrupted call may have left a part. After an error, the first one is the one to report.
+        part.remove()
+            .and_then(|()| create(&part))
+            .and_then(|()| part.rename_to(to))
+            .inspect_err(|_| drop(part.remove()))?;
+    } else if result.entry.kind == EntryKind::File {
+        finish(&to.open()?, result)?;
     }
-}
-
-fn different_file() -> io::Error {
-    io::Error::new(ErrorKind::AlreadyExists, "a different file already exists")
+    Ok(FileStamp::of_file(&to.metadata()?.ok_or(ErrorKind::NotFound)?))
 }
 
 fn modified(result: &ResultEntry) -> std::time::SystemTime {

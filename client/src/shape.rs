@@ -179,7 +179,7 @@ pub fn tree<B: AsRef<[u8]>>(tree: &Tree<B>) -> Value {
 /// A summary of a tree as text.
 pub fn tree_text<B: AsRef<[u8]>>(tree: &Tree<B>) -> String {
     let files = tree.entries().iter().filter(|entry| entry.kind() == EntryKind::File).count();
-    format!("{files} files, {}", size_text(tree.length()))
+    format!("{files} {}, {}", if files == 1 { "file" } else { "files" }, size_text(tree.length()))
 }
 
 pub fn node(node: &NodeRecord) -> NodeJson {

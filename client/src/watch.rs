@@ -54,13 +54,13 @@ impl Connection {
         &mut self,
         job: JobId,
         deadline: Option<Instant>,
-        mut progress: impl FnMut(&JobRecord),
+        mut progress: impl FnMut(&mut Self, &JobRecord),
     ) -> Result<JobRecord, ClientError> {
         const QUERY_INTERVAL: Duration = Duration::from_secs(1);
         let begun = self.clock.now();
         loop {
             let record = self.job_by_id(job)?;
-            progress(&record);
+            progress(self, &record);
             if record.state.is_terminal() {
                 return Ok(record);
             }

@@ -360,8 +360,8 @@ fn a_wait_ends_with_the_job_or_at_its_own_limit() {
     let master = ScriptedMaster::start(folder.path(), Box::new(script));
     let mut connection = connect(own, &[&master]);
     let deadline = Clock::new().now() + Duration::from_millis(100);
-    let error = connection.wait_job(JOB, Some(deadline), |_| ()).expect_err("it does not end");
+    let error = connection.wait_job(JOB, Some(deadline), |_, _| ()).expect_err("it does not end");
     assert!(matches!(error, ClientError::TimedOut { .. }), "{error:?}");
-    let record = connection.wait_job(JOB, None, |_| ()).expect("it ends");
+    let record = connection.wait_job(JOB, None, |_, _| ()).expect("it ends");
     assert_eq!(record.state, JobState::Finished);
 }

@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, Timespec, Timestamps};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps};
 use rustix::io::Errno;
 use wire::tree::EntryTime;
 
@@ -65,10 +65,10 @@ impl DirectoryEntry {
     }
 
     /// The metadata of what has this name, even if it is a link. `None` if nothing has.
-    pub fn stat(&self) -> io::Result<Option<Stat>> {
-        match rustix::fs::statat(&self.directory, self.name(), AtFlags::SYMLINK_NOFOLLOW) {
-            Err(Errno::NOENT) => Ok(None),
-            found => Ok(Some(found?)),
+    pub fn metadata(&self) -> io::Result<Option<std::fs::Metadata>> {
+        match self.open_with(OFlags::PATH, 0) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            found => found?.metadata().map(Some),
         }
     }
 

@@ -15,6 +15,7 @@ use wire::run::Run;
 use wire::running::encode_running;
 use wire::*;
 
+use crate::messages::a_finished_chunk;
 pub use crate::messages::{BALANCER, CLIENT, RECEIPT_KEY, STORAGE, W1 as WORKER, W2 as OTHER_WORKER};
 use crate::messages::{
     J1, J2, a_file, a_node, a_result, a_spec, balancer_heartbeat, failed, hello, record_file, submit_graph,
@@ -223,6 +224,9 @@ pub fn requests() -> Vec<Vec<u8>> {
         ] {
             frames.push(ChangeJob { request: 9, job_uuid: job, ..ChangeJob::DEFAULT }.frame(CLIENT, &step.to_record()));
         }
+        let record = a_finished_chunk(0, a_result());
+        let earlier = segment::Segment { job: J1, records: vec![record] }.encode();
+        frames.push(AdoptResults { request: 10, job_uuid: job, ..AdoptResults::DEFAULT }.frame(CLIENT, &earlier));
         frames.push(ForgetJob { job_uuid: job, ..ForgetJob::DEFAULT }.frame(CLIENT, b""));
     }
     frames.extend(commands());

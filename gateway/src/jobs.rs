@@ -8,7 +8,7 @@ use std::path::Path;
 use axum::http::header::CONTENT_DISPOSITION;
 use client::request::{GraphJob, GraphRequest, Referents};
 use client::{
-    ClientError, Connection, GraphDraft, JobRequest, OutputCursor, ReadOutcome, RemainsChoice, ResultPages,
+    ClientError, Connection, GraphDraft, JobRequest, OutputCursor, ReadOutcome, RemainsChoice, Rerun, ResultPages,
     ResultSelector, Submitted, shape,
 };
 use serde_json::{Map, Value};
@@ -78,7 +78,9 @@ pub fn submit_graph(connection: &mut Connection, call: &Call) -> ApiResult {
         jobs.push(connection.draft(&request, &mut referents).map_err(|error| error.at(&place))?);
     }
     connection.check_fit(&jobs)?;
-    submitted(&connection.submit_graph(&GraphDraft { graph, name, jobs }).map_err(Problem::of_change)?)
+    submitted(
+        &connection.submit_graph(&GraphDraft { graph, ..GraphDraft::new(name, jobs) }).map_err(Problem::of_change)?,
+    )
 }
 
 pub fn cancel(connection: &mut Connection, call: &Call) -> ApiResult {
@@ -131,9 +133,17 @@ pub fn resubmit(connection: &mut Connection, call: &Call) -> ApiResult {
     if let (Some([]), Some(state)) = (chunks.as_deref(), call.query.get("state")) {
         return Err(ClientError::NotFound(format!("job {} has no {state} chunks", job.number)).into());
     }
-    let mut again = connection.again(&job, chunks.as_deref(), false)?;
+    let rerun = match (chunks.as_deref(), call.query.get("state")) {
+        (None, _) => Rerun::All,
+        (Some(chunks), Some(state)) if state == ChunkState::Finished.word() => Rerun::Only(chunks),
+        (Some(chunks), _) => Rerun::Repair(chunks),
+    };
+    let mut again = connection.again(&job, rerun, false)?;
     again.jobs[0].job = connection.new_job_id(call.idempotency_key().as_deref())?;
-    submitted(&connection.submit(&again.jobs[0]).map_err(Problem::of_change)?)
+    for resumed in &mut again.resumed {
+        resumed.job = again.jobs[0].job;
+    }
+    submitted(&connection.submit_graph(&again).map_err(Problem::of_change)?)
 }
 
 fn submitted(submitted: &Submitted) -> ApiResult {

@@ -369,3 +369,16 @@ fn the_worker_of_an_account_cannot_serve_others() {
     }
     assert_eq!(registers(key), Some(Some(account("bob"))));
 }
+
+#[test]
+fn only_the_owner_of_both_jobs_adopts_results() {
+    let mut master = ann_and_bob();
+    master.receives_from(BOB, submit(1, J2, &a_spec(2)));
+    master.receives_from(ANN, share_job(J1, Audience::Everybody, true));
+    for (key, job, earlier) in [(BOB, J2, J1), (BOB, J1, J2), (BOB, J1, J1), (OPERATOR, J2, J1)] {
+        let body = wire::segment::Segment { job: earlier, records: vec![a_finished_chunk(0, a_result())] }.encode();
+        let adopt = wire::AdoptResults { request: 2, job_uuid: job, ..wire::AdoptResults::DEFAULT };
+        let answer = master.receives_from(key, adopt.frame(CLIENT, &body));
+        assert!(answer[0].contains("error"), "{answer:?}");
+    }
+}

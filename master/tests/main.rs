@@ -1,6 +1,7 @@
 //! The tests of the master, one file for each subject.
 
 mod access;
+mod adoption;
 mod apply;
 mod archive;
 mod copies;

@@ -7,13 +7,20 @@
 mod addition;
 mod fit;
 mod placeholder;
+mod project;
 mod rule;
 mod spec;
+mod table;
 
 pub use addition::{JobAdditions, JobCopy, Service, Volume};
-pub use placeholder::{PlaceholderError, PlaceholderValues, check_placeholders, expand, replace};
-pub use rule::SpecError;
+pub use placeholder::{
+    ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames, check_placeholders,
+    expand, replace, shell_word,
+};
+pub use project::*;
+pub use rule::{SpecError, check_path};
 pub use spec::*;
+pub use table::*;
 
 use crate::{DecodeError, FileId, Reader, Record, Writer};
 

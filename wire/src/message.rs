@@ -629,6 +629,12 @@ messages! {
         /// Valid if the command has ended.
         exit_code: u8;
     } body "The command's output from the requested offset on; empty = there is no new output yet."
+
+    /// Makes results of an earlier job with the same owner and array the results of the same chunks of a job, unless these have ended. Answered with `committed`.
+    61 AdoptResults "adopt_results" from [Client Gateway] min 49 {
+        request: u64;
+        job_uuid: JobId;
+    } body "A segment with up to 4,096 records of the earlier job. Those of finished chunks are adopted."
 }
 
 inbound! {
@@ -636,7 +642,7 @@ inbound! {
     ToMaster Master {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
-        ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply
+        ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults
     }
 }
 

@@ -107,7 +107,7 @@ pub struct OutputEntry {
 
 impl OutputEntry {
     pub fn modified(&self) -> EntryTime {
-        EntryTime { s: (self.modified_ns / 1_000_000_000) as i64, ns: (self.modified_ns % 1_000_000_000) as u32 }
+        EntryTime::of_nanoseconds(self.modified_ns)
     }
 
     /// Number of bytes in the bundle.

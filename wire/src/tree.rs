@@ -132,6 +132,13 @@ pub struct EntryTime {
     pub ns: u32,
 }
 
+impl EntryTime {
+    /// The time this many nanoseconds after 1970.
+    pub fn of_nanoseconds(count: u64) -> Self {
+        Self { s: (count / 1_000_000_000) as i64, ns: (count % 1_000_000_000) as u32 }
+    }
+}
+
 impl From<i64> for EntryTime {
     fn from(s: i64) -> Self {
         Self { s, ns: 0 }
@@ -246,6 +253,41 @@ impl<B: AsRef<[u8]>> Tree<B> {
         let children = self.entries().get(range.clone())?;
         let at = children.binary_search_by(|child| self.name(child).cmp(name)).ok()?;
         Some(range.start + at)
+    }
+
+    /// Position of the entry with this relative path. No link is followed.
+    pub fn find_path(&self, path: &[u8]) -> Option<usize> {
+        let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        names.try_fold(0, |at, name| self.find(self.entries().get(at)?, name))
+    }
+
+    /// The bytes of a tree whose root is the directory at this position.
+    pub fn subtree(&self, directory: usize) -> Vec<u8> {
+        let entries = self.entries();
+        let mut to = TreeWriter::new(entries[directory].modified());
+        let mut stored = std::collections::BTreeMap::new();
+        let mut open = std::collections::VecDeque::from([(directory, 0)]);
+        while let Some((directory, copy)) = open.pop_front() {
+            to.open_directory(copy);
+            for at in self.children(&entries[directory]) {
+                let entry = &entries[at];
+                let (name, modified) = (self.name(entry), entry.modified());
+                match entry.kind() {
+                    EntryKind::Directory => open.push_back((at, to.add_directory(name, modified, entry.mode()))),
+                    EntryKind::Symlink => drop(to.add_symlink(name, modified, self.target(entry))),
+                    EntryKind::File => {
+                        let file = to.add_file(name, modified, entry.mode(), entry.length());
+                        let place = entry.place().map(|(position, offset)| {
+                            let TreeFile { hash, length } = self.files()[position as usize];
+                            (*stored.entry(position).or_insert_with(|| to.add_stored(hash, length.get())), offset)
+                        });
+                        to.set_content(file, entry.hash(), place);
+                    }
+                }
+            }
+            to.close_directory(copy);
+        }
+        to.finish()
     }
 
     /// Total length of all files in bytes.

@@ -5,7 +5,8 @@
 use wire::change::{AccessChange, JobStep, NewToken};
 use wire::event::LogEvent;
 use wire::job::{
-    Dependency, EarlySignal, Input, JobAdditions, JobCopy, JobPayment, JobSpec, ResultInput, Service, Volume,
+    ChunkInput, Dependency, EarlySignal, FactorRows, Input, JobAdditions, JobCopy, JobMount, JobPayment, JobSpec,
+    JobTable, MountKind, Project, ResultInput, Service, SystemPython, TableFactor, Volume,
 };
 use wire::query::{AnyQuestion, GetJob, ListChunks, Paging, Question};
 use wire::record::{ChunkCounts, JobRecord};
@@ -30,15 +31,21 @@ fn a_full_spec() -> JobSpec {
     let mut spec = JobSpec::of_command([&b"sh"[..], b"\xff"]);
     spec.name = b"n".to_vec();
     spec.array = ArraySpec::parse("1-4:3%2").unwrap();
-    spec.entries = vec![b"a".to_vec(), Vec::new()];
     spec.command.environment = [(b"K".to_vec(), b"V".to_vec())].into();
     spec.command.chunk_environment = [(b"C".to_vec(), b"%{CHUNK}".to_vec())].into();
     spec.command.replace = Some(b"{}".to_vec());
     spec.command.submit_dir = Some(b"/s".to_vec());
     spec.command.is_noop = true;
     let path = b"in".to_vec();
-    let input =
-        Input { hash: Hash([3; 32]), file_length: 9, piece: Some((1, 2)), path, executable: true, is_tree: true };
+    let input = Input {
+        hash: Hash([3; 32]),
+        file_length: 9,
+        piece: Some((1, 2)),
+        path,
+        executable: true,
+        is_tree: true,
+        modified_ns: None,
+    };
     spec.inputs.files = vec![input];
     spec.inputs.stdin = Some(0);
     spec.inputs.program = Some(1);
@@ -79,12 +86,35 @@ fn a_spec_keeps_its_bytes() {
     check(JobSpec::default(), "09050100000100190704e80610b0e900050a09060504010203040803");
     check(
         a_full_spec(),
-        "05016e0505010103030205016101000524050273680101ff0504014b0156050b014308257b4348554e4b7d05027b7d05022f\
+        "05016e050501010303020924050273680101ff0504014b0156050b014308257b4348554e4b7d05027b7d05022f\
          730401056b053205200303030303030303030303030303030303030303030303030303030303030303040905040001040205\
          02696e04010401040004010402051a0510040404040404040404040404040404040401050170050174051110040404040404\
          040404040404040404040401050705012a04050401051005022f6305022f6f05022f6504010401051704f4020480fffefe02\
          04e0d3020506040a04070401040805110402050705020103050103040904040400051c040905140403051004040404040404\
          0404040404040404040401040605100503616e6e05096a2e736d6974682d320403",
+    );
+}
+
+#[test]
+fn a_table_and_a_project_keep_their_bytes() {
+    let factor = |column: &str, rows| TableFactor { columns: vec![column.into()], rows };
+    let factors = vec![
+        factor("a", FactorRows::Listed { cells: vec![b"x".to_vec()] }),
+        factor("b", FactorRows::Values { values: vec![b"1-2".to_vec()] }),
+        factor("c", FactorRows::Stored(3)),
+    ];
+    let project = Project {
+        folder: Some(b"/f".to_vec()),
+        mounts: vec![JobMount { path: b"/m".to_vec(), kind: MountKind::Prefix }],
+        chunk_inputs: vec![ChunkInput { path: b"{a}".to_vec(), to: Some(b"t".to_vec()) }],
+        program: Some(b"/p".to_vec()),
+        architecture: Some("x".into()),
+        interpreters: vec![SystemPython { path: b"/i".to_vec(), version: "3".into() }],
+    };
+    check(
+        JobSpec { table: JobTable { factors }, project, ..JobSpec::default() },
+        "09050100000100190704e80610b0e900050a09060504010203040803111d05080501610503050178010a05016209050503312d\
+         3201050501630c03052605022f66050605022f6d0401050805037b617d05017405022f70050178050705022f69050133",
     );
 }
 

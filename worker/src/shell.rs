@@ -380,7 +380,11 @@ impl Shell {
                 tracing::info!(job = %details.id, number = details.number, "new job");
                 self.jobs.insert(details.id, Arc::from(details));
             }
-            Action::Stage { job } => self.inputs.stager.push(StageOrder::Job(self.details(job))),
+            Action::Stage { job } => {
+                let job = self.details(job);
+                let level = if job.spec.host.no_sandbox { SandboxLevel::None } else { self.runs.level };
+                self.inputs.stager.push(StageOrder::Job(job, level));
+            }
             Action::RemoveJob { job } => {
                 self.jobs.remove(&job);
                 self.runs.users.remove(&job);

@@ -6,7 +6,9 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use crate::site::{Site, TIMEOUT, is_alive, wait_until, words};
-use wire::job::{ChunkLimits, HostAccess, Input, Invocation, JobInputs, JobOutputs, JobSpec};
+use wire::job::{
+    ChunkLimits, FactorRows, HostAccess, Input, Invocation, JobInputs, JobOutputs, JobSpec, JobTable, TableFactor,
+};
 use wire::result::ChunkResult;
 use wire::{ArraySpec, Cause, FixedPart, JobId, PeerId, WorkerRequest};
 
@@ -178,8 +180,13 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         Input { hash, file_length, path, ..Input::default() }
     };
     let spec = JobSpec {
-        array: array("7-9:2"),
-        entries: words(&["line one", "line two"]),
+        array: array("1-3:2"),
+        table: JobTable {
+            factors: vec![TableFactor {
+                columns: vec!["line".into()],
+                rows: FactorRows::Listed { cells: words(&["line one", "", "line two"]) },
+            }],
+        },
         command: Invocation {
             arguments: words(&["./my prog", "{}|%{ATTEMPT}|ä\n"]),
             environment: [(b"MINE".to_vec(), b"a b=c".to_vec())].into(),
@@ -201,7 +208,7 @@ fn a_program_receives_its_arguments_environment_and_inputs() {
         [ \"$PWD\" = \"$ZG_SCRATCH_DIR\" ] && echo here; ls; touch litter
         echo result >\"$ZG_OUTPUT_DIR/r\"; mkdir \"$ZG_OUTPUT_DIR/d\"; echo two >\"$ZG_OUTPUT_DIR/d/x y\"\n";
     let job = site.run(program, &[first, first, second], &spec);
-    for (chunk, number, line) in [(0, 7, "line one"), (1, 9, "line two")] {
+    for (chunk, number, line) in [(0, 1, "line one"), (1, 3, "line two")] {
         let result = site.results[&(job, chunk)];
         let streams = site.streams(result.bundle);
         assert_eq!(ended(&result), (Some(0), None, Cause::None), "{streams:?}");

@@ -10,6 +10,8 @@ pub(crate) const BROWSER: &[&str] = &["chromium", "chromium-driver", "python3-se
 /// Debian packages that the tests need, besides `BROWSER`.
 const PACKAGES: &[&str] = &[
     LIBZMQ,
+    // Shows which files a command opens.
+    "strace",
     // Independent implementations of the protocol and of the ledger's encodings, which run in Debian's /usr/bin/python3.
     "python3-zmq",
     "python3-nacl",

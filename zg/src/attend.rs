@@ -3,15 +3,17 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use client::{Connection, GraphDraft, JobDraft, ReadError, Submitted};
+use client::{Connection, GraphDraft, JobDraft, LoadedTable, ReadError, Submitted};
 use serde_json::json;
 use wire::record::JobRecord;
 
 use super::context::CommandResult;
+use super::draft::PreparedJobs;
 use super::failure::Failure;
+use super::get::{self, GetOptions};
 use super::output::Output;
-use super::printer::Printer;
-use super::{ledger, results, wait};
+use super::printer::{PrintOptions, Printer};
+use super::{ledger, wait};
 
 pub const HEADING: &str = "Waiting and results";
 
@@ -24,34 +26,48 @@ pub struct Attendance {
     /// Wait like --wait, and print the output of the chunks
     #[arg(long)]
     pub follow: bool,
-    /// Print the number of the chunk before each line of its output
-    #[arg(long)]
-    pub label: bool,
+    #[command(flatten)]
+    pub printing: PrintOptions,
     /// Wait like --wait, then copy the job's result files to this directory
     #[arg(long, value_name = "DIR")]
     pub get: Option<PathBuf>,
+    #[command(flatten)]
+    pub getting: GetOptions,
 }
 
-/// Each job of a submission with its number.
-pub fn numbered(submitted: Submitted, jobs: Vec<JobDraft>) -> Vec<(Submitted, JobDraft)> {
+/// Each job of a submission with its number and its table.
+pub fn numbered(
+    submitted: Submitted,
+    jobs: Vec<JobDraft>,
+    tables: Vec<LoadedTable>,
+) -> Vec<(Submitted, JobDraft, LoadedTable)> {
     // A graph has a number of its own.
     let first = submitted.number + u64::from(jobs.len() > 1);
-    (first..).zip(jobs).map(|(number, draft)| (Submitted { job: draft.job, number, ..submitted }, draft)).collect()
+    let numbered = |(number, (draft, table)): (u64, (JobDraft, _))| {
+        (Submitted { job: draft.job, number, ..submitted }, draft, table)
+    };
+    (first..).zip(jobs.into_iter().zip(tables)).map(numbered).collect()
 }
 
 impl Attendance {
-    /// Refuses `--label` if no output is printed.
-    pub fn check(&self) -> Result<(), Failure> {
-        match self.label && !self.follow {
-            true => Err(Failure::usage("--label needs --follow")),
-            false => Ok(()),
-        }
+    /// Refuses options that would have no effect. `prints` means that the command prints output without `--follow`.
+    pub fn check(&self, prints: bool) -> Result<(), Failure> {
+        let (prints, gets) = (prints || self.follow, self.get.is_some());
+        let needs = [
+            (self.printing.label && !prints, "--label needs --follow"),
+            (self.printing.keep_order && !prints, "--keep-order needs --follow"),
+            (self.getting.merge && !gets, "--merge needs --get DIR"),
+            (self.getting.force && !gets, "--force needs --get DIR"),
+        ];
+        needs.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(Failure::usage(why)))
     }
 
-    /// Submits a job or a graph, and attends it.
+    /// Submits a job or a graph whose files are stored, and attends it.
     pub fn submit(&self, connection: &mut Connection, output: &Output, graph: GraphDraft) -> CommandResult {
+        let load = |job| if self.follow { connection.load_table(job) } else { Ok(LoadedTable::default()) };
+        let tables = graph.jobs.iter().map(load).collect::<Result<_, _>>()?;
         let submitted = connection.submit_graph(&graph)?;
-        self.attend(connection, output, submitted, graph.jobs, None)
+        self.attend(connection, output, submitted, PreparedJobs { graph, tables, advice: Vec::new() }, None)
     }
 
     /// Prints the number of a new job or graph, and waits for it if that is asked for. With an `agreement`, the wait
@@ -61,16 +77,17 @@ impl Attendance {
         connection: &mut Connection,
         output: &Output,
         submitted: Submitted,
-        jobs: Vec<JobDraft>,
+        prepared: PreparedJobs,
         agreement: Option<&str>,
     ) -> CommandResult {
+        let PreparedJobs { graph: GraphDraft { jobs, .. }, tables, advice } = prepared;
         print_submitted(output, &submitted, jobs.len());
         if !self.wait && !self.follow && self.get.is_none() {
             return Ok(0);
         }
         wait::survive_restarts(connection, output, submitted.number);
-        for (job, draft) in numbered(submitted, jobs).into_iter().filter(|_| self.follow) {
-            let mut printer = Printer::new(connection, job, draft, output, self.label)?;
+        for (job, draft, table) in numbered(submitted, jobs, tables).into_iter().filter(|_| self.follow) {
+            let mut printer = Printer::new(connection, job, draft, table, output, self.printing)?;
             let mut served = Ok(());
             let printed = printer.print_while(|connection| {
                 served = agreement.map_or(Ok(()), |agreement| ledger::check_served(connection, agreement, job));
@@ -89,14 +106,28 @@ impl Attendance {
                 wait::wait_all(connection, output, &record, None)?
             }
         };
-        let missing = self.get_results(connection, output, &ended)?;
+        let missing = self.get_results(connection, output, &ended, self.follow)?;
+        wait::summarize(connection, output, &ended, self.get.as_deref());
+        advice.iter().filter(|_| ended.counts.failed > 0).for_each(|line| output.note(line));
         Ok(wait::report_ended(output, &[ended], false)?.max(missing))
     }
 
     /// Obeys `--get`, unless no chunk has left anything to get. Returns the exit code.
-    pub fn get_results(&self, connection: &mut Connection, output: &Output, ended: &JobRecord) -> CommandResult {
+    pub fn get_results(
+        &self,
+        connection: &mut Connection,
+        output: &Output,
+        ended: &JobRecord,
+        is_after_output: bool,
+    ) -> CommandResult {
         match self.get.as_ref().filter(|_| ended.counts.finished > 0 || ended.counts.total() == 1) {
-            Some(directory) => results::get_all(connection, output, ended.number, directory),
+            Some(directory) => get::get_all(
+                connection,
+                output,
+                ended.number,
+                directory,
+                GetOptions { is_after_output, ..self.getting },
+            ),
             None => Ok(0),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use client::quantity::size_text;
-use client::{ChunkSelector, Connection, array_text, shape};
+use client::{ChunkSelector, Connection, LoadedTable, array_text, shape};
 use serde_json::Value;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{ErrorCode, Executor, NodeId};
@@ -39,9 +39,10 @@ impl ChunkCommand {
         let chunks = select(&mut connection, &job, selector)?;
         let output = &context.output;
         let is_table = matches!(self, Self::List { .. }) && !output.is_json();
+        let table = connection.table_of(&job).unwrap_or_default();
         if is_table {
             let nodes = connection.nodes()?;
-            output.value("chunks", Value::Null, || text(output, &job, &chunks, &nodes));
+            output.value("chunks", Value::Null, || text(output, &job, &table, &chunks, &nodes));
             return Ok(0);
         }
         let first = chunks.first().map_or(0, |chunk| chunk.chunk);
@@ -56,6 +57,9 @@ impl ChunkCommand {
             if let Err(error) = outputs {
                 let number = job.array.number(chunk.chunk);
                 eprint(&format!("zg: cannot list the outputs of {}.{number}: {error}\n", job.number));
+            }
+            if !table.table.is_empty() {
+                value["row"] = super::table::row_json(&table.row(job.array.number(chunk.chunk))?);
             }
             value["earlier_attempts"] = earlier.remove(&chunk.chunk).unwrap_or_default().into();
             details.push(value);
@@ -101,7 +105,7 @@ pub fn select(
     Ok(chunks)
 }
 
-fn text(output: &Output, job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeRecord]) -> String {
+fn text(output: &Output, job: &JobRecord, table: &LoadedTable, chunks: &[ChunkRecord], nodes: &[NodeRecord]) -> String {
     let none = || "-".to_owned();
     let names: BTreeMap<NodeId, &str> = nodes.iter().map(|node| (node.node, node.name.as_str())).collect();
     let name = |node: NodeId| match names.get(&node) {
@@ -118,7 +122,7 @@ fn text(output: &Output, job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeR
         let seconds = |micros: u64| format!("{:.3}", micros as f64 / 1e6);
         // A canceled chunk has no result, but may have run.
         let run_time = chunk.started_at.zip(chunk.finished_at).map(|(start, end)| end.0.saturating_sub(start.0));
-        vec![
+        let cells = [
             format!("{}.{}", job.number, job.array.number(chunk.chunk)),
             chunk.state.word().to_owned(),
             chunk.attempt.to_string(),
@@ -133,9 +137,11 @@ fn text(output: &Output, job: &JobRecord, chunks: &[ChunkRecord], nodes: &[NodeR
                 }
                 Some(Executor::Process) | None => chunk.node.map_or_else(none, &name),
             },
-        ]
+        ];
+        cells.into_iter().chain(table.name(job.array.number(chunk.chunk)).map(|name| printable(&name))).collect()
     };
     let rows: Vec<Vec<String>> = chunks.iter().map(row).collect();
-    let headers = ["CHUNK", "STATE", ">ATTEMPT", "EXIT", "CAUSE", ">SECONDS", ">CPU S", ">MAX RSS", "NODE"];
-    output.table(&headers, &rows)
+    let mut headers = vec!["CHUNK", "STATE", ">ATTEMPT", "EXIT", "CAUSE", ">SECONDS", ">CPU S", ">MAX RSS", "NODE"];
+    headers.extend((!table.table.is_empty()).then_some("ROW"));
+    output.fitted_table(&headers, &rows, &["CPU S", "ATTEMPT", "NODE", "MAX RSS", "CAUSE", "SECONDS", "EXIT"])
 }

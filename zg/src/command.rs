@@ -1,10 +1,8 @@
 //! Finds the program of a job's command, and detects mistakes in the command that are visible on this machine.
 //!
-//! A relative path with a `/` that names a local file is sent with the job. Any other program is looked up on the
-//! workers. `zg` never rewrites the arguments. Instead, it refuses a command that cannot work, with an error that
+//! `zg` never rewrites the arguments. Instead, it refuses a command that cannot work, with an error that
 //! explains how to fix it.
 
-use std::collections::BTreeSet;
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -13,27 +11,21 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use client::request::Text;
+use client::request::{TableSource, Text};
 use client::{JobDraft, JobRequest};
-use wire::job::{JobSpec, replace};
-use wire::limit;
+use wire::job::{Project, as_path, can_be_covered};
 
 use super::failure::Failure;
-use super::local::inner_path;
 use super::output::quoted;
 use super::pattern;
 
-/// Directories that every machine has. An argument in one of them is expected to exist on the workers.
-const SYSTEM_DIRS: &[&str] =
-    &["/bin", "/boot", "/dev", "/etc", "/lib", "/lib64", "/opt", "/proc", "/run", "/sbin", "/sys", "/usr", "/var"];
-/// Maximum number of `--input` options that `unsent_files` suggests.
-const UNSENT_NAMED_MAX: usize = 3;
+/// Bytes of a script that are searched for options.
+const HEAD_SIZE_MAX: u64 = 1 << 20;
 
 pub enum Program {
-    /// A local file that is sent with the job. `head` is the whole file if it fits in a request, and otherwise its
-    /// beginning.
-    Shipped { path: PathBuf, head: Vec<u8> },
-    /// A program that is installed on the workers.
+    /// A local file that is named by a relative path, with its first bytes.
+    Local { path: PathBuf, head: Vec<u8> },
+    /// Any other program.
     Named,
 }
 
@@ -43,16 +35,18 @@ impl Program {
         let Some(word) = command.first() else { return Ok(Program::Named) };
         check_pattern("--input", request.input.last().cloned(), command)?;
         check_pattern("--output", request.output.last().map(|pattern| pattern.to_string().into()), command)?;
+        if let Some(TableSource::EachFile(pattern)) = request.table.0.last() {
+            check_pattern("--each-file", Some(pattern.clone()), command)?;
+        }
         let path = Path::new(word);
         if path.is_relative() && word.as_bytes().contains(&b'/') && path.is_file() {
             if !is_program(path) {
                 return Err(not_a_program(path, request));
             }
             let mut head = Vec::new();
-            let read =
-                File::open(path).and_then(|file| file.take(limit::PROGRAM_SIZE_MAX as u64 + 1).read_to_end(&mut head));
+            let read = File::open(path).and_then(|file| file.take(HEAD_SIZE_MAX).read_to_end(&mut head));
             read.map_err(|error| Failure::io(path, &error))?;
-            return Ok(Program::Shipped { path: path.to_owned(), head });
+            return Ok(Program::Local { path: path.to_owned(), head });
         }
         // An image has its own programs, and its entry point may accept any arguments.
         if request.image.is_none() && !request.noop {
@@ -102,7 +96,7 @@ fn check_named(command: &[OsString], request: &JobRequest) -> Result<(), Failure
     let has_space = word.as_bytes().iter().any(u8::is_ascii_whitespace);
     if command.len() == 1 && has_space && !is_file {
         let message = format!("no program is named {}", quoted(word));
-        return Err(Failure::usage(message).hint(format!("For a shell command, use sh -c {}", quoted(word))));
+        return Err(Failure::usage(message).hint(format!("For a shell command, use --shell {}", quoted(word))));
     }
     Ok(())
 }
@@ -116,7 +110,7 @@ fn not_a_program(path: &Path, request: &JobRequest) -> Failure {
     Failure::usage(message).hint(hint)
 }
 
-fn is_executable(path: &Path) -> bool {
+pub fn is_executable(path: &Path) -> bool {
     path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
@@ -132,114 +126,72 @@ fn is_program(path: &Path) -> bool {
 
 /// Finds an installed program on this machine, as a shell does.
 fn in_search_path(name: &OsStr) -> Option<PathBuf> {
-    if name.as_bytes().contains(&b'/') {
-        return None;
-    }
-    let path = env::var_os("PATH")?;
-    env::split_paths(&path).map(|directory| directory.join(name)).find(|path| is_executable(path))
+    search(name, &JobRequest::default())
 }
 
-/// Returns the text that `-I` substitutes for a chunk: the chunk's line of `--each-line`, or else its number.
-fn replacement(spec: &JobSpec, chunk: u32) -> Vec<u8> {
-    let line = spec.entries.get(chunk as usize).cloned();
-    line.unwrap_or_else(|| spec.array.number(chunk).to_string().into_bytes())
-}
-
-/// Returns a note if arguments name local files that are not sent, with the `--input` options to add.
-pub fn unsent_files(spec: &JobSpec) -> Option<String> {
-    // With a shared working directory, the workers may have files of the same names.
-    if spec.host.cwd.is_some() {
-        return None;
-    }
-    let sent: BTreeSet<&Path> =
-        spec.inputs.files.iter().map(|input| Path::new(OsStr::from_bytes(&input.path))).collect();
-    let first = replacement(spec, 0);
-    let mut flags: BTreeSet<String> = BTreeSet::new();
-    let mut names: Vec<PathBuf> = Vec::new();
-    let mut renamed = String::new();
-    for argument in spec.command.arguments.iter().skip(1) {
-        let name = replace(argument, spec.command.replace.as_deref().unwrap_or_default(), &first);
-        let path = Path::new(OsStr::from_bytes(&name));
-        let inner = inner_path(path);
-        let is_sent = inner.iter().flat_map(|path| path.ancestors()).any(|path| sent.contains(path));
-        if is_sent || !is_local_file(path, spec.inputs.image.is_some()) {
-            continue;
-        }
-        let typed = OsStr::from_bytes(argument);
-        let flag = match &inner {
-            // With `--input a/b`, the program would find the file as `b`, so suggest `a/b:a/b`. A path that `-I` has
-            // substituted keeps its directories anyway.
-            Some(inner) if *argument == *name && inner.components().count() > 1 => {
-                quoted(format!("{0}:{0}", inner.display()))
-            }
-            Some(_) => quoted(typed),
-            None => {
-                let name = path.file_name().unwrap_or_default();
-                if renamed.is_empty() {
-                    renamed = format!(", and write {} instead of {}", quoted(name), quoted(typed));
-                }
-                quoted(typed)
-            }
-        };
-        if flags.insert(format!("--input {flag}")) {
-            names.push(path.to_owned());
-        }
-    }
-    let (name, others) = (names.first()?.display(), names.len() - 1);
-    let (subject, object) = match others {
-        0 => (format!("{name} may"), "it"),
-        1 => (format!("{name} and another file may"), "them"),
-        _ => (format!("{name} and {others} other files may"), "them"),
-    };
-    let more = if flags.len() > UNSENT_NAMED_MAX { " .." } else { "" };
-    let flags: Vec<String> = flags.into_iter().take(UNSENT_NAMED_MAX).collect();
-    Some(format!("zg: {subject} be missing on the workers; to send {object}, add {}{more}{renamed}", flags.join(" ")))
-}
-
-/// True if an argument probably names a local file. A directory counts only if the argument contains a `/`, because
-/// common words such as `test` are also names of directories.
-fn is_local_file(path: &Path, has_image: bool) -> bool {
-    let is_absolute = path.is_absolute();
-    if is_absolute && (has_image || SYSTEM_DIRS.iter().any(|directory| path.starts_with(directory))) {
-        return false;
-    }
-    let is_named_directory = || !is_absolute && path.as_os_str().as_bytes().contains(&b'/') && path.is_dir();
-    path.file_name().is_some() && (path.is_file() || is_named_directory())
+/// Like `in_search_path`, in the `PATH` that a job sets, if it does.
+pub fn search(name: &OsStr, request: &JobRequest) -> Option<PathBuf> {
+    let own =
+        request.env.iter().rfind(|variable| variable.name.0 == b"PATH").and_then(|variable| variable.value.as_ref());
+    let path = own.map(|path| path.as_os_str().to_owned()).or_else(|| env::var_os("PATH"))?;
+    let mut found = env::split_paths(&path).map(|directory| directory.join(name));
+    found.find(|path| !name.as_bytes().contains(&b'/') && is_executable(path))
 }
 
 /// Explains why a chunk ended with exit code 127 before its program ran. If the program exists on this machine, the
 /// text also says how to send it.
 pub fn not_found_reason(draft: &JobDraft) -> String {
     let spec = &draft.spec;
-    let word = OsStr::from_bytes(spec.command.arguments.first().map_or(b"", Vec::as_slice));
+    let word = as_path(spec.command.arguments.first().map_or(b"", Vec::as_slice));
     let place = if spec.inputs.image.is_some() { "in the image" } else { "on the worker" };
-    if !draft.program.is_empty() || spec.inputs.program.is_some() {
+    let path = spec.project.program.as_deref().map_or(word, as_path);
+    let is_mounted = spec.project.mounts.iter().any(|mount| path.starts_with(mount.path()));
+    let is_in_folder = path.is_relative() && path.components().count() > 1 && spec.host.cwd.is_none();
+    if !draft.program.is_empty() || spec.inputs.program.is_some() || (is_in_folder || is_mounted) && path.is_file() {
         // The file itself was sent, so its interpreter is missing.
-        let first_line = draft.program.split(|byte| *byte == b'\n').next().unwrap_or_default();
+        let mut head = draft.program.clone();
+        let _ = File::open(path).and_then(|file| file.take(256).read_to_end(&mut head));
+        let first_line = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let interpreter = first_line.strip_prefix(b"#!").unwrap_or(b"its dynamic loader").trim_ascii();
         let interpreter = OsStr::from_bytes(interpreter).display();
         return format!("did not start: {} needs {interpreter}, which is not installed {place}", word.display());
     }
-    let reason = format!("did not start: {} is not installed {place}", word.display());
-    if Path::new(word).is_relative() && is_program(Path::new(word)) {
+    let reason = format!("did not start: {} is not installed {place}", path.display());
+    if path.is_relative() && !is_in_folder && spec.host.cwd.is_none() && is_program(path) {
         return format!("{reason}. To send the local file, write {}", quoted(Path::new(".").join(word)));
     }
-    match in_search_path(word) {
-        Some(path) => {
-            let (input, program) = (quoted(&path), quoted(Path::new(".").join(word)));
-            format!("{reason}. To send this machine's copy: --input {input} -- {program}")
+    let Some(local) = Some(path.to_owned())
+        .filter(|path| path.is_absolute() && path.is_file())
+        .or_else(|| in_search_path(word.as_os_str()))
+    else {
+        return reason;
+    };
+    match prefix_of(&local).filter(|_| spec.inputs.image.is_none()) {
+        Some(prefix) => format!("{reason}. To send it: --software {}", quoted(prefix)),
+        None => {
+            let program = Path::new(".").join(local.file_name().unwrap_or_default());
+            format!("{reason}. To send this machine's copy: --input {} -- {}", quoted(&local), quoted(program))
         }
-        None => reason,
     }
+}
+
+/// The directory that `--software` needs for a program, if it can be sent. pyenv's programs are in `shims`.
+pub fn prefix_of(program: &Path) -> Option<&Path> {
+    let directory = program.parent()?;
+    let above = directory.parent().filter(|_| directory.ends_with("bin") || directory.ends_with("shims"));
+    Some(above.unwrap_or(directory)).filter(|prefix| can_be_covered(prefix))
+}
+
+/// True if a job runs a program at a path of this machine that it does not take along.
+pub fn is_unsent(project: &Project) -> bool {
+    let is_mounted = |path: &Path| project.mounts.iter().any(|mount| path.starts_with(mount.path()));
+    project.program.as_deref().map(as_path).is_some_and(|path| path.is_absolute() && !is_mounted(path))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::fs::{self, Permissions};
-    use wire::job::{HostAccess, Input, Invocation, JobInputs};
-
-    use wire::ArraySpec;
 
     /// A directory with a script, an executable file and two tables.
     fn a_directory() -> tempfile::TempDir {
@@ -275,7 +227,7 @@ mod tests {
         let path = |name: &str| relative(&dir.path().join(name));
         for name in ["script", "binary"] {
             let program = Program::of(&words(&[&path(name)]), &JobRequest::default());
-            assert!(matches!(program, Ok(Program::Shipped { .. })), "{name}");
+            assert!(matches!(program, Ok(Program::Local { .. })), "{name}");
         }
         let plain = refused(&[&path("a.csv")], &JobRequest::default()).unwrap();
         assert!(plain.contains("a.csv is not a program") && plain.contains("chmod +x"), "{plain}");
@@ -305,7 +257,7 @@ mod tests {
         fs::write(&data, "").unwrap();
         fs::write(&run, "#!/bin/sh\n").unwrap();
         let flags = JobRequest { input: vec![data.into()], ..JobRequest::default() };
-        assert!(matches!(Program::of(&words(&[&relative(&run), "data"]), &flags), Ok(Program::Shipped { .. })));
+        assert!(matches!(Program::of(&words(&[&relative(&run), "data"]), &flags), Ok(Program::Local { .. })));
     }
 
     #[test]
@@ -315,7 +267,7 @@ mod tests {
         let error = refused(&[&path], &JobRequest::default()).unwrap();
         assert!(error.contains("script is not executable") && error.contains(&format!("chmod +x {path}")), "{error}");
         let error = refused(&["echo $ZG_CHUNK"], &JobRequest::default()).unwrap();
-        assert!(error.contains("use sh -c 'echo $ZG_CHUNK'"), "{error}");
+        assert!(error.contains("use --shell 'echo $ZG_CHUNK'"), "{error}");
         let image = JobRequest { image: Some("x".into()), ..JobRequest::default() };
         assert_eq!(refused(&["echo $ZG_CHUNK"], &image), None, "the image may have a shell as entry point");
         for command in
@@ -323,54 +275,6 @@ mod tests {
         {
             assert_eq!(refused(command, &JobRequest::default()), None, "{command:?}");
         }
-    }
-
-    fn a_spec(arguments: &[&str], inputs: &[&str]) -> JobSpec {
-        JobSpec {
-            inputs: JobInputs {
-                files: inputs.iter().map(|path| Input { path: path.as_bytes().to_vec(), ..Input::default() }).collect(),
-                ..JobInputs::default()
-            },
-            ..JobSpec::of_command(arguments.iter().copied())
-        }
-    }
-
-    // Tests run in the directory of this crate.
-    #[test]
-    fn arguments_that_name_local_files_need_an_input() {
-        let note = |arguments: &[&str], inputs: &[&str]| unsent_files(&a_spec(arguments, inputs)).unwrap_or_default();
-        assert_eq!(
-            note(&["wc", "-l", "./Cargo.toml"], &[]),
-            "zg: ./Cargo.toml may be missing on the workers; to send it, add --input ./Cargo.toml"
-        );
-        assert!(note(&["wc", "src/main.rs"], &["main.rs"]).ends_with("add --input src/main.rs:src/main.rs"));
-        assert!(note(&["wc", "src/main.rs", "Cargo.toml"], &[]).contains("src/main.rs and another file may"));
-        let outside = note(&["wc", "../Cargo.toml"], &["Cargo.toml"]);
-        assert!(
-            outside.ends_with("add --input ../Cargo.toml, and write Cargo.toml instead of ../Cargo.toml"),
-            "{outside}"
-        );
-        assert_eq!(note(&["wc", "src/main.rs", "./Cargo.toml"], &["src", "Cargo.toml"]), "", "they are sent");
-        let others = ["Cargo.toml", "src", "none", "", ".", "./", "..", "/", "/etc/passwd", "/dev/null"];
-        assert_eq!(note(&others, &[]), "", "a program, common words, and files of every system");
-        let shared = JobSpec {
-            host: HostAccess { cwd: Some(b"/home/me".to_vec()), ..a_spec(&["wc", "Cargo.toml"], &[]).host },
-            ..a_spec(&["wc", "Cargo.toml"], &[])
-        };
-        assert_eq!(unsent_files(&shared), None);
-    }
-
-    #[test]
-    fn the_lines_of_a_job_may_name_local_files_too() {
-        let mut spec = JobSpec {
-            command: Invocation { replace: Some(b"{}".to_vec()), ..a_spec(&["wc", "{}"], &[]).command },
-            ..a_spec(&["wc", "{}"], &[])
-        };
-        assert_eq!(unsent_files(&spec), None, "there is no file 0");
-        (spec.entries, spec.array) = (vec![b"src/main.rs".to_vec()], ArraySpec::plain(1));
-        assert!(unsent_files(&spec).is_some_and(|note| note.ends_with("add --input '{}'")));
-        spec.inputs = a_spec(&[], &["src"]).inputs;
-        assert_eq!(unsent_files(&spec), None);
     }
 
     #[test]

@@ -6,69 +6,85 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 use client::quantity::size_text;
-use client::request::{After, Begin, FutureResults, ProgramBytes, Referents, StoredSource, Text};
-use client::{Connection, InputSource, JobDraft, JobRequest, LocalTree, PathSet, Staged, Trust, shape, stage_reader};
+use client::request::{After, Begin, FutureResults, Referents, StoredSource, Text};
+use client::{
+    Connection, GraphDraft, HashIndex, InputSource, JobRequest, LoadedTable, LocalTree, Staged, Trust, shape,
+    stage_reader,
+};
 use content::Source;
-use wire::job::replace;
-use wire::{ErrorCode, FileAddress, FileId, bytes_text, limit};
+use wire::job::{CHUNK_FILES_PATH, FilePlace, JobMount, MountKind, Project, TableFactor, WORK_DIRECTORY, as_path};
+use wire::{FileAddress, limit};
 
-use super::command::{self, Program};
+use super::command::Program;
 use super::failure::Failure;
-use super::local::{self, absolute_pattern, inner_path, inputs, is_stdin, lines, source};
+use super::local::{absolute_pattern, inner_path, inputs, is_stdin, source};
 use super::output::Output;
-use super::{results, script};
+use super::progress;
+use super::project::{self, Here, LocalOptions, ProjectPlan};
+use super::results::{self, PlacedInput};
+use super::table::LocalRows;
+use super::{resume, script};
 
-/// Up to this many uploads are reported one by one.
-const NOTES_MAX: usize = 20;
+/// What a job gets without an option that names it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Defaults {
+    /// The folder, the environment and the variables that its command needs, unless the job is paid or redundant.
+    Project,
+    Nothing,
+}
+
+/// Jobs whose files are stored.
+pub struct PreparedJobs {
+    pub graph: GraphDraft,
+    /// The table of each job.
+    pub tables: Vec<LoadedTable>,
+    /// What to print if a chunk fails: what was sent, or how to send more.
+    pub advice: Vec<String>,
+}
 
 /// Builds jobs that are submitted together.
 pub struct DraftBuilder<'a> {
     connection: &'a mut Connection,
     output: &'a Output,
+    defaults: Defaults,
     /// The jobs that have been added so far.
-    drafts: Vec<JobDraft>,
+    pub prepared: PreparedJobs,
     referents: Referents,
-    /// The sources read so far, so that each is read only once.
-    contents: BTreeMap<InputSource, InputContent>,
-    /// Local directories of which only some files are sent: those that `-I` has selected.
-    parts: Vec<(PathBuf, LocalTree)>,
+    /// The programs, images and standard inputs that were read so far.
+    files: BTreeMap<PathBuf, Staged>,
+    /// The trees to store. `true` for one that the line about what was sent names.
+    trees: Vec<(LocalTree, bool)>,
+    /// The tables to store.
+    tables: Vec<(Source, Staged)>,
     /// The content of this process's standard input, if a job needs it.
     stdin: Option<(Source, Staged)>,
-}
-
-enum InputContent {
-    File(Staged),
-    Tree(LocalTree),
-}
-
-impl InputContent {
-    fn staged(&self) -> Staged {
-        match self {
-            InputContent::File(staged) => *staged,
-            InputContent::Tree(tree) => tree.staged(),
-        }
-    }
+    /// The lines that say what is sent.
+    sent: Vec<String>,
 }
 
 /// Builds the job of a request, and stores its files.
-pub fn prepare(connection: &mut Connection, request: JobRequest, output: &Output) -> Result<JobDraft, Failure> {
-    let mut builder = DraftBuilder::new(connection, output);
-    builder.add(with_program(request)?)?;
-    Ok(builder.finish()?.pop().expect("a job was added"))
+pub fn prepare(
+    connection: &mut Connection,
+    request: JobRequest,
+    defaults: Defaults,
+    output: &Output,
+) -> Result<PreparedJobs, Failure> {
+    let mut builder = DraftBuilder::new(connection, defaults, output);
+    builder.add(with_script_options(request)?)?;
+    builder.finish()
 }
 
-/// If the program is a local file, adds it to the request, together with the options in its `#ZG` lines.
-pub fn with_program(request: JobRequest) -> Result<JobRequest, Failure> {
+/// Checks the program of a request. If it is a local script, adds the options in its `#ZG` lines.
+pub fn with_script_options(request: JobRequest) -> Result<JobRequest, Failure> {
     check_command_size(&request.command)?;
-    if request.program.is_some() || request.program_file.is_some() {
+    if request.program.is_some() || request.program_file.is_some() || has_folder(&request) {
         return Ok(request);
     }
     let command: Vec<OsString> = request.command.iter().map(|word| word.as_os_str().into()).collect();
-    let Program::Shipped { path, head } = Program::of(&command, &request)? else {
+    let Program::Local { path, head } = Program::of(&command, &request)? else {
         script::warn_of_unsent(&command);
         return Ok(request);
     };
@@ -77,13 +93,12 @@ pub fn with_program(request: JobRequest) -> Result<JobRequest, Failure> {
     }
     script::check_line_ends(&path, &head)?;
     script::warn_of_unread(script::PREFIX, &path, &head);
-    let mut request = request.over(&script::flags(&path, &head)?)?;
-    if head.len() <= limit::PROGRAM_SIZE_MAX {
-        request.program = Some(ProgramBytes(head));
-    } else {
-        request.program_file = Some(path.into());
-    }
-    Ok(request)
+    Ok(request.over(&script::flags(&path, &head)?)?)
+}
+
+/// True if a stored tree is the working directory, as in the printed definition of a job.
+fn has_folder(request: &JobRequest) -> bool {
+    request.input.iter().filter_map(StoredSource::parse).any(|source| source.path.is_empty())
 }
 
 fn check_command_size(command: &[Text]) -> Result<(), Failure> {
@@ -104,101 +119,104 @@ fn check_count(count: usize, hint: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Replaces relative paths on the workers' machines, variables without a value, and local times.
-fn replace_local_values(request: &mut JobRequest) -> Result<(), Failure> {
-    let here = std::env::current_dir()
-        .map_err(|error| Failure::new(ErrorCode::LocalFile, format!("cannot find the current directory: {error}")))?;
+/// Replaces relative paths on the workers' machines, and local times.
+fn replace_local_values(request: &mut JobRequest, here: &Path) -> Result<(), Failure> {
     for path in [&mut request.cwd, &mut request.stdout, &mut request.stderr].into_iter().flatten() {
         if path.0.is_empty() {
             return Err(Failure::usage("the path of --cwd, --stdout or --stderr is empty"));
         }
-        *path = Text(absolute_pattern(&here, path.as_path()));
+        *path = Text(absolute_pattern(here, path.as_path()));
     }
     request.submit_dir.get_or_insert(here.into());
-    for variable in request.env.iter_mut().chain(&mut request.chunk_env) {
-        local::fill(variable)?;
-    }
     request.begin = request.begin.map(Begin::without_local_time).transpose()?;
     Ok(())
 }
 
-fn read_entries(request: &mut JobRequest) -> Result<(), Failure> {
-    let Some(path) = request.each_line.take() else { return Ok(()) };
-    if request.entries.is_some() {
-        return Err(
-            Failure::usage("each_line and entries both give the lines of the chunks").hint("Remove one of them")
-        );
+/// The path in the working directory of an input that is stored, or will be a result.
+fn stored_path(word: &Text, referents: &Referents) -> Option<PathBuf> {
+    if let Some(source) = StoredSource::parse(word) {
+        return Some(as_path(&source.path).to_owned());
     }
-    if is_stdin(path.as_path()) && request.stdin.as_ref().is_some_and(|stdin| is_stdin(stdin.as_path())) {
-        let message = "--each-line and --stdin cannot both read standard input";
-        return Err(Failure::usage(message).hint("Write one of them to a file first"));
-    }
-    let entries = lines(path.as_path())?;
-    if entries.is_empty() {
-        return Err(Failure::usage(format!("{path} has no lines, but a job needs at least one chunk")));
-    }
-    request.entries = Some(entries.into_iter().map(Text).collect());
-    Ok(())
-}
-
-/// `word` for each chunk, with the text of `-I` replaced by the chunk's line or number. `None` if it lacks that text.
-fn for_each_chunk<'a>(
-    request: &'a JobRequest,
-    word: &'a Text,
-) -> Result<Option<impl Iterator<Item = Text> + 'a>, Failure> {
-    let Some(text) = request.replace.as_ref().filter(|text| text.is_in(&word.0)) else { return Ok(None) };
-    let array = request.chunks()?;
-    let count = u32::try_from(array.count()).unwrap_or(u32::MAX);
-    Ok(Some((0..count).map(move |chunk| {
-        let line = request.entries.as_ref().and_then(|entries| entries.get(chunk as usize)).cloned();
-        let value = line.unwrap_or_else(|| array.number(chunk).to_string().into());
-        Text(replace(&word.0, &text.0, &value.0).into_owned())
-    })))
-}
-
-/// Selects a local file that `-I` has named.
-fn select(word: &Text, name: &Text, selected: &mut PathSet) -> Result<(), Failure> {
-    let inner = inner_path(name.as_path()).ok_or_else(|| {
-        let message = format!("--input {word}: '{}' is not below this directory", bytes_text(&name.0));
-        Failure::usage(message).hint("Run zg in the directory that contains the files, and use relative paths")
-    })?;
-    // Fails if the file does not exist.
-    source(name.as_os_str())?;
-    selected.add(&inner);
-    Ok(())
+    let results = FutureResults::parse(word)?;
+    Some(as_path(&results.input(referents.job("input", results.job).ok()?).ok()?.to).to_owned())
 }
 
 impl<'a> DraftBuilder<'a> {
-    pub fn new(connection: &'a mut Connection, output: &'a Output) -> Self {
-        Self {
-            connection,
-            output,
-            drafts: Vec::new(),
-            referents: Referents::default(),
-            contents: BTreeMap::new(),
-            parts: Vec::new(),
-            stdin: None,
-        }
+    pub fn new(connection: &'a mut Connection, defaults: Defaults, output: &'a Output) -> Self {
+        let (referents, files, trees, tables, stdin, sent) = Default::default();
+        let prepared =
+            PreparedJobs { graph: GraphDraft::new(Vec::new(), Vec::new()), tables: Vec::new(), advice: Vec::new() };
+        Self { connection, output, defaults, prepared, referents, files, trees, tables, stdin, sent }
     }
 
-    /// Adds a job, which may depend on those added earlier. The request has passed `with_program`.
+    /// Adds a job, which may depend on those added earlier. The request has passed `with_script_options`.
     pub fn add(&mut self, mut request: JobRequest) -> Result<(), Failure> {
-        replace_local_values(&mut request)?;
-        read_entries(&mut request)?;
-        self.replace_inputs(&mut request)?;
+        let here = Here::find()?;
+        let rows = self.read_table(&mut request)?;
+        let is_paid = request.protocol.is_some() || request.researcher.is_some() || request.redundancy.is_some();
+        // A printed definition has its directory, and everything else that it needs.
+        let is_final = request.submit_dir.is_some() || request.project.is_some() || has_folder(&request);
+        let has_defaults = self.defaults == Defaults::Project && !is_paid && !is_final && !request.noop;
+        project::settle_variables(&mut request, &rows.names())?;
+        replace_local_values(&mut request, &here.path)?;
+        let built = self.take_built_software(&mut request)?;
+        let mut options =
+            LocalOptions { has_defaults, has_built_software: !built.is_empty(), ..LocalOptions::default() };
+        self.replace_inputs(&mut request, &rows, &mut options)?;
+        options.chunk_stdin = request.stdin.take_if(|word| rows.names().is_in(&word.0) && !is_stdin(word.as_path()));
         self.replace_single_files(&mut request)?;
+        let mut plan = project::plan(&mut request, &rows, options, &here)?;
+        request.software.clear();
+        plan.project.mounts.splice(..0, built);
+        self.add_plan(&mut request, plan)?;
         let draft = self.connection.draft(&request, &mut self.referents)?;
-        if let Some(note) = command::unsent_files(&draft.spec) {
-            self.output.note(&note);
-        }
-        self.drafts.push(draft);
+        self.prepared.graph.jobs.push(draft);
+        self.prepared.tables.push(rows.table);
+        Ok(())
+    }
+
+    /// Lets the only job take over the results of the one that `word` selects.
+    pub fn resume(&mut self, word: &str) -> Result<(), Failure> {
+        let PreparedJobs { graph, tables, .. } = &mut self.prepared;
+        let draft = &graph.jobs[0];
+        let id = draft.spec.input_at(CHUNK_FILES_PATH).map(|position| draft.inputs[position]);
+        let files = self.trees.iter().find(|(tree, _)| Some(tree.staged().file) == id).map(|(tree, _)| tree.tree());
+        graph.resumed.push(resume::resumption(self.connection, self.output, word, draft, &tables[0], files)?);
         Ok(())
     }
 
     /// Stores the files of the jobs, and returns the jobs.
-    pub fn finish(mut self) -> Result<Vec<JobDraft>, Failure> {
+    pub fn finish(mut self) -> Result<PreparedJobs, Failure> {
         self.upload()?;
-        Ok(self.drafts)
+        Ok(self.prepared)
+    }
+
+    /// Reads the table of a request. Its large factors become inputs.
+    fn read_table(&mut self, request: &mut JobRequest) -> Result<LocalRows, Failure> {
+        let inputs: Vec<StoredSource> = request.input.iter().filter_map(StoredSource::parse).collect();
+        let stored = |position| inputs.iter().find(|input| input.path == TableFactor::input_path(position));
+        let rows = LocalRows::read(request, |position| {
+            let missing = || Failure::usage(format!("factor {position} of the table is stored, but is not an input"));
+            let mut bytes = Vec::new();
+            self.connection.read_to(stored(position).ok_or_else(missing)?.address, &mut bytes)?;
+            Ok(bytes)
+        })?;
+        for (position, bytes) in rows.table.stored.iter().enumerate() {
+            if !bytes.is_empty() && stored(position).is_none() {
+                let (content, staged) = stage_reader(&bytes[..])?;
+                request.input.push(self.input(PlacedInput::new(staged, TableFactor::input_path(position))));
+                self.tables.push((content, staged));
+            }
+        }
+        if request.submit_dir.is_none() {
+            rows.warn(request);
+            let (count, all) = (rows.array.count(), rows.table.table.count());
+            if count < all {
+                self.output
+                    .note(&format!("zg: --array selects {count} of the {all} rows; to repeat each row, use --param"));
+            }
+        }
+        Ok(rows)
     }
 
     /// The number of the newest job if `word` is `last`.
@@ -209,8 +227,38 @@ impl<'a> DraftBuilder<'a> {
         Ok(Some(self.connection.job_or_graph(word)?.number.to_string()))
     }
 
-    /// Replaces `last`, and all inputs by stored files, except results that cannot be listed yet.
-    fn replace_inputs(&mut self, request: &mut JobRequest) -> Result<(), Failure> {
+    /// Turns each `--software job:JOB/DIR` into an input, and returns the mounts at the paths where they were built.
+    fn take_built_software(&mut self, request: &mut JobRequest) -> Result<Vec<JobMount>, Failure> {
+        let mut mounts = Vec::new();
+        for word in request.software.extract_if(.., |word| FutureResults::parse(word).is_some()).collect::<Vec<Text>>()
+        {
+            let wanted = FutureResults::parse(&word).expect("it was selected for that");
+            let inner = inner_path(Path::new(wanted.path)).filter(|_| wanted.target.is_none());
+            let wrong = || {
+                Failure::usage(format!("--software {word} does not name a directory"))
+                    .hint("For example: job:build/venv")
+            };
+            let earlier = self.prepared.graph.jobs.iter().find(|draft| draft.job.to_string() == wanted.job);
+            let spec = match earlier {
+                Some(draft) => draft.spec.clone(),
+                None => self.connection.job(wanted.job).and_then(|job| self.connection.definition(&job))?.spec,
+            };
+            let folder =
+                spec.project.folder.as_deref().or(spec.host.cwd.as_deref()).map_or(Path::new(WORK_DIRECTORY), as_path);
+            let path = folder.join(inner.ok_or_else(wrong)?);
+            request.input.push(Text([&word.0[..], b":", &FilePlace::Outside(path.clone()).input_path()].concat()));
+            mounts.push(JobMount { path: Text::from(path).0, kind: MountKind::Prefix });
+        }
+        Ok(mounts)
+    }
+
+    /// Replaces `last`, and the results that exist by stored files. Moves the local inputs to `options`.
+    fn replace_inputs(
+        &mut self,
+        request: &mut JobRequest,
+        rows: &LocalRows,
+        options: &mut LocalOptions,
+    ) -> Result<(), Failure> {
         for condition in &mut request.after {
             if let After::Job { job, .. } = condition
                 && let Some(number) = self.last_job(job)?
@@ -218,55 +266,50 @@ impl<'a> DraftBuilder<'a> {
                 *job = number;
             }
         }
-        check_count(request.input.len(), "Put them into one directory: --input DIR")?;
-        let words = std::mem::take(&mut request.input);
-        let listed = request.uses.clone();
-        let (mut placed, mut selected) = (Vec::new(), PathSet::default());
-        for word in &words {
+        let mut has_replaced = false;
+        let (listed, mut placed) = (request.uses.clone(), Vec::new());
+        for word in std::mem::take(&mut request.input) {
             // The inputs of a printed request are final, even if they contain the text of `-I`.
-            let results = FutureResults::parse(word);
-            let is_listed = results.as_ref().is_some_and(|results| listed.contains(&results.job.into()));
-            if is_listed || StoredSource::parse(word).is_some() {
-                placed.push(word.clone());
+            let results = FutureResults::parse(&word);
+            if results.as_ref().is_some_and(|results| listed.contains(&results.job.into()))
+                || StoredSource::parse(&word).is_some()
+            {
+                placed.push(word);
                 continue;
             }
-            let is_results = results.is_some();
-            let each: Option<Vec<Text>> = match for_each_chunk(request, word)? {
-                Some(names) if !is_results => {
-                    for name in names {
-                        select(word, &name, &mut selected)?;
-                    }
-                    continue;
-                }
-                Some(names) => Some(names.take(limit::INPUTS_MAX + 1).collect()),
-                None => None,
-            };
-            if is_results {
-                let mut each = each.unwrap_or_else(|| vec![word.clone()]);
-                check_count(each.len(), "Pass all results of the job: --input job:JOB")?;
-                each.sort_by(|one, other| one.0.cmp(&other.0));
-                each.dedup();
-                for word in each {
-                    self.add_results(word, request, &mut placed)?;
-                }
-            } else {
-                let inputs = inputs(word.as_os_str())?;
-                check_count(placed.len() + inputs.len(), "Pass the directory that contains them: --input DIR")?;
-                for (source, path) in inputs {
-                    let staged = self.read(source)?;
-                    placed.push(self.input(staged, &path));
+            let is_varying = rows.names().is_in(&word.0);
+            if is_varying && results.is_none() {
+                options.chunk_inputs.push(word);
+                continue;
+            }
+            let target = results.as_ref().and_then(|results| results.target);
+            if is_varying && target.is_some_and(|target| !rows.names().is_in(target.as_bytes())) {
+                let message = format!("--input {word}: the results of all rows would get the same path");
+                return Err(Failure::usage(message).hint("For a chunk's own results, write job:JOB.%{CHUNK}/PATH"));
+            }
+            let mut words = BTreeSet::new();
+            rows.for_each(if is_varying { u64::MAX } else { 1 }, |values| {
+                words.insert(values.argument(&word.0));
+                check_count(words.len(), "Pass all results of the job: --input job:JOB")
+            })?;
+            for word in words.into_iter().map(Text) {
+                match results {
+                    Some(_) => self.add_results(word, request, &mut placed)?,
+                    None => options.inputs.extend(inputs(word.as_os_str())?),
                 }
             }
+            // The text of `-I` may be meant only for results.
+            let words = || request.command.iter().chain(&request.shell).chain(&options.chunk_inputs);
+            has_replaced |=
+                is_varying && request.replace.as_ref().is_some_and(|text| !words().any(|word| text.is_in(&word.0)));
         }
-        self.add_selected(selected, &mut placed)?;
+        if has_replaced && options.chunk_inputs.is_empty() {
+            request.replace = None;
+        }
         request.input = placed;
-        // The text of `-I` may be meant only for the inputs.
-        if let Some(text) = request.replace.take_if(|text| !request.command.iter().any(|word| text.is_in(&word.0)))
-            && !words.iter().any(|word| text.is_in(&word.0))
-        {
-            let message = format!("-I '{text}': no argument and no --input contains this text");
-            return Err(Failure::usage(message).hint("Example: -I {} --input {} -- wc -l {}"));
-        }
+        self.connection.look_up(&JobRequest { after: Vec::new(), ..request.clone() }, &mut self.referents)?;
+        options.stored = request.input.iter().filter_map(|word| stored_path(word, &self.referents)).collect();
+        options.stored.retain(|path| !path.starts_with(".zg"));
         Ok(())
     }
 
@@ -297,30 +340,50 @@ impl<'a> DraftBuilder<'a> {
         let job = self.connection.job_by_id(parent.job)?;
         let inputs = results::as_inputs(self.connection, &job, &wanted)?;
         check_count(placed.len() + inputs.len(), "Pass all results of the job: --input job:JOB")?;
-        for (staged, path) in inputs {
-            placed.push(self.input(staged, &path));
-        }
+        placed.extend(inputs.into_iter().map(|input| self.input(input)));
         request.uses.push(job.number.to_string().into());
         Ok(())
     }
 
-    /// Adds local files that keep their relative paths. There may be more of them than a job can have inputs, so each
-    /// top-level directory becomes a single input: a tree with only the selected files.
-    fn add_selected(&mut self, selected: PathSet, placed: &mut Vec<Text>) -> Result<(), Failure> {
-        let hint = "Run zg in the parent directory, so that all paths begin with the same directory";
-        check_count(placed.len() + selected.0.len(), hint)?;
-        for (name, below) in selected.0 {
-            let path = PathBuf::from(OsString::from_vec(name.clone()));
-            let staged = match below {
-                Some(part) => {
-                    let tree = LocalTree::read_part(&path, part)?;
-                    let staged = tree.staged();
-                    self.parts.push((path, tree));
-                    staged
-                }
-                None => self.read(source(path.as_os_str())?)?,
-            };
-            placed.push(self.input(staged, &name));
+    /// Hashes the local files of a job, and makes them its inputs.
+    fn add_plan(&mut self, request: &mut JobRequest, plan: ProjectPlan) -> Result<(), Failure> {
+        let ProjectPlan { project, trees, remarks, notes, lacks_folder } = plan;
+        let has_own = request.project.is_some() && project != Project::default();
+        if has_own || has_folder(request) && trees.iter().any(|tree| tree.paths.contains(&Vec::new())) {
+            let hint = "Store them with zg file put, and add them as --input UUID:PATH";
+            return Err(
+                Failure::usage("this definition has its folder already, so local files cannot be added").hint(hint)
+            );
+        }
+        if project != Project::default() {
+            request.project = Some(project.into());
+        }
+        let mut titles = Vec::new();
+        for planned in trees {
+            let tree = LocalTree::read(&planned.root, &planned.set, &mut HashIndex::of_sent(&planned.root))?;
+            for path in planned.paths {
+                request.input.push(self.input(PlacedInput::new(tree.staged(), path)));
+            }
+            titles.extend(planned.title.iter().map(|title| format!("{title} ({})", shape::tree_text(tree.tree()))));
+            if self.trees.iter().all(|(known, _)| known.staged() != tree.staged()) {
+                self.trees.push((tree, planned.title.is_some()));
+            }
+        }
+        let sent = (!titles.is_empty()).then(|| format!("sent {}", titles.join(", ")));
+        let line = sent.into_iter().chain(remarks).collect::<Vec<String>>().join("; ");
+        for line in [line].into_iter().chain(notes).filter(|line| !line.is_empty()).map(|line| format!("zg: {line}")) {
+            if !self.sent.contains(&line) {
+                self.sent.push(line.clone());
+                self.prepared.advice.push(line);
+            }
+        }
+        if lacks_folder && self.prepared.graph.jobs.is_empty() {
+            let line = "zg: this folder was not sent; if the program needs it, add --input .".to_owned();
+            // A program that finds an empty folder may well succeed, so a person is told at once.
+            match progress::is_shown(self.output) {
+                true => self.sent.push(line),
+                false => self.prepared.advice.push(line),
+            }
         }
         Ok(())
     }
@@ -328,25 +391,19 @@ impl<'a> DraftBuilder<'a> {
     /// Replaces the paths of the program, the image and standard input.
     fn replace_single_files(&mut self, request: &mut JobRequest) -> Result<(), Failure> {
         if let Some(word) = &mut request.program_file {
-            let staged = self.read(source(word.as_os_str())?)?;
+            let staged =
+                self.read(word)?.ok_or_else(|| Failure::usage(format!("program_file {word} is a directory")))?;
             *word = self.address(staged).to_string().into();
         }
         if let Some(word) = &mut request.image {
-            let staged = self.read(source(word.as_os_str())?)?;
-            if staged.is_tree {
-                let message = format!("--image {word} is not an image archive");
-                return Err(Failure::usage(message).hint("Create one: docker save IMAGE -o FILE.tar"));
-            }
+            let wrong = || Failure::usage(format!("--image {word} is not an image archive"));
+            let staged = self.read(word)?.ok_or_else(|| wrong().hint("Create one: docker save IMAGE -o FILE.tar"))?;
             *word = self.address(staged).to_string().into();
         }
-        // Standard input is read last, because the program that writes to the pipe may take a long time.
         if let Some(word) = &mut request.stdin {
-            let staged =
-                if is_stdin(word.as_path()) { self.own_stdin()? } else { self.read(source(word.as_os_str())?)? };
-            if staged.is_tree {
-                let message = format!("--stdin {word} is a directory");
-                return Err(Failure::usage(message).hint("Pass it with --input, and read it in $ZG_INPUT_DIR"));
-            }
+            let staged = if is_stdin(word.as_path()) { Some(self.own_stdin()?) } else { self.read(word)? };
+            let wrong = || Failure::usage(format!("--stdin {word} is a directory"));
+            let staged = staged.ok_or_else(|| wrong().hint("Pass it with --input, and read it in $ZG_INPUT_DIR"))?;
             *word = self.address(staged).to_string().into();
         }
         Ok(())
@@ -361,16 +418,16 @@ impl<'a> DraftBuilder<'a> {
         Ok(*staged)
     }
 
-    /// Hashes a local file or directory, or looks up a stored file.
-    fn read(&mut self, source: InputSource) -> Result<Staged, Failure> {
-        if let Some(content) = self.contents.get(&source) {
-            return Ok(content.staged());
-        }
-        let content = match &source {
-            InputSource::Local(path) if path.is_dir() => InputContent::Tree(LocalTree::read(path)?),
-            InputSource::Local(_) | InputSource::Stored(_) => InputContent::File(self.connection.describe(&source)?),
+    /// Hashes a local file, or looks up a stored one. `None` for a directory.
+    fn read(&mut self, word: &Text) -> Result<Option<Staged>, Failure> {
+        let source = source(word.as_os_str())?;
+        let staged = match &source {
+            InputSource::Local(path) if path.is_dir() => return Ok(None),
+            InputSource::Local(path) if let Some(staged) = self.files.get(path) => *staged,
+            InputSource::Local(path) => *self.files.entry(path.clone()).or_insert(self.connection.describe(&source)?),
+            InputSource::Stored(_) => self.connection.describe(&source)?,
         };
-        Ok(self.contents.entry(source).or_insert(content).staged())
+        Ok(Some(staged).filter(|staged| !staged.is_tree))
     }
 
     /// The address of a file, which the request may then use even if the file is not stored yet.
@@ -380,56 +437,36 @@ impl<'a> DraftBuilder<'a> {
         address
     }
 
-    /// The value of `input` that puts a file at this path.
-    fn input(&mut self, staged: Staged, path: &[u8]) -> Text {
-        StoredSource::text(self.address(staged), path, staged.executable)
+    /// The value of `input` that puts a file at its path.
+    fn input(&mut self, PlacedInput { staged, path, modified_ns }: PlacedInput) -> Text {
+        StoredSource { address: self.address(staged), path, is_executable: staged.executable, modified_ns }.text()
     }
 
     /// Uploads the files that are not stored yet.
     fn upload(&mut self) -> Result<(), Failure> {
         let output = self.output;
-        let is_local = |source: &InputSource| matches!(source, InputSource::Local(_));
-        if self.contents.keys().any(is_local) || !self.parts.is_empty() || self.stdin.is_some() {
+        if !self.files.is_empty() || !self.trees.is_empty() || self.stdin.is_some() {
             // The masters check this too, but only after the upload.
-            self.connection.check_fit(&self.drafts)?;
+            self.connection.check_fit(&self.prepared.graph.jobs)?;
         }
-        let mut files: Vec<(&Path, Staged)> = Vec::new();
-        let mut trees: Vec<(&Path, &LocalTree)> =
-            self.parts.iter().map(|(path, tree)| (path.as_path(), tree)).collect();
-        let mut seen: BTreeSet<FileId> = BTreeSet::new();
-        for (source, content) in &self.contents {
-            let InputSource::Local(path) = source else { continue };
-            match content {
-                // Another source has the same content.
-                _ if !seen.insert(content.staged().file) => {}
-                InputContent::File(staged) => files.push((path, *staged)),
-                InputContent::Tree(tree) => trees.push((path, tree)),
-            }
-        }
+        let files: Vec<(&Path, Staged)> = self.files.iter().map(|(path, staged)| (path.as_path(), *staged)).collect();
         self.connection.on_progress = output.transfer_progress(self.connection.clock());
-        let is_new = self.connection.upload_each(&files)?;
-        let new: Vec<_> = files.iter().zip(is_new).filter(|(_, is_new)| *is_new).map(|(file, _)| file).collect();
-        if new.len() > NOTES_MAX {
-            let size = size_text(new.iter().map(|(_, staged)| staged.length).sum());
-            output.note(&format!("stored {} files ({size})", new.len()));
-        } else {
-            for (path, staged) in new {
-                let size = size_text(staged.length);
-                output.note(&format!("stored {} ({size}) as {}", path.display(), staged.file));
-            }
+        for ((path, staged), _) in files.iter().zip(self.connection.upload_each(&files)?).filter(|(_, is_new)| *is_new)
+        {
+            output.note(&format!("stored {} ({}) as {}", path.display(), size_text(staged.length), staged.file));
         }
-        for (path, tree) in trees {
+        for (tree, is_named) in &self.trees {
             self.connection.on_progress = output.transfer_progress(self.connection.clock());
-            if self.connection.put_tree(tree, Trust::Known)? {
-                let (size, file) = (shape::tree_text(tree.tree()), tree.staged().file);
-                output.note(&format!("stored {} ({size}) as {file}", path.display()));
+            if self.connection.put_tree(tree, Trust::Known)? && !is_named {
+                output.note(&format!("zg: sent the inputs ({})", shape::tree_text(tree.tree())));
             }
         }
-        if let Some((content, staged)) = self.stdin.take() {
+        for (content, staged) in std::mem::take(&mut self.tables).into_iter().chain(self.stdin.take()) {
             self.connection.on_progress = output.transfer_progress(self.connection.clock());
             self.connection.store(content, &staged)?;
         }
         self.connection.on_progress = None;
+        self.sent.iter().for_each(|line| output.note(line));
         Ok(())
     }
 }

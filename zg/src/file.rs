@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use client::quantity::{parse_duration_ms, size_text};
-use client::{Checked, ClientError, Connection, LocalTree, ReadError, TreeOptions, Trust, shape};
+use client::{
+    Checked, ClientError, Connection, FileSet, HashIndex, LinkRule, LocalTree, ReadError, Trust, WalkRules, shape,
+};
 use serde_json::json;
 use wire::record::FileRecord;
 use wire::{ErrorCode, FileAddress, FileClass, FileId};
@@ -100,7 +102,10 @@ impl FileCommand {
         match self {
             Self::Put { path, pin, name, exclude, follow } => {
                 let name = name.unwrap_or_else(|| name_of(&path)).into_vec();
-                let file = put(&mut connection, output, &path, &TreeOptions { exclude, follow })?;
+                let links = if follow { LinkRule::Follow } else { LinkRule::Keep };
+                let rules =
+                    WalkRules { ignore_files: &[client::ZG_IGNORE], exclude: &exclude, links, ..WalkRules::default() };
+                let file = put(&mut connection, output, &path, &rules)?;
                 Ok(connection.pin_file(file, pin.div_ceil(1_000).max(1), Some(&name)).map(|()| 0)?)
             }
             Self::Get { address, path } => get(&mut connection, output, address, path),
@@ -125,13 +130,13 @@ fn name_of(path: &Path) -> OsString {
     path.file_name().or(real.file_name()).unwrap_or(path.as_os_str()).to_owned()
 }
 
-fn put(connection: &mut Connection, output: &Output, path: &Path, options: &TreeOptions) -> Result<FileId, Failure> {
+fn put(connection: &mut Connection, output: &Output, path: &Path, rules: &WalkRules<'_>) -> Result<FileId, Failure> {
     let staged = if path.as_os_str() == "-" {
         connection.put_reader(io::stdin().lock())?
     } else {
         let metadata = path.metadata().map_err(|error| Failure::unreadable(path, &error))?;
         if metadata.is_dir() {
-            return put_tree(connection, output, path, options);
+            return put_tree(connection, output, path, rules);
         }
         if !metadata.is_file() {
             let hint = format!("Pipe its content: zg file put - < {}", path.display());
@@ -147,9 +152,11 @@ fn put_tree(
     connection: &mut Connection,
     output: &Output,
     path: &Path,
-    options: &TreeOptions,
+    rules: &WalkRules<'_>,
 ) -> Result<FileId, Failure> {
-    let tree = LocalTree::read_with(path, options)?;
+    let mut set = FileSet::default();
+    set.add(Path::new(""), path, rules)?;
+    let tree = LocalTree::read(path, &set, &mut HashIndex::default())?;
     let staged = tree.staged();
     if connection.put_tree(&tree, Trust::Nothing)? {
         output.note(&format!("stored {} ({})", path.display(), shape::tree_text(tree.tree())));

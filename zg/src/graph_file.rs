@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use client::request::{GraphJob, GraphRequest};
-use client::{Connection, GraphDraft, JobRequest};
+use client::{Connection, JobRequest};
 use serde_json::{Map, Value};
 
-use super::draft::{DraftBuilder, with_program};
+use super::draft::{Defaults, DraftBuilder, PreparedJobs, with_script_options};
 use super::failure::Failure;
 use super::local;
 use super::output::Output;
@@ -17,7 +17,7 @@ pub fn prepare(
     path: &Path,
     mut given: JobRequest,
     output: &Output,
-) -> Result<GraphDraft, Failure> {
+) -> Result<PreparedJobs, Failure> {
     let file = path.display().to_string();
     let object = read(path)?;
     let mut request = GraphRequest::from_json(object).map_err(|error| Failure::from(error).at(&file))?;
@@ -25,7 +25,7 @@ pub fn prepare(
     let name = given.name.take();
     // Every option may name a job of the graph, so the jobs are completed before they are ordered.
     for job in &mut request.job {
-        *job = with_program(given.over(job)?).map_err(|failure| failure.at(&file))?;
+        *job = with_script_options(given.over(job)?).map_err(|failure| failure.at(&file))?;
     }
     if let [job] = &mut request.job[..] {
         job.name = name.clone().or(job.name.take());
@@ -34,11 +34,13 @@ pub fn prepare(
     let graph = connection.new_job_id(key.as_deref())?;
     let stem = request.has_list.then(|| path.file_stem().unwrap_or_default().into());
     let name = name.or(request.shared.name.take()).or(stem).unwrap_or_default().0;
-    let mut builder = DraftBuilder::new(connection, output);
+    let mut builder = DraftBuilder::new(connection, Defaults::Project, output);
     for GraphJob { place, request } in request.ordered(graph).map_err(|error| Failure::from(error).at(&file))? {
         builder.add(request).map_err(|failure| failure.at(&format!("{file}: {place}")))?;
     }
-    Ok(GraphDraft { graph, name, jobs: builder.finish()? })
+    builder.prepared.graph.graph = graph;
+    builder.prepared.graph.name = name;
+    builder.finish()
 }
 
 fn read(path: &Path) -> Result<Map<String, Value>, Failure> {

@@ -1,30 +1,25 @@
 //! `zg job`: list, show, await, cancel and forget jobs, and print their output.
 
 use std::ffi::OsString;
-use std::io;
 use std::path::PathBuf;
 
 use clap::Subcommand;
 use client::quantity::{age_text, cpus_text, parse_duration_ms, size_text};
 use client::request::{Begin, MemoryLimit};
-use client::{
-    ChunkSelector, Connection, GraphDraft, JobSelector, OutputCursor, ReadError, ReadOutcome, Selector, array_text,
-    reason, shape,
-};
+use client::{ChunkSelector, Connection, GraphDraft, JobSelector, Rerun, Selector, array_text, reason, shape};
 use serde_json::{Value, json};
 use wire::change::JobStep;
 use wire::record::JobRecord;
-use wire::{
-    Audience, ChunkRange, ChunkState, Duration, ErrorCode, JobId, JobState, OutputStream, UserNameError, WallTime,
-};
+use wire::{Audience, ChunkRange, ChunkState, Duration, ErrorCode, JobId, JobState, UserNameError, WallTime};
 
 use super::attend::Attendance;
 use super::chunk;
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
-use super::label::LineLabel;
-use super::output::{Output, eprint, fields, local_time, printable};
-use super::{requeue, results, shell, timeline, wait};
+use super::get::{self, GetOptions};
+use super::logs::{self, LogOptions};
+use super::output::{Output, fields, local_time, printable};
+use super::{progress, requeue, results, shell, table, timeline, wait};
 
 #[derive(Subcommand)]
 pub enum JobCommand {
@@ -64,8 +59,9 @@ pub enum JobCommand {
     },
     /// Submit a job, or some of its chunks, again as a new job
     ///
-    /// The new job has the same command, inputs and options, and its chunks have the same numbers and lines. It starts
-    /// immediately, even if the old one was held or had dependencies.
+    /// The new job has the same command, options and stored files, and its chunks have the same numbers and rows. It
+    /// starts immediately, even if the old one was held or had dependencies. With 36.failed, it also has the results of
+    /// the chunks that have finished. To run them with changed files, repeat the command with --resume.
     Resubmit {
         /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
         chunks: ChunkSelector,
@@ -118,6 +114,11 @@ pub enum JobCommand {
         /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
         chunks: ChunkSelector,
     },
+    /// Print a CSV table of a job's chunks: parameters, state, time, memory and last line of output
+    Table {
+        /// A job or some of its chunks, e.g. 36, 36.failed or 36.1-3
+        chunks: ChunkSelector,
+    },
     /// Explain why a job is waiting, and summarize its failures
     Explain {
         /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
@@ -155,13 +156,15 @@ pub enum JobCommand {
     },
     /// Copy the result files of a job to this machine
     ///
-    /// For an array, each chunk has a directory. If the command is repeated, large files that are already complete are
-    /// not copied again.
+    /// For an array, each chunk has a directory. A local file is replaced only if an earlier get wrote it or it was sent
+    /// to the job, and it has not changed since. Large files that are already complete are not copied again.
     Get {
         #[command(flatten)]
         selection: results::Selection,
         /// Destination [default: the name of the job, or job-NUMBER]
         directory: Option<PathBuf>,
+        #[command(flatten)]
+        options: GetOptions,
     },
     /// Open a shell in a running chunk, or in the files of a chunk that has ended
     ///
@@ -181,18 +184,8 @@ pub enum JobCommand {
     Logs {
         /// A job or some of its chunks, e.g. 36, 36.1 or 36.1-3
         chunks: ChunkSelector,
-        /// Print standard error instead of standard output
-        #[arg(long)]
-        stderr: bool,
-        /// Continue until all chunks have ended
-        #[arg(short, long)]
-        follow: bool,
-        /// Print the number of the chunk before each line
-        #[arg(long)]
-        label: bool,
-        /// Print the output of this attempt [default: the last one]
-        #[arg(long, value_name = "N")]
-        attempt: Option<u32>,
+        #[command(flatten)]
+        options: LogOptions,
     },
 }
 
@@ -226,8 +219,8 @@ impl JobCommand {
             }
             Self::Cancel { job } => cancel(&mut connection, output, &job),
             Self::Resubmit { chunks, with_dependents, attendance } => {
-                attendance.check()?;
-                let graph = again(&mut connection, &chunks, with_dependents)?;
+                attendance.check(false)?;
+                let graph = again(&mut connection, output, &chunks, with_dependents)?;
                 attendance.submit(&mut connection, output, graph)
             }
             Self::Requeue { chunks } => requeue::execute(&mut connection, output, &chunks),
@@ -256,20 +249,12 @@ impl JobCommand {
             Self::Forget { job } => forget(&mut connection, output, &job),
             Self::Ls { selection } => results::list(&mut connection, output, &selection),
             Self::Cat { selection } => results::print(&mut connection, output, &selection),
-            Self::Get { selection, directory } => results::get(&mut connection, output, &selection, directory),
-            Self::Shell { chunk, attempt, command } => shell::open(&mut connection, output, &chunk, attempt, &command),
-            Self::Logs { chunks, stderr, follow, label, attempt } => {
-                let stream = if stderr { OutputStream::Error } else { OutputStream::Output };
-                let is_whole = chunks.chunks.is_none() && chunks.state.is_none();
-                let found =
-                    if is_whole { connection.job_or_graph(&chunks.job)? } else { connection.job(&chunks.job)? };
-                let mut exit = 0;
-                for job in connection.jobs_in(&found)? {
-                    let options = LogOptions { stream, follow, is_labeled: label, attempt };
-                    exit = exit.max(logs(&mut connection, output, &job, &chunks, options)?);
-                }
-                Ok(exit)
+            Self::Get { selection, directory, options } => {
+                get::get(&mut connection, output, &selection, directory, options)
             }
+            Self::Table { chunks } => table::print(&mut connection, output, &chunks),
+            Self::Shell { chunk, attempt, command } => shell::open(&mut connection, output, &chunk, attempt, &command),
+            Self::Logs { chunks, options } => logs::print(&mut connection, output, &chunks, options),
         }
     }
 }
@@ -306,14 +291,17 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
         let why = reason.map_or_else(String::new, |reason| format!(": {}", reason.text));
         let verb = if job.state.is_terminal() { "" } else { "is " };
         let mut text = format!("job {} {verb}{}{why}\n", job.number, job.state);
+        let table = if failures.is_empty() { None } else { connection.table_of(&job).ok() }.unwrap_or_default();
         for group in failures {
             let (chunk, line) = group.example;
+            let chunk = progress::chunk_name(&table, chunk);
             let line = if line.is_empty() { String::new() } else { format!(": {}", printable(line.as_bytes())) };
             text += &format!("{} failed with {}, e.g. chunk {chunk}{line}\n", group.count, group.cause);
         }
         if job.state.is_terminal() && job.counts.failed > 0 {
             let command = format!("zg job resubmit {}.failed --with-dependents", job.number);
             text += &format!("to rerun the failed chunks and the jobs that depend on them: {command}\n");
+            text += "to rerun them after you have changed a file: the same command with --resume\n";
         }
         texts.push(text);
     }
@@ -378,7 +366,7 @@ fn list(
             headers.insert(1, "OWNER");
             rows.iter_mut().zip(&jobs).for_each(|(row, job)| row.insert(1, shape::owner(job).unwrap_or_default()));
         }
-        output.table(&headers, &rows)
+        output.fitted_table(&headers, &rows, LIST_EXPENDABLE)
     });
     Ok(0)
 }
@@ -386,6 +374,9 @@ fn list(
 /// The columns of `list_row`.
 pub const LIST_HEADERS: &[&str] =
     &[">JOB", "NAME", "STATE", ">CHUNKS", ">RUNNING", ">ENDED", ">FAILED", "SUBMITTED", ">TIME", "COMMAND"];
+
+/// The columns that a narrow terminal lacks, the least important first.
+pub const LIST_EXPENDABLE: &[&str] = &["SUBMITTED", "RUNNING", "ENDED", "TIME", "FAILED", "NAME", "CHUNKS"];
 
 pub fn list_row(job: &JobRecord, now: WallTime) -> Vec<String> {
     let counts = &job.counts;
@@ -486,7 +477,9 @@ fn wait(
     let jobs = connection.select_jobs(selector, false)?;
     let mut ended = Vec::new();
     for job in jobs {
-        ended.push(wait::wait_all(connection, output, &job, deadline)?);
+        let record = wait::wait_all(connection, output, &job, deadline)?;
+        wait::summarize(connection, output, &record, None);
+        ended.push(record);
     }
     if output.is_json() {
         let (key, value) = one_or_all(selector, ended.iter().map(shape::job).map(Value::from).collect());
@@ -546,14 +539,38 @@ fn cancel(connection: &mut Connection, output: &Output, selector: &Selector) -> 
 }
 
 /// Builds the jobs that `zg job resubmit` submits.
-fn again(connection: &mut Connection, selector: &ChunkSelector, with_dependents: bool) -> Result<GraphDraft, Failure> {
+fn again(
+    connection: &mut Connection,
+    output: &Output,
+    selector: &ChunkSelector,
+    with_dependents: bool,
+) -> Result<GraphDraft, Failure> {
     let job = connection.job(&selector.job)?;
     let is_whole = selector.chunks.is_none() && selector.state.is_none();
-    let chunks: Option<Vec<u32>> = match is_whole {
-        true => None,
-        false => Some(chunk::select(connection, &job, selector)?.iter().map(|chunk| chunk.chunk).collect()),
+    let chunks = if is_whole { Vec::new() } else { chunk::select(connection, &job, selector)? };
+    let chunks: Vec<u32> = chunks.iter().map(|chunk| chunk.chunk).collect();
+    let rerun = match selector.state {
+        _ if is_whole => Rerun::All,
+        None | Some(ChunkState::Finished) => Rerun::Only(&chunks),
+        Some(_) => Rerun::Repair(&chunks),
     };
-    Ok(connection.again(&job, chunks.as_deref(), with_dependents)?)
+    let graph = connection.again(&job, rerun, with_dependents)?;
+    let (number, others) = (job.number, job.counts.total() - job.counts.finished);
+    if matches!(rerun, Rerun::Repair(_)) {
+        output.note(&format!(
+            "zg: this runs the files of job {number} again; for your changes, repeat its command with --resume"
+        ));
+        match connection.can_resume(&job, &graph.jobs[0])? {
+            Err(why) if graph.resumed.is_empty() => {
+                output.note(&format!("zg: the new job lacks the other results of job {number}: {why}"))
+            }
+            _ if others > chunks.len() as u64 => {
+                output.note("zg: its other unfinished chunks do not run, and count as canceled")
+            }
+            _ => {}
+        }
+    }
+    Ok(graph)
 }
 
 fn forget(connection: &mut Connection, output: &Output, selector: &JobSelector) -> CommandResult {
@@ -578,62 +595,6 @@ fn forget(connection: &mut Connection, output: &Output, selector: &JobSelector) 
 
 fn canceled_json(job: &JobRecord, count: u64) -> Value {
     json!({ "id": job.job.to_string(), "number": job.number, "canceled": count })
-}
-
-struct LogOptions {
-    stream: OutputStream,
-    follow: bool,
-    is_labeled: bool,
-    attempt: Option<u32>,
-}
-
-fn logs(
-    connection: &mut Connection,
-    output: &Output,
-    job: &JobRecord,
-    selector: &ChunkSelector,
-    options: LogOptions,
-) -> CommandResult {
-    let LogOptions { stream, follow, is_labeled, attempt } = options;
-    let chunks = chunk::select(connection, job, selector)?;
-    if follow {
-        wait::survive_restarts(connection, output, job.number);
-    }
-    let mut stdout = io::stdout().lock();
-    let mut exit = 0;
-    // A running chunk may be listed as waiting, because masters track only the first thousand running ranges. So if
-    // only one chunk is selected, try to read its output even if it is listed as waiting.
-    let is_only = chunks.len() == 1;
-    for chunk in chunks {
-        let number = job.array.number(chunk.chunk);
-        let mut label = LineLabel::new(is_labeled, number);
-        if chunk.state.is_terminal() || attempt.is_some_and(|attempt| attempt < chunk.attempt) {
-            let run = connection.attempt_of(job.job, &chunk, attempt)?;
-            if run.is_none() && attempt.is_some() {
-                let message = format!("attempt {} of chunk {number} left no output", attempt.unwrap_or_default());
-                return Err(Failure::new(ErrorCode::NotFound, message)
-                    .hint(format!("See: zg chunk info {}.{number}", job.number)));
-            }
-            let bundle = run.and_then(|run| run.result).and_then(|result| result.bundle);
-            if let Some(address) = bundle.and_then(|bundle| bundle.stream(stream)) {
-                connection.read_to(address, &mut label.writer(&mut stdout))?;
-            }
-        } else if follow || is_only || chunk.state == ChunkState::Running {
-            let mut cursor = OutputCursor::new(job.job, chunk.chunk, stream, 0);
-            let mut outcome = connection.read_output(&mut cursor, follow, &mut label.writer(&mut stdout))?;
-            while let ReadOutcome::Changed { rerun } = outcome {
-                label.finish(&mut stdout).map_err(ReadError::Output)?;
-                wait::restart_output(&mut cursor, number, rerun);
-                outcome = connection.read_output(&mut cursor, follow, &mut label.writer(&mut stdout))?;
-            }
-            if outcome == ReadOutcome::NoAnswer {
-                eprint(&format!("zg: chunk {number} is running, but its worker does not respond\n"));
-                exit = 1;
-            }
-        }
-        label.finish(&mut stdout).map_err(ReadError::Output)?;
-    }
-    Ok(exit)
 }
 
 fn parse_state(word: &str) -> Result<JobState, String> {

@@ -1,6 +1,10 @@
-//! Prefixes each line of a chunk's output with the chunk's number, for `--label`.
+//! Prefixes each line of a chunk's output with the chunk's row or number, for `--label`.
 
 use std::io::{self, Write};
+
+use client::LoadedTable;
+
+use super::output::printable;
 
 /// A line longer than this is written in parts, without waiting for its end.
 const LINE_SIZE_MAX: usize = 64 << 10;
@@ -18,9 +22,10 @@ pub struct LineLabel {
 }
 
 impl LineLabel {
-    pub fn new(is_labeled: bool, chunk: u64) -> Self {
-        let text = if is_labeled { format!("{chunk}: ").into_bytes() } else { Vec::new() };
-        Self { text, ..Self::default() }
+    /// `table` is `None` if lines get no labels.
+    pub fn new(table: Option<&LoadedTable>, chunk: u64) -> Self {
+        let name = table.map(|table| table.name(chunk).map_or(chunk.to_string(), |name| printable(&name)));
+        Self { text: name.map_or(Vec::new(), |name| format!("{name}: ").into_bytes()), ..Self::default() }
     }
 
     /// Returns a writer that labels lines and passes them on to `to`.
@@ -89,7 +94,7 @@ mod tests {
 
     #[test]
     fn each_line_has_a_label_however_it_arrives() {
-        let mut label = LineLabel::new(true, 12);
+        let mut label = LineLabel::new(Some(&LoadedTable::default()), 12);
         assert_eq!(written(&mut label, &["a\nb", "c", "\n\n"]), ["12: a\n", "", "12: bc\n12: \n", ""]);
         assert_eq!(written(&mut label, &["no end"]), ["", "12: no end\n"]);
         assert_eq!(written(&mut label, &[""]), ["", ""]);
@@ -97,13 +102,13 @@ mod tests {
 
     #[test]
     fn without_a_label_nothing_changes() {
-        assert_eq!(written(&mut LineLabel::new(false, 12), &["a\nb", "c"]), ["a\nb", "c", ""]);
+        assert_eq!(written(&mut LineLabel::new(None, 12), &["a\nb", "c"]), ["a\nb", "c", ""]);
     }
 
     #[test]
     fn the_beginning_of_a_very_long_line_is_not_held_back() {
         let long = "x".repeat(LINE_SIZE_MAX);
-        let written = written(&mut LineLabel::new(true, 1), &[&long, "y\nz"]);
+        let written = written(&mut LineLabel::new(Some(&LoadedTable::default()), 1), &[&long, "y\nz"]);
         assert_eq!(written, [format!("1: {long}"), "y\n".into(), "1: z\n".into()]);
     }
 }

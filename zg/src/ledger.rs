@@ -247,7 +247,7 @@ pub fn attach(
 pub fn wait_served(connection: &mut Connection, agreement: &str, submitted: Submitted) -> Result<JobRecord, Failure> {
     loop {
         let soon = connection.clock().now() + SERVED_INTERVAL;
-        match connection.wait_job(submitted.job, Some(soon), |_| {}) {
+        match connection.wait_job(submitted.job, Some(soon), |_, _| {}) {
             Err(ClientError::TimedOut { .. }) => check_served(connection, agreement, submitted)?,
             ended => return Ok(ended?),
         }

@@ -1,15 +1,12 @@
-//! Reads the files and variables of this machine that the options of a job name.
+//! Reads the files of this machine that the options of a job name.
 
-use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 
 use client::InputSource;
-use client::request::Variable;
-use wire::{FileAddress, limit};
+use wire::FileAddress;
 
 use super::failure::Failure;
 use super::pattern;
@@ -33,55 +30,10 @@ pub fn inner_path(path: &Path) -> Option<PathBuf> {
     inner.filter(|path| !path.as_os_str().is_empty())
 }
 
-/// Gives a variable without a value the one that it has in this process.
-pub fn fill(variable: &mut Variable) -> Result<(), Failure> {
-    if variable.value.is_none() && !variable.name.0.is_empty() {
-        let value = std::env::var_os(variable.name.as_os_str()).ok_or_else(|| {
-            Failure::usage(format!("--env {}: the variable is not set", variable.name))
-                .hint("Set it, or use --env NAME=VALUE")
-        })?;
-        variable.value = Some(value.into());
-    }
-    Ok(())
-}
-
 /// The text of a small file, or of standard input if `path` is `-`.
 pub fn text(path: &Path) -> Result<String, Failure> {
     let text = if is_stdin(path) { io::read_to_string(io::stdin().lock()) } else { std::fs::read_to_string(path) };
     text.map_err(|error| Failure::unreadable(path, &error))
-}
-
-/// The lines of a file, without newlines. A file too large for a request is refused before it is read.
-pub fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
-    let failed = |error: io::Error| Failure::unreadable(path, &error);
-    let max = limit::SUBMIT_SIZE_MAX as u64;
-    let too_large = |length: u64| {
-        Failure::usage(format!("{} has {length} bytes, the limit for --each-line is {max}", path.display()))
-            .hint("Pass the file with --input, and let each chunk select its part by $ZG_CHUNK")
-    };
-    let mut text = Vec::new();
-    if is_stdin(path) {
-        // Do not reopen /dev/stdin: that would not advance our own descriptor, so `zg run` would warn that standard
-        // input was not read.
-        io::stdin().lock().take(max + 1).read_to_end(&mut text).map_err(failed)?;
-    } else {
-        let file = File::open(path).map_err(failed)?;
-        let length = file.metadata().map_err(failed)?.len();
-        if length > max {
-            return Err(too_large(length));
-        }
-        // The length of a pipe is not known in advance.
-        file.take(max + 1).read_to_end(&mut text).map_err(failed)?;
-    }
-    if text.len() as u64 > max {
-        return Err(too_large(text.len() as u64));
-    }
-    if text.last() == Some(&b'\n') {
-        text.pop();
-    } else if text.is_empty() {
-        return Ok(Vec::new());
-    }
-    Ok(text.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect())
 }
 
 /// Parses the path of a local file or directory, or the address of a stored file.
@@ -100,58 +52,43 @@ pub fn source(word: &OsStr) -> Result<InputSource, Failure> {
     }
 }
 
-/// Parses `SRC[:DST]`. Returns each source (several if SRC is a pattern) with its path in the working directory. File
-/// names may contain a `:`, so a word that names an existing file has no DST.
-pub fn inputs(word: &OsStr) -> Result<Vec<(InputSource, Vec<u8>)>, Failure> {
-    let bytes = word.as_bytes();
-    let is_address = |bytes: &[u8]| str::from_utf8(bytes).is_ok_and(|text| text.parse::<FileAddress>().is_ok());
-    let colon = match bytes.iter().position(|byte| *byte == b':') {
-        Some(first) if is_address(&bytes[..first]) => Some(first),
-        Some(_) if Path::new(word).exists() => None,
-        Some(_) => bytes.iter().rposition(|byte| *byte == b':'),
-        None => None,
-    };
-    let (name, path) = match colon {
-        Some(at) => (OsStr::from_bytes(&bytes[..at]), Some(&bytes[at + 1..])),
-        None => (word, None),
-    };
-    if let Some(files) = pattern::expand(name)? {
-        return matches(name, files, Path::new(OsStr::from_bytes(path.unwrap_or_default())));
-    }
-    let source = source(name)?;
-    if let Some(path) = path {
-        return Ok(vec![(source, path.to_vec())]);
-    }
-    let path = match &source {
-        // `.` gets the name of the current directory.
-        InputSource::Local(path) => match path.file_name() {
-            Some(name) => name.as_bytes().to_vec(),
-            None => path.canonicalize().ok().as_deref().and_then(Path::file_name).unwrap_or(word).as_bytes().to_vec(),
-        },
-        InputSource::Stored(address) => address.file.to_string().into_bytes(),
-    };
-    Ok(vec![(source, path)])
+/// A local file or directory of `--input`.
+pub struct LocalInput {
+    pub path: PathBuf,
+    /// Its path in the working directory.
+    pub to: PathBuf,
+    /// True if the option has not named `to`, which is then the name of the file.
+    pub is_unplaced: bool,
 }
 
-/// The files that match `pattern`, as inputs in `directory`.
-fn matches(pattern: &OsStr, files: Vec<PathBuf>, directory: &Path) -> Result<Vec<(InputSource, Vec<u8>)>, Failure> {
-    let mut names = BTreeSet::new();
-    if let Some(twice) = files.iter().filter_map(|file| file.file_name()).find(|name| !names.insert(*name)) {
-        let message = format!("'{}' matches several files named '{}'", pattern.display(), twice.display());
-        return Err(Failure::usage(message).hint("Pass the directory that contains them: --input DIR"));
-    }
-    let input = |file: &PathBuf| {
-        let path = directory.join(file.file_name().unwrap_or_default());
-        Ok((source(file.as_os_str())?, path.into_os_string().into_vec()))
+/// Parses `SRC[:DST]`, where SRC may be a pattern. File names may contain a `:`, so a word that names an existing file
+/// has no DST.
+pub fn inputs(word: &OsStr) -> Result<Vec<LocalInput>, Failure> {
+    let bytes = word.as_bytes();
+    let (name, to) = match bytes.iter().rposition(|byte| *byte == b':').filter(|_| !Path::new(word).exists()) {
+        Some(at) => (OsStr::from_bytes(&bytes[..at]), Some(Path::new(OsStr::from_bytes(&bytes[at + 1..])))),
+        None => (word, None),
     };
-    files.iter().map(input).collect()
+    let is_unplaced = to.is_none();
+    let Some(files) = pattern::expand(name)? else {
+        source(name)?;
+        let (path, real) = (PathBuf::from(name), Path::new(name).canonicalize().unwrap_or_default());
+        // `..` gets the name of that directory.
+        let to = to.map_or_else(|| path.file_name().or(real.file_name()).unwrap_or(word).into(), Path::to_owned);
+        return Ok(vec![LocalInput { path, to, is_unplaced }]);
+    };
+    let mut inputs = Vec::new();
+    for path in files {
+        source(path.as_os_str())?;
+        let to = to.unwrap_or(Path::new("")).join(path.file_name().unwrap_or_default());
+        inputs.push(LocalInput { path, to: inner_path(&to).unwrap_or(to), is_unplaced });
+    }
+    Ok(inputs)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const ADDRESS: &str = "ffffffff-ffff-8fff-bfff-ffffffffffff@1+2";
 
     #[test]
     fn an_input_is_named_after_its_file_by_default() {
@@ -162,7 +99,7 @@ mod tests {
         std::fs::write(&colon, "").unwrap();
         let names_of = |word: &OsStr| -> Vec<Vec<u8>> {
             let inputs = inputs(word).unwrap_or_else(|error| panic!("{error:?}"));
-            inputs.into_iter().map(|(_, path)| path).collect()
+            inputs.into_iter().map(|input| input.to.into_os_string().into_vec()).collect()
         };
         let name_of = |word: &OsStr| names_of(word).concat();
         assert_eq!(name_of(plain.as_os_str()), b"a b");
@@ -174,14 +111,9 @@ mod tests {
         std::fs::create_dir(&sub).unwrap();
         assert_eq!(name_of(sub.join("").as_os_str()), b"sub");
         assert_eq!(name_of(sub.join("../sub/.").as_os_str()), b"sub");
-        assert_eq!(name_of(OsStr::new(ADDRESS)), b"ffffffff-ffff-8fff-bfff-ffffffffffff");
-        assert_eq!(name_of(OsStr::new(&format!("{ADDRESS}:z"))), b"z");
         let pattern = dir.path().join("[ac]*");
         assert_eq!(names_of(pattern.as_os_str()), [b"a b", b"c:d"]);
         assert_eq!(names_of(OsStr::new(&format!("{}:x/", pattern.display()))), [b"x/a b", b"x/c:d"]);
-        std::fs::write(sub.join("a b"), "").unwrap();
-        let twice = inputs(dir.path().join("**/a b").as_os_str()).unwrap_err();
-        assert!(format!("{twice:?}").contains("files named 'a b'"), "{twice:?}");
     }
 
     #[test]
@@ -202,32 +134,9 @@ mod tests {
 
     #[test]
     fn a_missing_input_is_named() {
-        let error = inputs(OsStr::new("/nowhere/x:y")).unwrap_err();
+        let error = inputs(OsStr::new("/nowhere/x:y")).err().unwrap();
         assert!(format!("{error:?}").contains("no file /nowhere/x"), "{error:?}");
         assert!(format!("{error:?}").contains("See: ls -la /\""), "{error:?}");
         assert!(source(OsStr::new("/dev/null")).is_err(), "neither a file nor a directory");
-    }
-
-    #[test]
-    fn lines_end_only_at_newlines() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("lines");
-        let read = |text: &str| {
-            std::fs::write(&path, text).unwrap();
-            lines(&path).unwrap_or_else(|error| panic!("{error:?}"))
-        };
-        assert_eq!(read("a b\n\nc\r\nd"), [&b"a b"[..], b"", b"c\r", b"d"]);
-        assert_eq!(read("one\n"), [b"one"]);
-        assert_eq!(read("\n"), [b""]);
-        assert_eq!(read(""), [b""; 0]);
-    }
-
-    #[test]
-    fn a_file_of_lines_above_the_limit_is_not_read() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("large");
-        File::create(&path).unwrap().set_len(3 << 30).unwrap();
-        let error = format!("{:?}", lines(&path).unwrap_err());
-        assert!(error.contains("has 3221225472 bytes, the limit for --each-line is 2031616"), "{error}");
     }
 }

@@ -120,6 +120,52 @@ impl Output {
         if self.color { format!("\x1b[{code}m{padded}\x1b[0m") } else { padded }
     }
 
+    /// Like `table`, but fits a terminal: the `expendable` columns are dropped in this order until the last column has
+    /// some room, and long cells are cut.
+    pub fn fitted_table(&self, headers: &[&str], rows: &[Vec<String>], expendable: &[&str]) -> String {
+        match columns_of(std::io::stdout()) {
+            Some(width) => self.table_within(width, headers.to_vec(), rows.to_vec(), expendable),
+            None => self.table(headers, rows),
+        }
+    }
+
+    fn table_within(
+        &self,
+        width: usize,
+        mut headers: Vec<&str>,
+        mut rows: Vec<Vec<String>>,
+        expendable: &[&str],
+    ) -> String {
+        const CELL_WIDTH: usize = 24;
+        let mut expendable = expendable.iter();
+        let room = loop {
+            let title = |column: usize| headers[column].trim_start_matches('>');
+            let width_of = |column: usize| {
+                let cells = rows.iter().map(|row| row[column].chars().count());
+                cells.max().unwrap_or(0).min(CELL_WIDTH).max(title(column).len())
+            };
+            let last = headers.len() - 1;
+            let room = width.saturating_sub((0..last).map(|column| width_of(column) + 2).sum());
+            let is_empty = |column: &usize| !rows.is_empty() && rows.iter().all(|row| row[*column].is_empty());
+            let mut next = || expendable.find_map(|name| (0..=last).find(|column| title(*column) == *name));
+            let Some(column) = (room < width_of(last)).then(|| (0..last).find(is_empty).or_else(&mut next)).flatten()
+            else {
+                break room;
+            };
+            headers.remove(column);
+            rows.iter_mut().for_each(|row| drop(row.remove(column)));
+        };
+        for row in &mut rows {
+            for (column, cell) in row.iter_mut().enumerate() {
+                let width = if column + 1 == headers.len() { room.max(2) } else { CELL_WIDTH };
+                if cell.chars().count() > width {
+                    *cell = cell.chars().take(width - 1).chain(['…']).collect();
+                }
+            }
+        }
+        self.table(&headers, &rows)
+    }
+
     /// Formats a table. Columns whose header starts with `>` are right-aligned; the column `STATE` is colored.
     pub fn table(&self, headers: &[&str], rows: &[Vec<String>]) -> String {
         let titles: Vec<&str> = headers.iter().map(|header| header.trim_start_matches('>')).collect();
@@ -143,6 +189,11 @@ impl Output {
         rows.iter().for_each(|row| line(row, false));
         text
     }
+}
+
+/// The width of a stream, if it is a terminal that has one.
+pub fn columns_of(stream: impl std::os::fd::AsFd) -> Option<usize> {
+    rustix::termios::tcgetwinsize(stream).ok().map(|size| size.ws_col.into()).filter(|columns| *columns > 0)
 }
 
 /// Formats one line for each name and value.
@@ -228,6 +279,21 @@ mod tests {
         let output = Output::new(false, false, true);
         let rows = [vec!["1".to_owned(), "häuser".into()], vec!["12".into(), "b".into()]];
         assert_eq!(output.table(&[">ID", "NAME"], &rows), "ID  NAME\n 1  häuser\n12  b\n");
+    }
+
+    #[test]
+    fn a_narrow_terminal_drops_columns_before_it_cuts_the_last_one() {
+        let rows = vec![["7", "", "2026-12-26 10:00:00", "python train.py --epochs 100"].map(String::from).to_vec()];
+        let within = |width| {
+            Output::new(false, false, true).table_within(
+                width,
+                vec!["J", "NAME", "AT", "COMMAND"],
+                rows.clone(),
+                &["AT"],
+            )
+        };
+        assert_eq!(within(30), "J  COMMAND\n7  python train.py --epochs 1…\n");
+        assert!(within(80).ends_with("2026-12-26 10:00:00  python train.py --epochs 100\n"));
     }
 
     #[test]

@@ -1,28 +1,23 @@
-//! `zg job ls`, `cat` and `get`: the results of jobs as files and directories.
+//! `zg job ls` and `cat`, and `--input job:JOB`: the results of jobs as files and directories.
 
 use std::collections::BTreeMap;
-use std::ffi::OsStr;
 use std::io::{self, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use client::quantity::size_text;
 use client::request::FutureResults;
 use client::{
-    ChunkSelector, ClientError, Connection, Fetched, ReadError, RemainsChoice, ResultEntry, ResultPages,
-    ResultSelector, Staged, array_text, directory_of, shape,
+    ChunkSelector, ClientError, Connection, ReadError, RemainsChoice, ResultEntry, ResultPages, ResultSelector, Staged,
+    array_text, directory_of, shape,
 };
-use content::{DirectoryHandle, PathPattern};
-use serde_json::json;
+use content::PathPattern;
 use wire::limit::INPUTS_MAX;
 use wire::record::JobRecord;
 use wire::{EntryKind, ErrorCode, JobState, WallTime};
 
 use super::context::CommandResult;
 use super::failure::Failure;
-use super::output::{Output, eprint, printable, quoted};
+use super::output::{Output, eprint, printable};
 
 /// Maximum number of failures that are reported individually.
 const FAILURES_MAX: usize = 20;
@@ -31,27 +26,27 @@ const FAILURES_MAX: usize = 20;
 pub struct Selection {
     /// Results, e.g. 36, 36.1, 36.1-3, 36.1/log.txt or '36/*.bam'
     #[arg(value_parser = OsStringValueParser::new().try_map(|word| ResultSelector::from_word(&word)))]
-    results: ResultSelector,
+    pub results: ResultSelector,
     /// Use the files of this attempt of a chunk [default: the chunk's result, or else its last attempt]
     #[arg(long, value_name = "N")]
-    attempt: Option<u32>,
+    pub attempt: Option<u32>,
 }
 
 impl Selection {
     /// The selected job. A graph can be selected only as a whole.
-    fn find(&self, connection: &mut Connection) -> Result<JobRecord, ClientError> {
+    pub fn find(&self, connection: &mut Connection) -> Result<JobRecord, ClientError> {
         let ChunkSelector { job, chunks, state } = &self.results.chunks;
         let is_whole = chunks.is_none() && state.is_none() && self.attempt.is_none() && self.results.pattern.is_none();
         if is_whole { connection.job_or_graph(job) } else { connection.job(job) }
     }
 
-    fn remains(&self) -> RemainsChoice {
+    pub fn remains(&self) -> RemainsChoice {
         RemainsChoice::Attempt(self.attempt)
     }
 }
 
 /// Starts listing the selected results.
-fn pages<'a>(
+pub fn pages<'a>(
     job: &'a JobRecord,
     results: &'a ResultSelector,
     remains: RemainsChoice,
@@ -101,7 +96,7 @@ pub fn list(connection: &mut Connection, output: &Output, selection: &Selection)
 type SelectedJob = (JobRecord, Option<Vec<u8>>);
 
 /// The job itself, or the jobs of a graph.
-fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<SelectedJob>, Failure> {
+pub fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<SelectedJob>, Failure> {
     let mut parts: Vec<SelectedJob> = Vec::new();
     for job in connection.jobs_in(found)? {
         let mut directory = found.num_jobs.map(|_| directory_of(&job));
@@ -113,7 +108,7 @@ fn parts(connection: &mut Connection, found: &JobRecord) -> Result<Vec<SelectedJ
     Ok(parts)
 }
 
-fn report_empty_graph(output: &Output, graph: &JobRecord) -> CommandResult {
+pub fn report_empty_graph(output: &Output, graph: &JobRecord) -> CommandResult {
     output.note(&format!("zg: graph {0} has no files. See: zg job info {0}", graph.number));
     Ok(u8::from(graph.state != JobState::Finished))
 }
@@ -154,7 +149,13 @@ pub fn print(connection: &mut Connection, output: &Output, selection: &Selection
 }
 
 /// Reports missing files and chunks. Fails if a file was asked for and none was found.
-fn report(output: &Output, job: &JobRecord, pages: &ResultPages<'_>, count: usize, has_pattern: bool) -> CommandResult {
+pub fn report(
+    output: &Output,
+    job: &JobRecord,
+    pages: &ResultPages<'_>,
+    count: usize,
+    has_pattern: bool,
+) -> CommandResult {
     report_failures(&pages.damaged);
     if count > 0 || !pages.damaged.is_empty() {
         note_unfinished(output, job, pages);
@@ -193,7 +194,7 @@ fn not_finished(job: &JobRecord, count: u64) -> String {
     format!("{count} {word} chunk{}", if count == 1 { "" } else { "s" })
 }
 
-fn note_unfinished(output: &Output, job: &JobRecord, pages: &ResultPages<'_>) {
+pub fn note_unfinished(output: &Output, job: &JobRecord, pages: &ResultPages<'_>) {
     if pages.unfinished == 0 {
         return;
     }
@@ -206,99 +207,13 @@ fn note_unfinished(output: &Output, job: &JobRecord, pages: &ResultPages<'_>) {
     });
 }
 
-fn report_failures(failures: &[String]) {
+pub fn report_failures(failures: &[String]) {
     for failure in failures.iter().take(FAILURES_MAX) {
         eprint(&format!("zg: {}\n", printable(failure.as_bytes())));
     }
     if failures.len() > FAILURES_MAX {
         eprint(&format!("zg: {} more files failed\n", failures.len() - FAILURES_MAX));
     }
-}
-
-/// The umask of this process, which can be read only by setting it.
-fn umask() -> u32 {
-    let mask = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
-    rustix::process::umask(mask);
-    mask.bits()
-}
-
-pub fn get(
-    connection: &mut Connection,
-    output: &Output,
-    selection: &Selection,
-    directory: Option<PathBuf>,
-) -> CommandResult {
-    let found = selection.find(connection)?;
-    let is_chosen = directory.is_some();
-    let is_own = found.owner == connection.own_account()?;
-    // Another account must not decide who may use this person's files either.
-    let masked = if is_own { 0 } else { umask() };
-    let directory = match directory {
-        Some(directory) => directory,
-        // Another account must not decide which directory of this person is written to.
-        None if !is_own => format!("job-{}", found.number).into(),
-        None => OsStr::from_bytes(&directory_of(&found)).into(),
-    };
-    let open_directory = || match is_chosen {
-        true => std::fs::create_dir_all(&directory).and_then(|()| DirectoryHandle::open(&directory)),
-        false => DirectoryHandle::open(Path::new("."))?.entry(directory.as_os_str().as_bytes())?.create_directory(),
-    };
-    let mut fetched = Fetched::default();
-    connection.catch_signals();
-    let mut progress = output.transfer_progress(connection.clock());
-    let mut total = 0;
-    for (job, below) in parts(connection, &found)? {
-        let mut pages = pages(&job, &selection.results, selection.remains())?;
-        let mut count = 0;
-        while let Some(mut page) = pages.next(connection)? {
-            count += page.len();
-            for result in &mut page {
-                result.entry.mode &= !masked;
-            }
-            if !page.is_empty() {
-                let root = open_directory().and_then(|root| match &below {
-                    Some(name) => root.entry(name)?.create_directory(),
-                    None => Ok(root),
-                });
-                let root = root.map_err(|error| ClientError::local(directory.display(), error))?;
-                connection.fetch_results(&page, &root, &mut fetched)?;
-            }
-            if let Some(progress) = &mut progress {
-                progress(fetched.bytes, None);
-            }
-        }
-        if count == 0 && below.is_none() {
-            return report(output, &job, &pages, count, selection.results.pattern.is_some());
-        }
-        total += count;
-        fetched.failed.append(&mut pages.damaged);
-        if count > 0 {
-            note_unfinished(output, &job, &pages);
-        } else if pages.unfinished > 0 {
-            output.note(&format!("zg: skipped job {}, which has not finished", job.number));
-        }
-    }
-    report_failures(&fetched.failed);
-    if total == 0 && fetched.failed.is_empty() {
-        return report_empty_graph(output, &found);
-    }
-    let value = json!({
-        "path": directory.to_string_lossy(),
-        "files": fetched.files,
-        "length": fetched.bytes,
-        "failed": fetched.failed,
-    });
-    let files = if fetched.files == 1 { "1 file" } else { &format!("{} files", fetched.files) };
-    output.value("results", value, || {
-        format!("{} ({files}, {})", quoted(Path::new(&directory)), size_text(fetched.bytes))
-    });
-    Ok(u8::from(!fetched.failed.is_empty()))
-}
-
-/// Fetches all results of a job or a graph that has ended.
-pub fn get_all(connection: &mut Connection, output: &Output, number: u64, directory: &Path) -> CommandResult {
-    let results = number.to_string().parse().expect("a number selects a job");
-    get(connection, output, &Selection { results, attempt: None }, Some(directory.to_owned()))
 }
 
 /// Maximum number of chunks whose results the client lists itself. For a larger array, the worker lists the results
@@ -308,15 +223,31 @@ const LISTED_MAX: u64 = 1_000;
 /// Maximum number of result directories placed directly in the working directory. Each is a separate input.
 const DIRECTORIES_HERE_MAX: usize = 100;
 
-/// Inputs with the paths at which the program finds them.
-type PlacedInputs = Vec<(Staged, Vec<u8>)>;
+/// A stored input, and the path at which the program finds it.
+pub struct PlacedInput {
+    pub staged: Staged,
+    pub path: Vec<u8>,
+    /// See `Input::modified_ns`.
+    pub modified_ns: Option<u64>,
+}
+
+impl PlacedInput {
+    pub fn new(staged: Staged, path: Vec<u8>) -> Self {
+        Self { staged, path, modified_ns: None }
+    }
+
+    /// A result file, which keeps its time.
+    fn of_file(connection: &mut Connection, file: &ResultEntry, path: Vec<u8>) -> Result<Self, Failure> {
+        Ok(Self { staged: connection.result_as_input(file)?, path, modified_ns: Some(file.entry.modified_ns) })
+    }
+}
 
 /// The existing results that `--input job:RESULTS[:DST]` selects.
 pub fn as_inputs(
     connection: &mut Connection,
     job: &JobRecord,
     wanted: &FutureResults<'_>,
-) -> Result<PlacedInputs, Failure> {
+) -> Result<Vec<PlacedInput>, Failure> {
     let FutureResults { word, path, target, is_partial, .. } = *wanted;
     let chunks = wanted.chunk.filter(|_| !is_partial).map(|chunks| format!(".{chunks}")).unwrap_or_default();
     let selector = format!("{}{chunks}/{path}", job.number).parse();
@@ -330,7 +261,7 @@ pub fn as_inputs(
         && job.counts.finished == job.counts.total()
         && let Some(staged) = connection.refer_to_results(job)?
     {
-        return Ok(vec![(staged, path.unwrap_or_else(|| directory_of(job)))]);
+        return Ok(vec![PlacedInput::new(staged, path.unwrap_or_else(|| directory_of(job)))]);
     }
     let mut pages = pages(job, results, RemainsChoice::Nothing)?;
     let mut found = Vec::new();
@@ -379,7 +310,9 @@ pub fn as_inputs(
         };
     let path = path.map(in_directory).or(own_name.clone());
     let staged = match (&matches[..], exact) {
-        ([file], Some(_)) if are_files => connection.result_as_input(file)?,
+        ([file], Some(_)) if are_files => {
+            return Ok(vec![PlacedInput::of_file(connection, file, path.unwrap_or_else(|| directory_of(job)))?]);
+        }
         _ if are_files && names_file && path.is_some() => connection.join_results(&found)?,
         // If the path names one directory, that directory becomes the input. `matches` is empty if it is a chunk's own
         // directory, which has no entry in the results.
@@ -394,11 +327,11 @@ pub fn as_inputs(
         }
         _ => connection.compose_results(&found)?,
     };
-    Ok(vec![(staged, path.unwrap_or_else(|| directory_of(job)))])
+    Ok(vec![PlacedInput::new(staged, path.unwrap_or_else(|| directory_of(job)))])
 }
 
 /// Makes an input of each result, which the program finds in its working directory under the result's own name.
-fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) -> Result<PlacedInputs, Failure> {
+fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) -> Result<Vec<PlacedInput>, Failure> {
     let mut groups: BTreeMap<Vec<u8>, Vec<ResultEntry>> = BTreeMap::new();
     // A selected directory comes before its files.
     let mut prefix: Option<&[u8]> = None;
@@ -444,22 +377,24 @@ fn place_here(connection: &mut Connection, option: &str, found: &[ResultEntry]) 
     };
     let mut inputs = Vec::new();
     for (name, group) in &groups {
-        let staged = match &group[..] {
-            [file] if file.path.is_empty() && file.entry.kind == EntryKind::File => connection.result_as_input(file)?,
+        let name = name.clone();
+        inputs.push(match &group[..] {
+            [file] if file.path.is_empty() && file.entry.kind == EntryKind::File => {
+                PlacedInput::of_file(connection, file, name)?
+            }
             [link] if link.path.is_empty() && link.entry.kind == EntryKind::Symlink => match target_of(link) {
-                Some(file) => connection.result_as_input(&file)?,
+                Some(file) => PlacedInput::of_file(connection, &file, name)?,
                 None => {
-                    let (name, target) = (printable(name), printable(&link.entry.target));
+                    let (name, target) = (printable(&name), printable(&link.entry.target));
                     eprint(&format!("zg: {option}: '{name}' is left out: it is a link to '{target}'\n"));
                     continue;
                 }
             },
             _ => {
                 let below: Vec<ResultEntry> = group.iter().filter(|result| !result.path.is_empty()).cloned().collect();
-                connection.compose_results(&below)?
+                PlacedInput::new(connection.compose_results(&below)?, name)
             }
-        };
-        inputs.push((staged, name.clone()));
+        });
     }
     Ok(inputs)
 }

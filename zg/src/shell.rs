@@ -267,7 +267,7 @@ fn in_remains(
     while let Some(page) = pages.next(connection)? {
         let root = content::DirectoryHandle::open(directory.path());
         let root = root.map_err(|error| ClientError::local(directory.path().display(), error))?;
-        connection.fetch_results(&page, &root, &mut fetched)?;
+        connection.fetch_results(&page, &root, &mut client::Destination::default(), &mut fetched)?;
     }
     if fetched.files == 0 && chunk.state == ChunkState::Waiting && attempt.is_none() {
         let message = format!("chunk {}.{number} has not started", job.number);

@@ -1,19 +1,24 @@
-//! `zg top`: the workers and unfinished jobs, refreshed every second.
+//! `zg top`: the workers and unfinished jobs, refreshed every second until `q` is pressed.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
 use std::thread;
 use std::time::Duration as StdDuration;
 
 use client::quantity::cpus_text;
-use client::{Connection, shape};
+use client::shape;
+use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
-use wire::record::{NodeRecord, StatusRecord};
-use wire::{Instant, Role, TerminalSize};
+use wire::record::{JobRecord, NodeRecord, StatusRecord};
+use wire::{Instant, Role, TerminalSize, WallTime};
 
 use super::context::{CommandResult, Context};
-use super::job::{LIST_HEADERS, list_row};
-use super::output::{Output, print, printable};
+use super::job::{LIST_EXPENDABLE, LIST_HEADERS, list_row};
+use super::output::{Output, printable};
+use super::progress::JobBar;
 use super::shell::terminal_size;
 
 const INTERVAL: StdDuration = StdDuration::from_secs(1);
@@ -24,33 +29,95 @@ pub fn execute(context: &Context) -> CommandResult {
     let mut connection = context.connect()?;
     let output = &context.output;
     let mut last: Option<(Instant, u64)> = None;
+    let is_live = !output.is_json() && io::stdout().is_terminal();
+    let keys = is_live.then(Keyboard::open);
+    let screen = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
+    let tables =
+        screen.add(ProgressBar::no_length().with_style(ProgressStyle::with_template("{msg}").expect("it is valid")));
+    let mut bars: BTreeMap<u64, JobBar> = BTreeMap::new();
     loop {
         let (status, nodes, now) = (connection.status()?, connection.nodes()?, connection.clock().now());
         let ended = status.totals.ended();
         let rate =
             last.map(|(at, before)| ended.saturating_sub(before) as f64 / now.since(at).as_secs_f64().max(0.001));
         last = Some((now, ended));
-        let text = text(&mut connection, output, &status, &nodes, rate)?;
-        if output.is_json() || !io::stdout().is_terminal() {
+        let mut jobs = connection.jobs_of(false, true)?;
+        jobs.retain(|job| job.num_jobs.is_none());
+        jobs.sort_by_key(|job| (Reverse(job.counts.running), job.number));
+        let text = text(output, &status, &nodes, &jobs, rate, connection.clock().wall());
+        let Some(keys) = &keys else {
             output.value("top", json!({ "status": shape::status(&status, &nodes) }), || text);
             return Ok(0);
-        }
+        };
         let TerminalSize { rows, columns } = terminal_size();
-        let lines = text.lines().take(usize::from(rows).saturating_sub(1));
-        // Each line is written over the earlier one, so that nothing flickers.
-        let lines: String = lines.map(|line| format!("{}\x1b[K\n", cut(line, columns.into()))).collect();
-        print(&format!("\x1b[H{lines}\x1b[J"));
-        thread::sleep(INTERVAL);
+        jobs.retain(|job| job.counts.running > 0);
+        jobs.truncate(usize::from(rows) / 4);
+        bars.retain(|number, _| jobs.iter().any(|job| job.number == *number));
+        let lines = text.lines().take(usize::from(rows).saturating_sub(jobs.len() + 3));
+        tables.set_message(lines.map(|line| cut(line, columns.into()) + "\n").collect::<String>() + "press q to quit");
+        for job in &jobs {
+            let new = || {
+                let bar = JobBar::new(ProgressDrawTarget::hidden());
+                screen.add(bar.bar.clone());
+                bar
+            };
+            bars.entry(job.number).or_insert_with(new).update(job, now);
+        }
+        if keys.wants_to_quit(INTERVAL) {
+            tables.finish_and_clear();
+            return Ok(0);
+        }
+    }
+}
+
+/// Reads single keys from the terminal, until it is dropped.
+struct Keyboard {
+    /// The settings of the terminal before; `None` if standard input is not one.
+    before: Option<Termios>,
+}
+
+impl Keyboard {
+    fn open() -> Self {
+        let before = tcgetattr(io::stdin()).ok();
+        if let Some(mut settings) = before.clone() {
+            // Ctrl-C is read as a key too, so that the settings are restored.
+            settings.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, &settings);
+        }
+        Self { before }
+    }
+
+    /// Waits for a key, up to `timeout`. Returns true for `q`, Ctrl-C and Ctrl-D.
+    fn wants_to_quit(&self, timeout: StdDuration) -> bool {
+        if self.before.is_none() {
+            thread::sleep(timeout);
+            return false;
+        }
+        let (stdin, mut keys) = (io::stdin(), [0; 16]);
+        if poll(&mut [PollFd::new(&stdin, PollFlags::IN)], Timespec::try_from(timeout).ok().as_ref()) == Ok(0) {
+            return false;
+        }
+        let count = rustix::io::read(&stdin, &mut keys).unwrap_or(0);
+        count == 0 || keys[..count].iter().any(|key| b"qQ\x03\x04".contains(key))
+    }
+}
+
+impl Drop for Keyboard {
+    fn drop(&mut self) {
+        if let Some(before) = &self.before {
+            let _ = tcsetattr(io::stdin(), OptionalActions::Now, before);
+        }
     }
 }
 
 fn text(
-    connection: &mut Connection,
     output: &Output,
     status: &StatusRecord,
     nodes: &[NodeRecord],
+    jobs: &[JobRecord],
     rate: Option<f64>,
-) -> Result<String, client::ClientError> {
+    now: WallTime,
+) -> String {
     let (running, waiting) = (status.chunks_running, status.chunks_waiting);
     let mut text = format!("{running} chunks running, {waiting} waiting, {} ended", status.totals.ended());
     if let Some(rate) = rate {
@@ -67,13 +134,8 @@ fn text(
     if workers.len() > WORKERS_MAX {
         text += &format!("and {} more\n", workers.len() - WORKERS_MAX);
     }
-    let now = connection.clock().wall();
-    let mut jobs = connection.jobs_of(false, true)?;
-    jobs.sort_by_key(|job| (Reverse(job.counts.running), job.number));
-    let rows: Vec<Vec<String>> =
-        jobs.iter().filter(|job| job.num_jobs.is_none()).map(|job| list_row(job, now)).collect();
-    text += &format!("\n{}", output.table(LIST_HEADERS, &rows));
-    Ok(text)
+    let rows: Vec<Vec<String>> = jobs.iter().map(|job| list_row(job, now)).collect();
+    text + "\n" + &output.fitted_table(LIST_HEADERS, &rows, LIST_EXPENDABLE)
 }
 
 /// Truncates a line to `width` characters. Color codes are kept and do not count.

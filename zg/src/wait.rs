@@ -1,17 +1,21 @@
 //! Waiting for jobs, for `zg job wait`, `zg job logs`, `zg submit` and `zg run`.
 
-use std::io::{self, IsTerminal};
+use std::path::Path;
 
 use client::{ClientError, Connection, OutputCursor, shape};
 use wire::record::JobRecord;
-use wire::{Duration, ErrorCode, Instant, JobId};
+use wire::{ChunkState, Duration, ErrorCode, Instant, JobId};
 
 use super::context::CommandResult;
 use super::failure::Failure;
-use super::output::{Output, eprint};
+use super::output::{Output, eprint, printable};
+use super::progress::{self, JobBar, JobSummary};
 
 /// If a job waits longer than this, the reason is printed.
 pub const UNEXPLAINED_MAX: Duration = Duration::from_secs(2);
+
+/// The records of a job with more chunks are not read for its summary.
+const SUMMARIZED_MAX: u64 = 2_000_000;
 
 /// Makes later requests wait while the cluster restarts. The job is safe in the log, so there is no reason to give up.
 pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u64) {
@@ -20,32 +24,58 @@ pub fn survive_restarts(connection: &mut Connection, output: &Output, number: u6
         output.waiting_note(&format!("; the job continues without this command. See: zg job info {number}"));
 }
 
-/// Waits until a job has ended, and shows its progress meanwhile.
-pub fn wait_job(
+/// Waits until a job has ended, and shows its progress and its first failure meanwhile.
+fn wait_job(
     connection: &mut Connection,
     output: &Output,
-    job: JobId,
-    number: u64,
+    job: &JobRecord,
     deadline: Option<Instant>,
 ) -> Result<JobRecord, Failure> {
-    let is_shown = output.shows_progress() && io::stderr().is_terminal();
-    let mut has_line = false;
-    explain_wait(connection, output, job, deadline)?;
-    let record = connection.wait_job(job, deadline, |record| {
-        if is_shown {
-            let counts = &record.counts;
-            let (ended, total, running) = (counts.ended(), counts.total(), counts.running);
-            let failed = counts.failed;
-            eprint(&format!(
-                "\r\x1b[Kjob {number}: {ended} of {total} chunks ended, {running} running, {failed} failed"
-            ));
-            has_line = true;
+    let mut bar = JobBar::on_terminal(output).filter(|_| !job.state.is_terminal());
+    let mut may_show_failure = output.shows_progress();
+    let mut show = |connection: &mut Connection, record: &JobRecord| {
+        if record.counts.failed > 0 && std::mem::take(&mut may_show_failure) {
+            let mut show = || show_first_failure(connection, output, record);
+            // The wait itself goes on, and reports lasting trouble.
+            let _ = if let Some(bar) = &bar { bar.bar.suspend(show) } else { show() };
         }
-    });
-    if has_line {
-        eprint("\r\x1b[K");
+        bar.iter_mut().for_each(|bar| bar.update(record, connection.clock().now()));
+    };
+    let soon = connection.clock().now() + UNEXPLAINED_MAX;
+    if output.shows_progress() && deadline.is_none_or(|deadline| soon <= deadline) {
+        match connection.wait_job(job.job, Some(soon), &mut show) {
+            Ok(ended) => return Ok(ended),
+            Err(ClientError::TimedOut { .. }) => explain(connection, output, job.job)?,
+            // The wait below handles errors.
+            Err(_) => {}
+        }
     }
-    record.map_err(|error| wait_failure(error, number))
+    connection.wait_job(job.job, deadline, show).map_err(|error| wait_failure(error, job.number))
+}
+
+fn show_first_failure(connection: &mut Connection, output: &Output, job: &JobRecord) -> Result<(), ClientError> {
+    if let Some(chunk) =
+        progress::find_chunk(connection, job, |chunk| (chunk.state == ChunkState::Failed).then_some(chunk))?
+    {
+        let name = progress::chunk_name(&connection.table_of(job).unwrap_or_default(), job.array.number(chunk.chunk));
+        progress::show_failure(connection, output, &format!("{}.{name}", job.number), &chunk);
+    }
+    Ok(())
+}
+
+/// Prints the summary of a job that has ended, on a terminal. `fetched` is the directory that has its results.
+pub fn summarize(connection: &mut Connection, output: &Output, job: &JobRecord, fetched: Option<&Path>) {
+    if !progress::is_shown(output) || job.num_jobs.is_some() {
+        return;
+    }
+    let mut summary = JobSummary::default();
+    let add = |chunk| {
+        summary.add(&chunk);
+        None::<()>
+    };
+    if job.counts.total() > SUMMARIZED_MAX || progress::find_chunk(connection, job, add).is_ok() {
+        summary.print(output, job, &connection.table_of(job).unwrap_or_default(), fetched);
+    }
 }
 
 /// Waits until a job, or all jobs of a graph, have ended. Returns its record.
@@ -58,31 +88,12 @@ pub fn wait_all(
     survive_restarts(connection, output, record.number);
     let mut ended = record.clone();
     for part in connection.jobs_in(record)? {
-        ended = wait_job(connection, output, part.job, part.number, deadline)?;
+        ended = wait_job(connection, output, &part, deadline)?;
     }
     if record.num_jobs.is_some() {
         ended = connection.job_or_graph(&record.job.to_string())?;
     }
     Ok(ended)
-}
-
-/// Prints the reason if the job does not start soon.
-fn explain_wait(
-    connection: &mut Connection,
-    output: &Output,
-    job: JobId,
-    deadline: Option<Instant>,
-) -> Result<(), Failure> {
-    let soon = connection.clock().now() + UNEXPLAINED_MAX;
-    if !output.shows_progress() || deadline.is_some_and(|deadline| deadline < soon) {
-        return Ok(());
-    }
-    match connection.wait_job(job, Some(soon), |_| {}) {
-        Err(ClientError::TimedOut { .. }) => {}
-        // The caller handles errors.
-        Ok(_) | Err(_) => return Ok(()),
-    }
-    Ok(explain(connection, output, job)?)
 }
 
 /// Prints why a job is waiting, unless one of its chunks is running.
@@ -94,7 +105,9 @@ pub fn explain(connection: &mut Connection, output: &Output, job: JobId) -> Resu
     if record.counts.running == 0
         && let Some(reason) = connection.wait_reason(&record)?
     {
-        output.note(&format!("job {} is waiting: {}", record.number, reason.text));
+        // This takes the place of a bar.
+        let clear = if progress::is_shown(output) { "\r\x1b[K" } else { "" };
+        eprint(&format!("{clear}job {} is waiting: {}\n", record.number, printable(reason.text.as_bytes())));
     }
     Ok(())
 }

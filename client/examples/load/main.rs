@@ -190,7 +190,7 @@ impl<'a> Client<'a> {
                 }),
                 Some(2) => self.request_recent("wait", |connection, job| {
                     let deadline = connection.clock().now() + Duration::from_secs(20);
-                    connection.wait_job(job, Some(deadline), |_| {})?;
+                    connection.wait_job(job, Some(deadline), |_, _| {})?;
                     results(connection, job)
                 }),
                 Some(3) => self.use_files(),
@@ -268,7 +268,7 @@ impl<'a> Client<'a> {
         let Some(job) = self.submit_array(self.shared.program.clone(), false, LONG_CHUNKS) else { return };
         while !self.is_over() {
             let deadline = self.connection.clock().now() + Duration::from_secs(1);
-            if self.connection.wait_job(job, Some(deadline), |_| {}).is_ok() {
+            if self.connection.wait_job(job, Some(deadline), |_, _| {}).is_ok() {
                 return;
             }
         }
@@ -392,7 +392,7 @@ fn print_end(cluster: &Cluster, shared: &Shared) -> Result<(), ClientError> {
     connection.query_timeout = connection.timeout;
     let deadline = shared.clock.now() + SETTLE_TIMEOUT;
     for job in connection.jobs(false)? {
-        match connection.wait_job(job.job, Some(deadline), |_| {}) {
+        match connection.wait_job(job.job, Some(deadline), |_, _| {}) {
             Ok(_) | Err(ClientError::TimedOut { .. }) => {}
             Err(error) => return Err(error),
         }

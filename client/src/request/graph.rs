@@ -113,7 +113,7 @@ fn with_underscores(object: Map<String, Value>) -> Result<Map<String, Value>, Cl
 }
 
 fn read_job(table: Map<String, Value>, shared: &JobRequest) -> Result<JobRequest, ClientError> {
-    const PROGRAM_KEYS: [&str; 3] = ["command", "program", "program_file"];
+    const PROGRAM_KEYS: [&str; 4] = ["command", "shell", "program", "program_file"];
     let table = with_underscores(table)?;
     let has_program = PROGRAM_KEYS.iter().any(|key| table.contains_key(*key));
     let mut inherited = shared.to_json();
@@ -156,7 +156,7 @@ fn replace_names(
             *word = id.into();
         }
     }
-    for input in &mut job.input {
+    for input in job.input.iter_mut().chain(&mut job.software) {
         let Some(results) = FutureResults::parse(input) else { continue };
         // In `job:step.1`, a job named `step.1` comes before chunk 1 of `step`.
         let with_chunk = results.chunk.map(|chunk| format!("{}.{chunk}", results.job));

@@ -1,17 +1,14 @@
 //! The inputs of a request: stored files, and results of other jobs, which may not exist yet.
 
 use content::PathPattern;
-use wire::job::{Dependency, Input, JobSpec, ResultInput};
+use wire::job::{Dependency, IMAGE_PATH, Input, JobSpec, PROGRAM_PATH, ResultInput, STDIN_PATH};
 use wire::{DependencyKind, FileAddress, JobId};
 
 use super::{JobRequest, ParentJob, Referents, Text};
 use crate::{ClientError, JobDraft, Staged, array_text, split_job};
 
-/// Reserved input names for the program, standard input and the container image.
-const PROGRAM_PATH: &[u8] = b".zg/program";
-const STDIN_PATH: &[u8] = b".zg/stdin";
-const IMAGE_PATH: &[u8] = b".zg/image";
 const EXECUTABLE: &[u8] = b"executable:";
+const MODIFIED: &[u8] = b"modified=";
 const JOB: &str = "job:";
 
 /// The options of a request that become inputs.
@@ -23,27 +20,39 @@ pub(super) struct Sources {
     pub uses: Vec<Text>,
 }
 
-/// `[executable:]ADDRESS[:PATH]`.
+/// `[executable:][modified=NANOSECONDS:]ADDRESS[:PATH]`. A tree at the path `.` is the working directory itself.
 pub struct StoredSource {
-    address: FileAddress,
-    path: Vec<u8>,
-    is_executable: bool,
+    pub address: FileAddress,
+    pub path: Vec<u8>,
+    pub is_executable: bool,
+    /// See `Input::modified_ns`.
+    pub modified_ns: Option<u64>,
 }
 
 impl StoredSource {
     /// `None` if the word does not name a stored file.
     pub fn parse(word: &Text) -> Option<Self> {
-        let rest = word.0.strip_prefix(EXECUTABLE);
-        let mut parts = rest.unwrap_or(&word.0).splitn(2, |byte| *byte == b':');
+        let plain = word.0.strip_prefix(EXECUTABLE);
+        let timed = plain.unwrap_or(&word.0).strip_prefix(MODIFIED);
+        let mut parts =
+            timed.or(plain).unwrap_or(&word.0).splitn(2 + usize::from(timed.is_some()), |byte| *byte == b':');
+        let modified_ns = if timed.is_some() { Some(str::from_utf8(parts.next()?).ok()?.parse().ok()?) } else { None };
         let address: FileAddress = str::from_utf8(parts.next()?).ok()?.parse().ok()?;
-        let path = parts.next().map_or_else(|| address.file.to_string().into_bytes(), <[u8]>::to_vec);
-        Some(Self { address, path, is_executable: rest.is_some() })
+        let path = match parts.next() {
+            Some(b"." | b"./") => Vec::new(),
+            Some(b"") => return None,
+            Some(path) => path.to_vec(),
+            None => address.file.to_string().into_bytes(),
+        };
+        Some(Self { address, path, is_executable: plain.is_some(), modified_ns })
     }
 
-    /// The value of `input` that gives a program this file at this path.
-    pub fn text(address: FileAddress, path: &[u8], is_executable: bool) -> Text {
-        let prefix = if is_executable { EXECUTABLE } else { b"" };
-        Text([prefix, address.to_string().as_bytes(), b":", path].concat())
+    /// The value of `input` that `parse` reads.
+    pub fn text(&self) -> Text {
+        let prefix = if self.is_executable { EXECUTABLE } else { b"" };
+        let time = self.modified_ns.map_or(Vec::new(), |time| [MODIFIED, format!("{time}:").as_bytes()].concat());
+        let path = if self.path.is_empty() { b"." } else { &self.path[..] };
+        Text([prefix, &time, self.address.to_string().as_bytes(), b":", path].concat())
     }
 }
 
@@ -87,7 +96,8 @@ impl Sources {
                 continue;
             }
             let source = StoredSource::parse(word).ok_or_else(|| local_path("input", word))?;
-            push(draft, stored(source.address, referents)?, source.path, source.is_executable);
+            let position = push(draft, stored(source.address, referents)?, source.path, source.is_executable);
+            draft.spec.inputs.files[position as usize].modified_ns = source.modified_ns;
         }
         if let Some(word) = &self.stdin {
             let staged = single_file("stdin", word, referents)?;
@@ -106,7 +116,10 @@ impl Sources {
                 position if position == inputs.program => sources.program_file = Some(address.to_string().into()),
                 position if position == inputs.image => sources.image = Some(address.to_string().into()),
                 position if position == inputs.stdin => sources.stdin = Some(address.to_string().into()),
-                _ => sources.input.push(StoredSource::text(address, &input.path, input.executable)),
+                _ => {
+                    let Input { path, executable, modified_ns, .. } = input.clone();
+                    sources.input.push(StoredSource { address, path, is_executable: executable, modified_ns }.text());
+                }
             }
         }
         for ResultInput { job, is_same_chunk, path, to } in &inputs.results {
@@ -139,7 +152,15 @@ fn single_file(field: &str, word: &Text, referents: &Referents) -> Result<Staged
 fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -> u32 {
     let Staged { file, hash, length, piece, is_tree, .. } = staged;
     draft.inputs.push(file);
-    draft.spec.inputs.files.push(Input { hash, file_length: length, piece, path, executable, is_tree });
+    draft.spec.inputs.files.push(Input {
+        hash,
+        file_length: length,
+        piece,
+        path,
+        executable,
+        is_tree,
+        modified_ns: None,
+    });
     draft.inputs.len() as u32 - 1
 }
 
@@ -213,7 +234,8 @@ impl<'a> FutureResults<'a> {
         Ok(())
     }
 
-    fn input(&self, parent: &ParentJob) -> Result<ResultInput, ClientError> {
+    /// The input that these results of `parent` become.
+    pub fn input(&self, parent: &ParentJob) -> Result<ResultInput, ClientError> {
         let wrong = |what: &str| Err(ClientError::field("input", format!("{JOB}{}: {what}", self.word)));
         if PathPattern::has_wildcard(self.path) {
             return wrong(

@@ -3,12 +3,14 @@
 use serde_json::{Map, Value};
 
 use super::JobRequest;
+use super::table::take_short_forms;
 use crate::ClientError;
 
 impl JobRequest {
     /// Reads a request. A field that is null counts as missing.
     pub fn from_json(mut object: Map<String, Value>) -> Result<Self, ClientError> {
         object.retain(|_, value| !value.is_null());
+        let short_forms = take_short_forms(&mut object)?;
         let known = Self::default().fields();
         if let Some(field) = object.keys().find(|field| !known.contains_key(*field)) {
             return Err(ClientError::UnknownField { field: field.clone() });
@@ -16,17 +18,18 @@ impl JobRequest {
         if object.get("idempotency_key").is_some_and(|key| key == "") {
             return Err(ClientError::field("idempotency_key", "it is empty; omit it to submit without a key"));
         }
-        serde_path_to_error::deserialize(Value::Object(object))
-            .map_err(|error| ClientError::field(&error.path().to_string(), error.inner()))
+        let mut request: Self = serde_path_to_error::deserialize(Value::Object(object))
+            .map_err(|error| ClientError::field(&error.path().to_string(), error.inner()))?;
+        request.table.0.extend(short_forms);
+        Ok(request)
     }
 
     /// The options that are set.
     pub fn to_json(&self) -> Map<String, Value> {
         let mut fields = self.fields();
-        fields.retain(|name, value| match value {
+        fields.retain(|_, value| match value {
             Value::Null | Value::Bool(false) => false,
-            // No entries is a mistake, which must not get lost.
-            Value::Array(items) => !items.is_empty() || name == "entries",
+            Value::Array(items) => !items.is_empty(),
             Value::Object(pairs) => !pairs.is_empty(),
             Value::Bool(true) | Value::Number(_) | Value::String(_) => true,
         });
@@ -43,10 +46,11 @@ impl JobRequest {
     /// Adds the options of `base` that this request does not set. The values of repeatable options add up.
     pub fn over(&self, base: &Self) -> Result<Self, ClientError> {
         let mut base = base.clone();
+        base.table.0.retain(|source| !self.table.0.iter().any(|own| own.collides_with(source)));
         // These options say the same in two ways, so this request's way replaces both.
-        if self.entries.is_some() || self.each_line.is_some() {
-            base.entries = None;
-            base.each_line = None;
+        if !self.command.is_empty() || self.shell.is_some() {
+            base.command.clear();
+            base.shell = None;
         }
         for own in self.env.iter().chain(&self.chunk_env) {
             base.env.retain(|variable| variable.name != own.name);
@@ -54,7 +58,7 @@ impl JobRequest {
         }
         let mut merged = base.to_json();
         for (name, own) in self.to_json() {
-            let is_repeatable = !matches!(name.as_str(), "command" | "entries");
+            let is_repeatable = name != "command";
             match (merged.get_mut(&name), own) {
                 (Some(Value::Array(items)), Value::Array(own)) if is_repeatable => items.extend(own),
                 (Some(Value::Object(pairs)), Value::Object(own)) => pairs.extend(own),

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use fuzz::{Plan, memory, sample};
 use wire::change::AccessChange;
 use wire::event::LogEvent;
-use wire::job::{JobAdditions, JobBody, JobControl, JobSpec, PlaceholderValues, expand, replace};
+use wire::job::{ChunkValues, JobAdditions, JobBody, JobControl, JobSpec, PlaceholderValues, TableRow, replace};
 use wire::query::AnyQuestion;
 use wire::record::{
     self, ChunkItem, ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, RunningItem, StatusRecord, StoredFile,
@@ -278,6 +278,7 @@ fn texts_are_parsed_or_refused() {
         "00112233-4455-6677-8899-aabbccddeeff",
         "out-{}-%{CHUNK}-{{}}",
         "%{JOB}/%{ENTRY}",
+        "{file.dir}/{{file}}${{file.stem}}{file.name}",
     ]
     .map(|text| text.as_bytes().to_vec())
     .into();
@@ -299,7 +300,10 @@ fn texts_are_parsed_or_refused() {
             assert_eq!(wire::hex(&bytes), text.to_lowercase());
         }
         let _ = ChunkState::from_number(plan.byte());
-        let _ = expand(&bytes, &PlaceholderValues::default());
+        let row = TableRow(vec![("file".into(), bytes.clone())]);
+        let replace_text = bytes.get(..1);
+        let values = ChunkValues { row: &row, replace: replace_text, placeholders: PlaceholderValues::default() };
+        let _ = (values.with_placeholders(&bytes), values.script(&bytes));
         let _ = replace(&bytes, &bytes[..bytes.len().min(2)], b"3");
     });
 }

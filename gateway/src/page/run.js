@@ -31,7 +31,7 @@ const FIELDS = [...COMMON, ...RARE];
 /** A JSON text area for request fields that have no form field of their own. */
 const OTHER = ['other', 'Other fields', '{ "priority": 5 }', 'Any fields of POST /api/v1/jobs, as JSON', JSON.parse];
 /** Fields for which `zg submit` has no flag. */
-const IN_FILE = ['entries', 'program', 'program_file'];
+const IN_FILE = ['entries', 'table', 'project', 'program', 'program_file'];
 
 const asText = (value) => {
   const all = value.constructor === Object ? Object.entries(value).map((pair) => pair.join('=')) : [value].flat();

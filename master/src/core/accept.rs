@@ -118,7 +118,7 @@ impl Core {
                 false => Ok(Some(RequestOutcome::UnknownJob { job: share.job })),
             },
             LogRequest::ChangeJob(change) => self.check_job_change(*change, turn.now),
-            LogRequest::ChangeAccess(_) => PROPOSE,
+            LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) => PROPOSE,
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
             | LogRequest::Survived(_)

@@ -254,6 +254,14 @@ impl<'a> LogRequest<'a> {
                 }
                 Ok(Self::ChangeJob(JobChange { job: fixed.job_uuid, step }))
             }
+            ToMaster::AdoptResults(fixed, body) => {
+                let earlier = wire::segment::Segment::decode(body)?;
+                let (count, max) = (earlier.records.len(), wire::limit::RESULTS_MAX);
+                if count > max {
+                    return Err(RequestError::Rule(format!("{count} results to adopt, the limit is {max}")));
+                }
+                Ok(Self::Adopt(Adoption { job: fixed.job_uuid, earlier }))
+            }
             ToMaster::WorkerStatus(fixed, body) => ResultBatch::parse(&fixed, body).map(Self::Results),
             ToMaster::NodeHello(fixed, body) => Ok(Self::Register(record_of_hello(&fixed, body)?)),
             ToMaster::Lost(fixed, body) => Ok(Self::Lost(fixed, records_of(body, fixed.num_items)?)),

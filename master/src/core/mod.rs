@@ -436,6 +436,7 @@ impl Core {
             | ToMaster::ChangeAccess(..)
             | ToMaster::ShareJob(..)
             | ToMaster::ChangeJob(..)
+            | ToMaster::AdoptResults(..)
             | ToMaster::LedgerCommand(..)
             | ToMaster::Lost(..) => self.on_request(received, false, turn),
             ToMaster::WorkerStatus(fixed, _) if fixed.num_runs > 0 => self.on_request(received, false, turn),

@@ -5,6 +5,7 @@
 
 pub mod access;
 mod admin_events;
+mod adoption;
 mod archive;
 mod canceled;
 mod copies;
@@ -58,7 +59,6 @@ use job::{BillingClock, ChunkHolder, EndedChunks, JobChanges};
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
 pub use results::AcceptedResult;
-pub use services::IMAGE_PATH;
 pub use tries::Tries;
 
 /// Number of recent epochs whose load balancer is remembered, so that a late result can be credited to the load
@@ -263,6 +263,7 @@ impl State {
             LogRequest::ChangeAccess(change) => self.change_access(change, key, applied).into(),
             LogRequest::Share(share) => self.share(share).into(),
             LogRequest::ChangeJob(change) => self.change_job(change, applied).into(),
+            LogRequest::Adopt(adoption) => self.adopt(&adoption, applied).into(),
             LogRequest::ImportKeys(seeds) => {
                 let changed = self.directory.import(seeds, self.stamp);
                 self.nodes_version += changed;

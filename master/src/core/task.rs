@@ -1,11 +1,10 @@
 //! Creates the job that runs a task: an array job with the task's image or program as input.
 
 use ledger::{Kind, Ledger, SignedCommand};
-use wire::job::{Input, JobBody, JobPayment, JobSpec};
+use wire::job::{IMAGE_PATH, Input, JobBody, JobPayment, JobSpec};
 use wire::{ArraySpec, FileId, FixedPart, Hash, JobId, NodeId, SubmitJob};
 
 use super::entry::run_task_frame;
-use super::state::IMAGE_PATH;
 
 /// Time limit of a paid run, in milliseconds: one hour.
 const PAID_TIME_MAX_MS: u64 = 3_600_000;

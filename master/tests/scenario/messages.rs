@@ -86,6 +86,20 @@ pub fn a_result() -> ChunkResult {
     }
 }
 
+pub fn a_finished_chunk(chunk: u32, result: ChunkResult) -> wire::record::ChunkRecord {
+    let (state, node, result) = (wire::ChunkState::Finished, Some(W1), Some(result));
+    wire::record::ChunkRecord {
+        chunk,
+        state,
+        attempt: 1,
+        failures: 0,
+        node,
+        started_at: None,
+        finished_at: None,
+        result,
+    }
+}
+
 pub fn exit(code: u8) -> ChunkResult {
     ChunkResult { exit_code: Some(code), cause: Cause::Exit, ..a_result() }
 }

@@ -264,11 +264,13 @@ class _Manager:
         running.states[:] = states
         rows: dict[int, dict[str, Any]] = {}
         for at in ended:
-            if at not in rows:
-                query = {"limit": _PAGE_LENGTH, **({"after": at - 1} if at > 0 else {})}
+            # The chunks of a job with entries count from 1.
+            number = at + 1
+            if number not in rows:
+                query = {"limit": _PAGE_LENGTH, **({"after": at} if at > 0 else {})}
                 page = self.client.request("GET", f"/jobs/{running.job.id}/chunks", query=query)
                 rows = {row["chunk"]: row for row in page}
-            self.complete(running, at, rows[at])
+            self.complete(running, at, rows[number])
         return bool(ended)
 
     def complete(self, running: _Running, at: int, row: dict[str, Any]) -> None:
@@ -277,7 +279,7 @@ class _Manager:
             if len(calls) > 1 and row["cause"] in _FATAL and row["exit_code"] != WRONG_VERSION:
                 # One call has killed the process. Run the calls again in smaller chunks, so that only that call fails.
                 return self.start(_Function(function.content, calls, chunksize=-(-len(calls) // 4)))
-            error = CallError(self.describe(running.job, at, row))
+            error = CallError(self.describe(running.job, row))
             for call in calls:
                 if _begin(call.future):
                     call.future.set_exception(error)
@@ -303,16 +305,16 @@ class _Manager:
                 error.__cause__ = _RemoteTraceback(text)
                 call.future.set_exception(error)
 
-    def describe(self, job: Job, at: int, row: dict[str, Any]) -> str:
+    def describe(self, job: Job, row: dict[str, Any]) -> str:
         why = {"oom": "took too much memory", "timeout": "took too long", "worker_lost": "lost its worker"}
         if row["state"] != "failed":
             return f"job {job.number} was {row['state']}"
-        log = job.log(at, "stderr").strip()
+        log = job.log(row["chunk"], "stderr").strip()
         if row["cause"] == "exit" and log:
             return log.splitlines()[-1]
         end = f"signal {row['signal']}" if row["signal"] else f"exit code {row['exit_code']}"
         text = why.get(row["cause"], f"ended with {end}")
-        return f"the process of this call {text}. See: zg job logs {job.number}.{at} --stderr"
+        return f"the process of this call {text}. See: zg job logs {job.number}.{row['chunk']} --stderr"
 
     def cancel(self) -> None:
         for running in self.running:

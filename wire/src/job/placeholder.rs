@@ -1,7 +1,12 @@
-//! Substitutions that are made for each chunk. Paths and some environment variables may contain placeholders such as
-//! `%{CHUNK}`. In arguments, only a pattern that the user chooses is replaced.
+//! Substitutions that are made for each chunk, all in one pass, so that a value is never searched again.
+//!
+//! `{lr}` is replaced only if the job has such a column, so every other brace reaches the program as it was typed.
+//! Paths on the worker's machine and the variables of `--chunk-env` may also contain placeholders such as `%{CHUNK}`.
 
 use std::borrow::Cow;
+use std::ops::Range;
+
+use super::{FILE_COLUMN, LINE_COLUMN, TableRow};
 
 /// A path contains a `%` that does not start a known placeholder.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -27,6 +32,188 @@ pub struct PlaceholderValues<'a> {
     pub attempt: u32,
     /// Name of the worker.
     pub node: &'a str,
+}
+
+/// The names that a job replaces.
+#[derive(Clone, Debug, Default)]
+pub struct TemplateNames<'a> {
+    pub columns: Vec<&'a str>,
+    /// The text of `-I`.
+    pub replace: Option<&'a [u8]>,
+}
+
+/// A part of a text that is replaced.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Substitution<'a> {
+    pub range: Range<usize>,
+    pub by: Substitute<'a>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Substitute<'a> {
+    /// `{{lr}}` stands for this text, `{lr}`.
+    Literal(&'a [u8]),
+    /// The cell of a column, or a part of it.
+    Cell(&'a str, PathPart),
+    /// The value of `-I`.
+    Replaced,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PathPart {
+    Whole,
+    /// `b.tar.gz` of `a/b.tar.gz`.
+    Name,
+    /// `b.tar`.
+    Stem,
+    /// `a`, or `.` if there is no directory.
+    Directory,
+}
+
+impl PathPart {
+    const SUFFIXES: [(&str, Self); 4] =
+        [("", Self::Whole), (".name", Self::Name), (".stem", Self::Stem), (".dir", Self::Directory)];
+
+    fn of(self, cell: &[u8]) -> &[u8] {
+        let path = super::as_path(cell);
+        let part = match self {
+            Self::Whole => return cell,
+            Self::Name => path.file_name(),
+            Self::Stem => path.file_stem(),
+            Self::Directory => Some(path.parent().unwrap_or(path).as_os_str()).filter(|parent| !parent.is_empty()),
+        };
+        part.map_or(if self == Self::Directory { b"." } else { cell }, std::ffi::OsStr::as_encoded_bytes)
+    }
+}
+
+impl<'a> TemplateNames<'a> {
+    /// The parts of `text` that are replaced, in order.
+    pub fn find(&self, text: &'a [u8]) -> Vec<Substitution<'a>> {
+        let mut found = Vec::new();
+        let mut at = 0;
+        while at < text.len() {
+            match self.find_at(text, at) {
+                Some((length, by)) => {
+                    found.push(Substitution { range: at..at + length, by });
+                    at += length;
+                }
+                // `${{lr}}` is left alone too.
+                None if text[at..].starts_with(b"${{") && self.replace.is_none() => at += 3,
+                None => at += 1,
+            }
+        }
+        found
+    }
+
+    /// True if `text` differs from chunk to chunk.
+    pub fn is_in(&self, text: &'a [u8]) -> bool {
+        self.find(text).iter().any(|found| !matches!(found.by, Substitute::Literal(_)))
+    }
+
+    fn find_at(&self, text: &'a [u8], at: usize) -> Option<(usize, Substitute<'a>)> {
+        let rest = &text[at..];
+        if let Some(replace) = self.replace.filter(|replace| !replace.is_empty() && rest.starts_with(replace)) {
+            return Some((replace.len(), Substitute::Replaced));
+        }
+        if rest[0] != b'{' || text[..at].ends_with(b"$") {
+            return None;
+        }
+        match self.cell_at(&rest[1..]) {
+            Some((length, _)) if rest.get(1 + length) == Some(&b'}') => {
+                Some((length + 2, Substitute::Literal(&rest[1..=length])))
+            }
+            _ => self.cell_at(rest),
+        }
+    }
+
+    /// Reads `{lr}` or `{file.stem}` at the start of `text`, and returns its length.
+    fn cell_at(&self, text: &[u8]) -> Option<(usize, Substitute<'a>)> {
+        let inner = text.strip_prefix(b"{")?;
+        for (suffix, part) in PathPart::SUFFIXES {
+            for column in &self.columns {
+                let rest = inner.strip_prefix(column.as_bytes()).and_then(|rest| rest.strip_prefix(suffix.as_bytes()));
+                if rest.is_some_and(|rest| rest.starts_with(b"}")) {
+                    return Some((column.len() + suffix.len() + 2, Substitute::Cell(column, part)));
+                }
+            }
+        }
+        None
+    }
+}
+
+/// Fills in the texts of one chunk.
+#[derive(Clone, Copy, Debug)]
+pub struct ChunkValues<'a> {
+    pub row: &'a TableRow,
+    /// The text of `-I`.
+    pub replace: Option<&'a [u8]>,
+    pub placeholders: PlaceholderValues<'a>,
+}
+
+impl ChunkValues<'_> {
+    /// An argument or a path among the inputs.
+    pub fn argument(&self, text: &[u8]) -> Vec<u8> {
+        self.escaped(text, |value, _| value.to_vec())
+    }
+
+    /// The script of `--shell`. Each value becomes one word, or a part of one.
+    pub fn script(&self, text: &[u8]) -> Vec<u8> {
+        // Without quotes, a value could continue the name of a variable or of a user. Digits before a redirection would
+        // be the number of a descriptor.
+        let has_names = text.contains(&b'$') || text.contains(&b'~');
+        self.escaped(text, |value, rest| shell_word(value, has_names || matches!(rest, [b'<' | b'>' | b'=', ..])))
+    }
+
+    /// Like `argument`. `escape` gets each value and the text that follows it.
+    pub fn escaped(&self, text: &[u8], escape: impl Fn(&[u8], &[u8]) -> Vec<u8>) -> Vec<u8> {
+        let filled = self.fill(text, escape, |literal| Ok::<_, std::convert::Infallible>(literal.to_vec()));
+        filled.unwrap_or_else(|never| match never {})
+    }
+
+    /// A path on the worker's machine, or the value of a variable. These have placeholders, but no text of `-I`.
+    pub fn with_placeholders(&self, text: &[u8]) -> Result<Vec<u8>, PlaceholderError> {
+        let values = Self { replace: None, ..*self };
+        values.fill(text, |value, _| value.to_vec(), |literal| expand(literal, &self.placeholders))
+    }
+
+    fn fill<E>(
+        &self,
+        text: &[u8],
+        escape: impl Fn(&[u8], &[u8]) -> Vec<u8>,
+        literal: impl Fn(&[u8]) -> Result<Vec<u8>, E>,
+    ) -> Result<Vec<u8>, E> {
+        let columns = self.row.0.iter().map(|(column, _)| column.as_str()).collect();
+        let mut filled = Vec::with_capacity(text.len());
+        let mut end = 0;
+        for Substitution { range, by } in (TemplateNames { columns, replace: self.replace }).find(text) {
+            filled.extend(literal(&text[end..range.start])?);
+            end = range.end;
+            filled.extend(match by {
+                Substitute::Literal(literal) => literal.to_vec(),
+                Substitute::Cell(column, part) => {
+                    escape(part.of(self.row.cell(column).unwrap_or_default()), &text[end..])
+                }
+                Substitute::Replaced => escape(&self.replaced(), &text[end..]),
+            });
+        }
+        filled.extend(literal(&text[end..])?);
+        Ok(filled)
+    }
+
+    /// The value of `-I`: the chunk's line or file, or else its number.
+    fn replaced(&self) -> Cow<'_, [u8]> {
+        let cell = self.row.cell(LINE_COLUMN).or(self.row.cell(FILE_COLUMN));
+        cell.map_or_else(|| self.placeholders.chunk.to_string().into_bytes().into(), Cow::Borrowed)
+    }
+}
+
+/// Quotes a value for a POSIX shell if it has special characters, or if `is_forced`.
+pub fn shell_word(value: &[u8], is_forced: bool) -> Vec<u8> {
+    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_./+@%:".contains(byte);
+    match !is_forced && !value.is_empty() && value.iter().all(is_plain) {
+        true => value.to_vec(),
+        false => [b"'", &*replace(value, b"'", br"'\''"), b"'"].concat(),
+    }
 }
 
 impl PlaceholderValues<'_> {
@@ -95,6 +282,35 @@ pub fn replace<'a>(argument: &'a [u8], pattern: &[u8], with: &[u8]) -> Cow<'a, [
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn filled(replace: Option<&str>, fill: impl Fn(&ChunkValues<'_>) -> Vec<u8>) -> String {
+        let cells = [("lr", "0.1"), ("file", "a b/it's {lr}%.tar.gz"), ("n", "2")];
+        let row = TableRow(cells.map(|(name, cell)| (name.into(), cell.into())).into());
+        let placeholders = PlaceholderValues { chunk: 7, ..PlaceholderValues::default() };
+        String::from_utf8(fill(&ChunkValues { row: &row, replace: replace.map(str::as_bytes), placeholders })).unwrap()
+    }
+
+    #[test]
+    fn only_the_columns_of_the_job_are_replaced() {
+        let argument = |text: &str| filled(None, |values| values.argument(text.as_bytes()));
+        assert_eq!(argument("{file.dir}|{file.stem}|{file.name}"), "a b|it's {lr}%.tar|it's {lr}%.tar.gz");
+        assert_eq!(argument(r#"{"lr":{lr}} {{lr}} {lr.dir} {{lr}"#), r#"{"lr":0.1} {lr} . {0.1"#);
+        let literal = "${lr} ${{lr}} {} {1} {line} {{line}} {lr.ext} { lr } %{CHUNK} {";
+        assert_eq!(argument(literal), literal);
+    }
+
+    #[test]
+    fn a_value_is_never_searched_again() {
+        assert_eq!(filled(Some("1"), |values| values.argument(b"{lr} 1")), "0.1 a b/it's {lr}%.tar.gz");
+        let path = filled(None, |values| values.with_placeholders(b"%{CHUNK}/{file.name}%%").unwrap());
+        assert_eq!(path, "7/it's {lr}%.tar.gz%");
+    }
+
+    #[test]
+    fn values_in_a_script_are_quoted() {
+        let script = filled(None, |values| values.script(b"echo {lr} {file.stem}.txt {n}>out"));
+        assert_eq!(script, r"echo 0.1 'it'\''s {lr}%.tar'.txt '2'>out");
+    }
 
     #[test]
     fn placeholders_in_paths_are_replaced() {

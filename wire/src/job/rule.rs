@@ -1,6 +1,9 @@
 //! The rules for jobs. Clients check them before they send a job; masters check every submit.
 
-use super::{JobBody, JobSpec, PlaceholderError, ResultInput, check_placeholders};
+use super::{
+    CHUNK_FILES_PATH, FactorRows, JobBody, JobSpec, PlaceholderError, ROOT_PATH, ResultInput, TableFactor,
+    check_placeholders,
+};
 use crate::chunk::Repetition;
 use crate::tree::check_name;
 use crate::{JobId, bytes_text, limit};
@@ -14,8 +17,14 @@ pub enum SpecError {
     CountDiffers { listed: u64, chunk_count: u32 },
     #[error("the array {0}")]
     Repetition(#[from] Repetition),
-    #[error("the job has {chunk_count} chunks but {entries} lines: each chunk needs exactly one line")]
-    EntriesDiffer { entries: usize, chunk_count: u32 },
+    #[error("invalid table: {0}")]
+    Table(String),
+    #[error("the table has rows 1 to {rows}, but the array has chunk {number}")]
+    NoSuchRow { number: u64, rows: u64 },
+    #[error("{0}")]
+    Project(String),
+    #[error("the input '{path}' is missing, or of the wrong kind")]
+    ReservedInput { path: String },
     #[error("no command given")]
     NoCommand,
     #[error("{what} '{value}' contains a NUL byte")]
@@ -58,6 +67,7 @@ impl JobSpec {
         self.check_chunks(chunk_count)?;
         self.check_command(body)?;
         self.check_inputs(body)?;
+        self.check_project()?;
         match self.limits.signal.map(|signal| signal.number) {
             Some(number @ (0 | 32..)) => return Err(SpecError::Signal { number }),
             Some(_) if self.inputs.image.is_some() => return Err(SpecError::SignalInImage),
@@ -100,10 +110,45 @@ impl JobSpec {
             return Err(SpecError::CountDiffers { listed, chunk_count });
         }
         self.array.check_distinct()?;
-        if !self.entries.is_empty() && self.entries.len() as u64 != u64::from(chunk_count) {
-            return Err(SpecError::EntriesDiffer { entries: self.entries.len(), chunk_count });
-        }
+        self.check_table()?;
         if self.limits.cpus_milli == 0 { Err(SpecError::NoCpu) } else { Ok(()) }
+    }
+
+    fn check_table(&self) -> Result<(), SpecError> {
+        if self.table.is_empty() {
+            return Ok(());
+        }
+        self.table.check().map_err(SpecError::Table)?;
+        self.table.check_array(&self.array)?;
+        for (position, factor) in self.table.factors.iter().enumerate() {
+            if matches!(factor.rows, FactorRows::Stored(_)) {
+                self.check_reserved(&TableFactor::input_path(position), false)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_project(&self) -> Result<(), SpecError> {
+        let project = &self.project;
+        project.check().map_err(SpecError::Project)?;
+        if !project.mounts.is_empty() && self.inputs.image.is_some() {
+            return Err(SpecError::Project("an image cannot show software or files at their absolute paths".into()));
+        }
+        if project.folder.is_some() && self.host.cwd.is_some() {
+            return Err(SpecError::Project("the job has both a folder and a directory on the worker's machine".into()));
+        }
+        if !project.chunk_inputs.is_empty() {
+            self.check_reserved(CHUNK_FILES_PATH, true)?;
+        }
+        project.program.iter().try_for_each(|path| no_nul("path", path))
+    }
+
+    /// Checks that a whole stored file is the input at `path`.
+    fn check_reserved(&self, path: &[u8], is_tree: bool) -> Result<(), SpecError> {
+        match self.input_at(path).map(|position| &self.inputs.files[position]) {
+            Some(input) if input.is_tree == is_tree && input.piece.is_none() => Ok(()),
+            Some(_) | None => Err(SpecError::ReservedInput { path: bytes_text(path) }),
+        }
     }
 
     fn check_command(&self, body: &JobBody<'_>) -> Result<(), SpecError> {
@@ -132,7 +177,6 @@ impl JobSpec {
             no_nul("environment value", value)?;
             size = size.saturating_add(key.len() + value.len() + 2);
         }
-        self.entries.iter().try_for_each(|entry| no_nul("line", entry))?;
         check_size("arguments and environment", size, limit::ARGUMENTS_SIZE_MAX)
     }
 
@@ -146,7 +190,9 @@ impl JobSpec {
         }
         let mut paths: Vec<&[u8]> = Vec::new();
         for input in &self.inputs.files {
-            check_path(&input.path)?;
+            if !input.is_tree || !input.path.is_empty() {
+                check_path(&input.path)?;
+            }
             if let Some((offset, length)) = input.piece
                 && offset.checked_add(length).is_none_or(|end| end > input.file_length)
             {
@@ -170,7 +216,10 @@ impl JobSpec {
         paths.sort_by(|a, b| a.split(|byte| *byte == b'/').cmp(b.split(|byte| *byte == b'/')));
         // Sorted by components, a path is next to the paths below it. A file and a directory cannot have the same path.
         for pair in paths.windows(2) {
-            if pair[1].strip_prefix(pair[0]).is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/")) {
+            // One mount may lie in another, as a venv does in its editable package.
+            let is_mount = pair[0].strip_prefix(ROOT_PATH).is_some_and(|rest| rest.starts_with(b"/"));
+            let is_nested = |rest: &[u8]| rest.is_empty() || rest.starts_with(b"/") && !is_mount;
+            if pair[1].strip_prefix(pair[0]).is_some_and(is_nested) {
                 return Err(SpecError::InputTwice { path: bytes_text(pair[1]) });
             }
         }
@@ -202,7 +251,7 @@ fn check_size(what: &'static str, size: usize, max: usize) -> Result<(), SpecErr
 }
 
 /// Checks that `path` is relative and that its components are valid names.
-fn check_path(path: &[u8]) -> Result<(), SpecError> {
+pub fn check_path(path: &[u8]) -> Result<(), SpecError> {
     let fits = if path.len() > limit::PATH_SIZE_MAX { Err("it is longer than 4096 bytes") } else { Ok(()) };
     fits.and_then(|()| path.split(|byte| *byte == b'/').try_for_each(check_name))
         .map_err(|why| SpecError::Name { value: bytes_text(path), why })
@@ -247,8 +296,14 @@ mod tests {
         assert!(matches!(check(&a_spec(&["x\0"]), 1), Err(SpecError::Nul { .. })));
         let large = "x".repeat(limit::ARGUMENTS_SIZE_MAX);
         assert!(matches!(check(&a_spec(&["x", &large]), 1), Err(SpecError::TooLarge { .. })));
-        let array = JobSpec { array: ArraySpec::parse("1-3").unwrap(), entries: vec![vec![]], ..a_spec(&["x"]) };
-        assert_eq!(check(&array, 3), Err(SpecError::EntriesDiffer { entries: 1, chunk_count: 3 }));
+        let factor =
+            TableFactor { columns: vec!["a".into()], rows: FactorRows::Values { values: vec![b"1-2".into()] } };
+        let table = crate::job::JobTable { factors: vec![factor] };
+        let array = JobSpec { array: ArraySpec::parse("1-3").unwrap(), table, ..a_spec(&["x"]) };
+        assert_eq!(check(&array, 3), Err(SpecError::NoSuchRow { number: 3, rows: 2 }));
+        let mut covering = a_spec(&["x"]);
+        covering.project.folder = Some(b"/etc".to_vec());
+        assert!(matches!(check(&covering, 1), Err(SpecError::Project(_))));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::{ChunkValues, JobTable, Project, TemplateNames};
 use crate::{AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, WallTime};
 
 /// Everything about a job except the bytes of its program and the uuids of its inputs.
@@ -12,9 +13,7 @@ pub struct JobSpec {
     pub name: Vec<u8>,
     #[bilrost(2)]
     pub array: ArraySpec,
-    /// Lines of `--each-line`: none, or one for each chunk.
-    #[bilrost(tag(3), encoding(plainbytes))]
-    pub entries: Vec<Vec<u8>>,
+    // Number 3 is retired.
     #[bilrost(4)]
     pub command: Invocation,
     #[bilrost(5)]
@@ -36,6 +35,10 @@ pub struct JobSpec {
     /// `None` = the job runs itself.
     #[bilrost(12)]
     pub redundancy: Option<u32>,
+    #[bilrost(13)]
+    pub table: JobTable,
+    #[bilrost(14)]
+    pub project: Project,
 }
 
 /// A job of one chunk, without a command.
@@ -44,7 +47,6 @@ impl Default for JobSpec {
         Self {
             name: Vec::new(),
             array: ArraySpec::plain(1),
-            entries: Vec::new(),
             command: Invocation::default(),
             inputs: JobInputs::default(),
             outputs: JobOutputs::default(),
@@ -54,6 +56,8 @@ impl Default for JobSpec {
             start: StartRules::default(),
             payment: None,
             redundancy: None,
+            table: JobTable::default(),
+            project: Project::default(),
         }
     }
 }
@@ -89,6 +93,16 @@ impl JobSpec {
         self.limits.memory = memory;
     }
 
+    /// The names that are replaced in the arguments.
+    pub fn template_names(&self) -> TemplateNames<'_> {
+        TemplateNames { columns: self.table.columns(), replace: self.command.replace.as_deref() }
+    }
+
+    /// The position in `inputs.files` of the input with this path.
+    pub fn input_at(&self, path: &[u8]) -> Option<usize> {
+        self.inputs.files.iter().position(|input| input.path == path)
+    }
+
     /// True if the job asks for more access to the worker's file system than the default sandbox gives.
     pub fn uses_machine(&self) -> bool {
         self.host != HostAccess::default()
@@ -107,11 +121,10 @@ pub struct Invocation {
     /// Variables added to the base environment of the worker.
     #[bilrost(tag(2), encoding(map<plainbytes, plainbytes>))]
     pub environment: Variables,
-    /// Further variables, whose values may contain placeholders such as `%{CHUNK}`.
+    /// Further variables, whose values may contain columns, and placeholders such as `%{CHUNK}`.
     #[bilrost(tag(3), encoding(map<plainbytes, plainbytes>))]
     pub chunk_environment: Variables,
-    /// Pattern to replace in the arguments. It is replaced by the chunk's line of `entries`, or by the chunk's number
-    /// if there are no entries. `None` = the arguments are literal.
+    /// Pattern to replace in the arguments. It is replaced by the chunk's line or file, or else by its number.
     #[bilrost(tag(4), encoding(plainbytes))]
     pub replace: Option<Vec<u8>>,
     /// Directory in which `zg submit` was called.
@@ -120,6 +133,19 @@ pub struct Invocation {
     /// Run no program: each chunk succeeds as soon as it could start.
     #[bilrost(6)]
     pub is_noop: bool,
+    /// The last argument is the script of a shell, so the values that are put into it are quoted.
+    #[bilrost(7)]
+    pub is_shell: bool,
+}
+
+impl Invocation {
+    /// The arguments of one chunk.
+    pub fn arguments_with(&self, values: &ChunkValues<'_>) -> Vec<Vec<u8>> {
+        match self.arguments.split_last() {
+            Some((script, shell)) if self.is_shell => shell.iter().cloned().chain([values.script(script)]).collect(),
+            _ => self.arguments.iter().map(|argument| values.argument(argument)).collect(),
+        }
+    }
 }
 
 /// The files that the programs of a job read.
@@ -160,7 +186,8 @@ pub struct Input {
     /// The piece of the file to use, as `(offset, length)`; `None` = the whole file.
     #[bilrost(3)]
     pub piece: Option<(u64, u64)>,
-    /// Relative path under `$ZG_INPUT_DIR`.
+    /// Relative path under `$ZG_INPUT_DIR`. A tree with an empty path is that directory itself; any other input
+    /// replaces what this tree has at its path.
     #[bilrost(tag(4), encoding(plainbytes))]
     pub path: Vec<u8>,
     #[bilrost(5)]
@@ -168,6 +195,10 @@ pub struct Input {
     /// The file is a tree. The program finds its contents under `path`.
     #[bilrost(6)]
     pub is_tree: bool,
+    /// Modification time of a file in nanoseconds since 1970. `None` = just after that of all other inputs, so that
+    /// `make` never takes an old result for up to date.
+    #[bilrost(7)]
+    pub modified_ns: Option<u64>,
 }
 
 /// An input that consists of another job's results. The results only have to exist once a chunk that uses them starts.

@@ -139,12 +139,14 @@ impl JobDetails {
 
     /// True if programs get input files.
     pub fn has_inputs(&self) -> bool {
-        !self.inputs.is_empty() || !self.spec.inputs.results.is_empty()
+        let project = &self.spec.project;
+        let has_mounts = project.folder.is_some() || !project.mounts.is_empty();
+        !self.inputs.is_empty() || !self.spec.inputs.results.is_empty() || has_mounts
     }
 
     /// True if each chunk has inputs of its own.
     pub fn has_inputs_for_each(&self) -> bool {
-        self.spec.inputs.results.iter().any(|result| result.is_same_chunk)
+        self.spec.inputs.results.iter().any(|result| result.is_same_chunk) || !self.spec.project.chunk_inputs.is_empty()
     }
 
     /// Decodes and checks the body of a request. The masters have already checked it, but the check is repeated because

@@ -16,13 +16,16 @@
 //! Programs run as the Unix user of their account, and this user must own the inputs. The kernel keeps only one owner
 //! per inode, so each owner needs different inode numbers: the upper bits of the numbers passed to the kernel hold an
 //! index into the list of owners.
+//!
+//! A directory can have only one parent in the kernel, which would move it back and forth between the jobs that share
+//! it. So the numbers of directories also hold the number of the job's view.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 use std::sync::Arc;
 
 use wire::tree::{Entry, EntryKind, EntryTime};
-use wire::{FileId, JobId, bytes_text};
+use wire::{FileId, JobId};
 
 use crate::listing::{Listing, PAGE_CHUNKS};
 
@@ -36,9 +39,14 @@ const FIRST: u64 = 16;
 /// Bit position of the owner index in the inode numbers passed to the kernel.
 const OWNER_SHIFT: u32 = 48;
 
-/// Splits a kernel inode number into the owner bits and the inode.
+/// Bit position of the view, and the number of views. If more jobs are published, some share a view.
+const VIEW_SHIFT: u32 = 38;
+const VIEWS: u64 = 1 << (OWNER_SHIFT - VIEW_SHIFT);
+const VIEW_BITS: u64 = (VIEWS - 1) << VIEW_SHIFT;
+
+/// Splits a kernel inode number into the bits of its owner and view, and the inode.
 fn split(inode: u64) -> (u64, u64) {
-    let owner = inode >> OWNER_SHIFT << OWNER_SHIFT;
+    let owner = inode >> VIEW_SHIFT << VIEW_SHIFT;
     (owner, inode ^ owner)
 }
 
@@ -56,12 +64,10 @@ pub enum Lookup {
     Unlisted,
 }
 
-/// Two inputs of a job have conflicting paths.
+/// The inputs that others were to be added to are gone.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("'{path}': this path conflicts with that of another input")]
-pub struct PathTaken {
-    path: String,
-}
+#[error("the inputs of the job are not published")]
+pub struct BaseWithdrawn;
 
 /// Permission bits of an input that is not executable.
 const PLAIN: u32 = 0o644;
@@ -69,8 +75,12 @@ const PLAIN: u32 = 0o644;
 /// The object behind an inode number, or behind a range of numbers in the case of a tree.
 #[derive(Debug)]
 enum Inode {
-    /// Sorted by name.
-    Directory(Vec<(Vec<u8>, u64)>),
+    Directory {
+        /// Sorted by name.
+        children: Vec<(Vec<u8>, u64)>,
+        mode: u32,
+        modified: EntryTime,
+    },
     File {
         content: Content,
         mode: u32,
@@ -91,7 +101,11 @@ enum Inode {
 
 /// The current target of an inode number.
 enum Target<'a> {
-    Directory(&'a [(Vec<u8>, u64)]),
+    Directory {
+        children: &'a [(Vec<u8>, u64)],
+        mode: u32,
+        modified: EntryTime,
+    },
     File {
         content: &'a Content,
         mode: u32,
@@ -136,11 +150,13 @@ pub struct InodeTable {
     jobs: BTreeMap<JobId, JobInodes>,
     /// Ids of the users that own inputs. The first one owns the mount's own directories.
     owners: Vec<u32>,
+    /// The view of the job that was published last.
+    view: u64,
 }
 
 /// A job's directories before they have inode numbers.
 enum PathTree {
-    Directory(BTreeMap<Vec<u8>, PathTree>),
+    Directory { children: BTreeMap<Vec<u8>, PathTree>, mode: u32, modified: EntryTime },
     Inode(u64),
 }
 
@@ -155,19 +171,37 @@ impl InodeTable {
             trees: BTreeMap::new(),
             jobs: BTreeMap::new(),
             owners: vec![owner],
+            view: 0,
         }
     }
 
-    /// Adds the inputs of a job that has none yet. They belong to the user `owner`.
-    pub fn publish(&mut self, job: JobId, owner: u32, inputs: Vec<PublishedInput>) -> Result<(), PathTaken> {
+    /// Adds the inputs of a job that has none yet, on top of those of `base`. They belong to the user `owner`.
+    pub fn publish(
+        &mut self,
+        job: JobId,
+        owner: u32,
+        base: Option<JobId>,
+        inputs: Vec<PublishedInput>,
+    ) -> Result<(), BaseWithdrawn> {
         assert!(!self.jobs.contains_key(&job), "{job} is shown already");
-        let mut root = BTreeMap::new();
+        let mut root = match base {
+            Some(base) => PathTree::Inode(split(self.jobs.get(&base).ok_or(BaseWithdrawn)?.inode).1),
+            None => self.empty_directory(),
+        };
         let (mut trees, mut files, mut directories) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
         for PublishedInput { path, kind } in inputs {
             let leaf = match kind {
-                InputKind::File { content, is_executable } => {
+                InputKind::File { content, mode, modified } => {
                     files.insert(content.file);
-                    self.file_inode(content, if is_executable { 0o755 } else { PLAIN }, self.modified)
+                    // As in a tree, the owner can write to it through the overlay.
+                    self.file_inode(content, mode | 0o600, modified)
+                }
+                InputKind::Directory => {
+                    let place = self.descend(&mut root, &path);
+                    if !self.is_directory(place) {
+                        *place = self.empty_directory();
+                    }
+                    continue;
                 }
                 InputKind::Tree(tree) => {
                     files.insert(tree.file);
@@ -183,19 +217,63 @@ impl InodeTable {
                     inode
                 }
             };
-            if insert_path(&mut root, &path, leaf).is_none() {
-                self.hide_unused(&trees);
-                directories.iter().for_each(|directory| drop(self.inodes.remove(directory)));
-                return Err(PathTaken { path: bytes_text(&path) });
-            }
+            *self.descend(&mut root, &path) = PathTree::Inode(leaf);
         }
         let position = self.owners.iter().position(|known| *known == owner).unwrap_or_else(|| {
             self.owners.push(owner);
             self.owners.len() - 1
         });
-        let inode = self.directory(root, &mut directories) | (position as u64) << OWNER_SHIFT;
+        // Its root needs a new number even if nothing was added: the kernel may remember the old one.
+        self.children_of(&mut root);
+        let bits = (position as u64) << OWNER_SHIFT | self.next_view() << VIEW_SHIFT;
+        let inode = self.number(root, &mut directories) | bits;
         self.jobs.insert(job, JobInodes { inode, directories, trees, files });
         Ok(())
+    }
+
+    fn next_view(&mut self) -> u64 {
+        let used: BTreeSet<u64> = self.jobs.values().map(|job| (job.inode & VIEW_BITS) >> VIEW_SHIFT).collect();
+        let mut views = (1..=VIEWS).map(|step| (self.view + step) % VIEWS);
+        self.view = views.find(|view| !used.contains(view)).unwrap_or((self.view + 1) % VIEWS);
+        self.view
+    }
+
+    fn empty_directory(&self) -> PathTree {
+        PathTree::Directory { children: BTreeMap::new(), mode: 0o755, modified: self.modified }
+    }
+
+    fn is_directory(&self, tree: &PathTree) -> bool {
+        match tree {
+            PathTree::Directory { .. } => true,
+            PathTree::Inode(inode) => self.attr(*inode).is_some_and(|attr| attr.kind == EntryKind::Directory),
+        }
+    }
+
+    /// Returns the place of a path. Whatever lies above it becomes a directory.
+    fn descend<'a>(&self, mut tree: &'a mut PathTree, path: &[u8]) -> &'a mut PathTree {
+        for name in path.split(|byte| *byte == b'/') {
+            tree = self.children_of(tree).entry(name.to_vec()).or_insert_with(|| self.empty_directory());
+        }
+        tree
+    }
+
+    /// Makes `tree` a directory whose entries can be changed. If it was a directory, it keeps them.
+    fn children_of<'a>(&self, tree: &'a mut PathTree) -> &'a mut BTreeMap<Vec<u8>, PathTree> {
+        if let PathTree::Inode(inode) = *tree {
+            let mut children = BTreeMap::new();
+            let is_listed = self.entries(inode, 0, &mut |_, name, attr| {
+                children.insert(name.to_vec(), PathTree::Inode(attr.inode));
+                false
+            });
+            *tree = match self.attr(inode).filter(|_| is_listed) {
+                Some(Attr { mode, modified, .. }) => PathTree::Directory { children, mode, modified },
+                None => self.empty_directory(),
+            };
+        }
+        match tree {
+            PathTree::Directory { children, .. } => children,
+            PathTree::Inode(_) => unreachable!("it was replaced above"),
+        }
     }
 
     /// Removes a job, and returns its input files. Does nothing if the job has no inputs here.
@@ -218,7 +296,7 @@ impl InodeTable {
 
     /// Returns the listing that contains this sparse result, among those of the user who owns `inode`.
     pub fn listing_with(&self, inode: u64, file: FileId) -> Option<Arc<Listing>> {
-        let jobs = self.jobs.values().filter(|job| split(job.inode).0 == split(inode).0);
+        let jobs = self.jobs.values().filter(|job| job.inode >> OWNER_SHIFT == inode >> OWNER_SHIFT);
         let directories = jobs.flat_map(|job| &job.directories);
         let listings = directories.filter_map(|directory| match self.inodes.get(directory) {
             Some(Inode::Listing { listing, .. }) => Some(listing),
@@ -275,7 +353,7 @@ impl InodeTable {
 
     fn lookup_below(&self, (owner, parent): (u64, u64), name: &[u8]) -> Lookup {
         match self.find(parent) {
-            Some(Target::Directory(children)) => {
+            Some(Target::Directory { children, .. }) => {
                 match children.binary_search_by(|(child, _)| child.as_slice().cmp(name)) {
                     Ok(at) => self.found(owner | children[at].1),
                     Err(_) => Lookup::Absent,
@@ -303,13 +381,15 @@ impl InodeTable {
         if matches!(inode, ROOT | BY_ID | JOBS) {
             return Some(directory);
         }
-        Some(match self.find(plain)? {
-            Target::Directory(_) | Target::Unlisted | Target::Listing(..) => directory,
+        let attr = match self.find(plain)? {
+            Target::Directory { mode, modified, .. } => Attr { mode, modified, ..directory },
+            Target::Unlisted | Target::Listing(..) => directory,
             Target::File { content, mode, modified } => {
                 Attr { inode, kind: EntryKind::File, length: content.length, mode, user, modified }
             }
             Target::TreeEntry(inodes, entry) => Attr { user, ..inodes.tree.attr(entry, inode) },
-        })
+        };
+        Some(if attr.kind == EntryKind::Directory { attr } else { Attr { inode: inode & !VIEW_BITS, ..attr } })
     }
 
     /// Returns the target of a symbolic link.
@@ -356,7 +436,7 @@ impl InodeTable {
             _ => {}
         }
         match self.find(inode) {
-            Some(Target::Directory(children)) => {
+            Some(Target::Directory { children, .. }) => {
                 let _ = children.iter().enumerate().skip(from).any(|(at, (name, child))| add(at, name, *child));
                 true
             }
@@ -408,8 +488,10 @@ impl InodeTable {
                 let at = inodes.tree.tree.find(&entries[0], listing.name(chunk).as_bytes())?;
                 Some(Target::TreeEntry(inodes, &entries[at]))
             }
-            Inode::Directory(_) | Inode::File { .. } if inode != *base => None,
-            Inode::Directory(children) => Some(Target::Directory(children)),
+            Inode::Directory { .. } | Inode::File { .. } if inode != *base => None,
+            Inode::Directory { children, mode, modified } => {
+                Some(Target::Directory { children, mode: *mode, modified: *modified })
+            }
             Inode::File { content, mode, modified } => Some(Target::File { content, mode: *mode, modified: *modified }),
         }
     }
@@ -417,7 +499,7 @@ impl InodeTable {
     fn add(&mut self, owner: Inode) -> u64 {
         let inode = self.next;
         self.next += match &owner {
-            Inode::Directory(_) | Inode::File { .. } => 1,
+            Inode::Directory { .. } | Inode::File { .. } => 1,
             Inode::Tree { count, .. } => *count,
             Inode::Listing { listing, .. } => 1 + u64::from(listing.count()),
         };
@@ -475,16 +557,14 @@ impl InodeTable {
         }
     }
 
-    fn directory(&mut self, children: BTreeMap<Vec<u8>, PathTree>, directories: &mut Vec<u64>) -> u64 {
-        let mut numbered = Vec::with_capacity(children.len());
-        for (name, child) in children {
-            let inode = match child {
-                PathTree::Inode(inode) => inode,
-                PathTree::Directory(children) => self.directory(children, directories),
-            };
-            numbered.push((name, inode));
-        }
-        let inode = self.add(Inode::Directory(numbered));
+    /// Numbers the directories of a job, and returns the inode of the topmost.
+    fn number(&mut self, tree: PathTree, directories: &mut Vec<u64>) -> u64 {
+        let (children, mode, modified) = match tree {
+            PathTree::Inode(inode) => return inode,
+            PathTree::Directory { children, mode, modified } => (children, mode, modified),
+        };
+        let children = children.into_iter().map(|(name, child)| (name, self.number(child, directories))).collect();
+        let inode = self.add(Inode::Directory { children, mode, modified });
         directories.push(inode);
         inode
     }
@@ -494,22 +574,6 @@ impl TreeInodes {
     fn of_entry(&self, entry: usize) -> u64 {
         self.large.get(&(entry as u32)).copied().unwrap_or(self.base + entry as u64)
     }
-}
-
-/// Adds an inode under its path. Returns `None` if the path is taken.
-fn insert_path(mut directory: &mut BTreeMap<Vec<u8>, PathTree>, path: &[u8], leaf: u64) -> Option<()> {
-    let mut names = path.split(|byte| *byte == b'/');
-    let last = names.next_back()?;
-    for name in names {
-        let child = directory.entry(name.to_vec()).or_insert_with(|| PathTree::Directory(BTreeMap::new()));
-        match child {
-            PathTree::Directory(children) => directory = children,
-            PathTree::Inode(_) => return None,
-        }
-    }
-    let is_new = !directory.contains_key(last);
-    is_new.then(|| directory.insert(last.to_vec(), PathTree::Inode(leaf)))?;
-    Some(())
 }
 
 /// Parses an id in its canonical form only, because the kernel caches each name separately.

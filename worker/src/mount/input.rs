@@ -46,7 +46,7 @@ impl Content {
     }
 }
 
-/// An input of a job.
+/// An input of a job. It replaces what an earlier one has at its path.
 #[derive(Clone, Debug)]
 pub struct PublishedInput {
     /// Relative path, whose components `wire` has checked.
@@ -58,8 +58,12 @@ pub struct PublishedInput {
 pub enum InputKind {
     File {
         content: Content,
-        is_executable: bool,
+        /// Permission bits.
+        mode: u32,
+        modified: EntryTime,
     },
+    /// A directory, which is empty unless an earlier input has made it.
+    Directory,
     Tree(Arc<InputTree>),
     /// The results of an array.
     Listing(Arc<Listing>),

@@ -30,8 +30,8 @@ mod waiting;
 
 use files::FileServer;
 pub use files::Missed;
+pub use inodes::BaseWithdrawn;
 use inodes::InodeTable;
-pub use inodes::PathTaken;
 pub use input::{Content, InputKind, InputTree, PublishedInput, TreeBytes};
 use keeper::{CurrentMount, Keeper, Withdrawn};
 pub use keeper::{MountError, MountSettings};
@@ -104,12 +104,19 @@ impl Mount {
         self.server.counts()
     }
 
-    /// Shows the inputs of a job as files of the user `owner`, replacing earlier ones. Must not be called on the main
-    /// loop or on a thread that answers the kernel.
-    pub fn publish(&self, job: JobId, owner: u32, inputs: Vec<PublishedInput>) -> Result<(), PathTaken> {
+    /// Shows the inputs of a job as files of the user `owner`, replacing earlier ones. They are added to those of
+    /// `base`, which must stay published meanwhile. Must not be called on the main loop or on a thread that answers the
+    /// kernel.
+    pub fn publish(
+        &self,
+        job: JobId,
+        owner: u32,
+        base: Option<JobId>,
+        inputs: Vec<PublishedInput>,
+    ) -> Result<(), BaseWithdrawn> {
         self.server.inodes_mut().withdraw(job);
         keeper::invalidate_job(&self.current, job);
-        self.server.inodes_mut().publish(job, owner, inputs)
+        self.server.inodes_mut().publish(job, owner, base, inputs)
     }
 
     /// Removes a job from the mount. Returns immediately.

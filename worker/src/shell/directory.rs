@@ -3,10 +3,11 @@
 //! ```text
 //! NODE  BOOT  LOCK            identity of the worker
 //! cache/                      input files (a content store)
-//! jobs/<uuid>/bin/            a job's program
+//! jobs/<uuid>/bin/            a job's program, if it came as bytes
 //! jobs/<uuid>/files/          its inputs, if they are not mounted; laid out as in the mount (`mount/inodes.rs`)
 //! images/<file>/rootfs        an unpacked container image, shared by all jobs that use it
 //! points/                     empty mount points for containers
+//! software/<user>-<file>/     software that is not mounted, shared by the jobs of an account
 //! slot/<n>/zg/                the current run's /zg: work/, out/, tmp/, the mount points in/, bin/ and prev/, and
 //!                             the error file; reused by the next run
 //! slot/<n>/overlay/           used by the kernel while inputs are shown there
@@ -57,7 +58,7 @@ impl Directory {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        for name in ["slot", "jobs", "images", "outbox", "previous", "trash", "points"] {
+        for name in ["slot", "jobs", "images", "outbox", "previous", "trash", "points", "software"] {
             remove_tree(&directory.root.join(name))?;
             fs::create_dir(directory.root.join(name))?;
         }
@@ -68,7 +69,7 @@ impl Directory {
         fs::create_dir_all(directory.cache())?;
         // Keep other users out. They must not read the files of jobs, nor change them while root works on them, and a
         // program that runs as root in a container could leave setuid programs there.
-        for private in ["cache", "images", "jobs", "volumes", "slot", "outbox", "previous", "trash"] {
+        for private in ["cache", "images", "jobs", "volumes", "slot", "outbox", "previous", "trash", "software"] {
             fs::set_permissions(directory.root.join(private), Permissions::from_mode(0o700))?;
         }
         Ok(directory)
@@ -105,6 +106,10 @@ impl Directory {
 
     pub(super) fn images(&self) -> PathBuf {
         self.root.join("images")
+    }
+
+    pub(super) fn software(&self) -> PathBuf {
+        self.root.join("software")
     }
 
     /// The slots of the worker's earlier process.
@@ -153,10 +158,17 @@ impl Directory {
 }
 
 /// Returns the path of an input relative to `Directory::files`. Inputs appear in the working directory, except for
-/// those that the client has put below `.zg`: the program, standard input and the image.
+/// those that the client has put below `.zg`, such as standard input and software.
 pub(super) fn place_of(path: &[u8]) -> Vec<u8> {
-    if path.starts_with(b".zg/") { path.to_vec() } else { [b"zg/work/", path].concat() }
+    match path {
+        [] => WORK_PLACE.to_vec(),
+        _ if path.starts_with(wire::job::RESERVED_PATH) => path.to_vec(),
+        _ => [WORK_PLACE, b"/", path].concat(),
+    }
 }
+
+/// The working directory, relative to `Directory::files`.
+pub(super) const WORK_PLACE: &[u8] = b"zg/work";
 
 /// Maximum number of directory entries visited to estimate the size of a tree. A tree with more is large anyway.
 const HELD_ENTRIES_MAX: usize = 100_000;

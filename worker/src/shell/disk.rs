@@ -53,7 +53,7 @@ impl Shell {
         // The cache gives way before anything is killed.
         let mut may_shrink = true;
         while self.disk.is_low() && may_shrink {
-            may_shrink = self.inputs.give_way();
+            may_shrink = self.inputs.give_way() || self.inputs.software.clone().give_way(|path| self.discard(path));
             self.disk.measure(self.now);
         }
         let is_low = self.disk.is_low();

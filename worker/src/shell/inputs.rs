@@ -5,12 +5,15 @@
 
 pub(super) mod cache;
 mod input_tree;
+mod layout;
+mod machine;
 mod masters;
 mod mounting;
 mod previous;
 mod results;
 pub(super) mod stage;
 pub(super) mod volumes;
+mod written;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +32,8 @@ use crate::supply::Supplier;
 use cache::{Cache, CacheLimits};
 use masters::{MasterQueries, MasterQuestion, OpenQuestions, QuestionInbox};
 use mounting::{Mounted, mount};
-use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagingContext, StagingResult};
+use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagedFiles, StagedJob, StagingContext, StagingResult};
+use written::WrittenSoftware;
 
 /// Interval at which reads of programs that are to end are failed.
 const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -38,10 +42,12 @@ const READS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct InputState {
     pub(super) cache: Arc<Cache>,
     pub(super) images: Arc<Images>,
+    pub(super) software: Arc<WrittenSoftware>,
     pub(super) supplier: Supplier,
     pub(super) mount: Option<Arc<Mount>>,
     /// Why the files of these jobs cannot be fetched.
     pub(super) stage_failures: BTreeMap<JobId, String>,
+    pub(super) staged_jobs: BTreeMap<JobId, Arc<StagedJob>>,
     pub(super) stager: OrderQueue<StageOrder>,
     pub(super) run_stager: OrderQueue<StageOrder>,
     pub(super) has_masters: bool,
@@ -85,6 +91,7 @@ impl InputState {
         let (staged_tx, staged) = channel::to_owner(REPORTS_MAX, bell);
         let (questions_tx, questions) = channel::to_owner(REPORTS_MAX, bell);
         let images = Arc::new(Images::new(runtime, directory.images(), config.free_bytes_min));
+        let software = Arc::new(WrittenSoftware::default());
         let has_masters = !config.masters.is_empty();
         let masters = has_masters.then(|| MasterQueries::new(questions_tx));
         if let Some(masters) = &masters {
@@ -94,6 +101,7 @@ impl InputState {
             directory: directory.clone(),
             cache: cache.clone(),
             images: images.clone(),
+            software: software.clone(),
             supplier: supplier.clone(),
             mount: mount.clone(),
             storage: storage.clone(),
@@ -107,9 +115,11 @@ impl InputState {
         Ok(Self {
             cache,
             images,
+            software,
             supplier,
             mount,
             stage_failures: BTreeMap::new(),
+            staged_jobs: BTreeMap::new(),
             stager: OrderQueue::new(context.start(JOB_STAGERS, &staged_tx).map_err(cannot_start_threads)?),
             run_stager: OrderQueue::new(context.start(RUN_STAGERS, &staged_tx).map_err(cannot_start_threads)?),
             has_masters,
@@ -181,10 +191,16 @@ impl Shell {
     }
 
     fn on_staged(&mut self, staged: StagingResult) -> Result<(), ShellError> {
-        let StagingResult { job, run, result } = staged;
-        if let Some(run) = run {
-            return self.on_run_staged(run, result);
-        }
+        let StagingResult { job, inputs, run, result } = staged;
+        let result = match (result, run) {
+            (Ok(StagedFiles::Run(run)), _) => return self.on_run_staged(run.id, inputs, Ok(run)),
+            (Err(error), Some(run)) => return self.on_run_staged(run, inputs, Err(error)),
+            (Ok(StagedFiles::Job(staged)), _) => {
+                self.inputs.staged_jobs.insert(job, Arc::new(staged));
+                Ok(())
+            }
+            (Err(error), None) => Err(error),
+        };
         if !self.jobs.contains_key(&job) {
             // The job was removed while its files were being fetched.
             self.release_inputs(job);
@@ -202,6 +218,7 @@ impl Shell {
 
     /// Releases cached inputs, images and mounted names that only this job used.
     pub(super) fn release_inputs(&mut self, job: JobId) {
+        self.inputs.staged_jobs.remove(&job);
         self.inputs.cache.release(job);
         self.inputs.images.clone().release(job, |path| self.discard(path));
         // This comes last, because it cancels fetches of files that no job needs any more.

@@ -55,7 +55,7 @@ impl RunState {
         tracing::info!(%level, "selected the sandbox level for programs");
         for slot in 0..slot_count {
             slots.open(slot, &startup.directory);
-            slots.make_ready(slot, SlotNeeds { level, mount, account: None }, sweeper)?;
+            slots.make_ready(slot, SlotNeeds { level, mount, account: None, places: None }, sweeper)?;
         }
         let environment = BaseEnvironment::new(startup.ourselves.node, &startup.config.name);
         Ok(Self { slots, level, users: BTreeMap::new(), environment, host, sessions: Sessions::default() })

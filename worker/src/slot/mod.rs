@@ -20,6 +20,7 @@ mod credentials;
 mod grace;
 pub mod group;
 mod link;
+mod mount_point;
 mod pack;
 pub mod process;
 mod process_tree;
@@ -36,5 +37,7 @@ pub use group::{Group, Groups};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
 pub use process_tree::{Ancestry, is_ending, origin_of};
-pub use protocol::{ENGINE_AWAY, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram, c_string};
+pub use protocol::{
+    ENGINE_AWAY, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram, c_string,
+};
 pub(crate) use sandbox::{SLOT, USER_FILES};

@@ -8,6 +8,7 @@
 mod area;
 mod copy;
 mod find;
+mod leftover;
 mod manifest;
 
 use std::ffi::CString;
@@ -84,6 +85,12 @@ pub struct PackOrder {
     /// The pack stops growing if its disk has fewer free bytes.
     #[bilrost(9)]
     pub free_bytes_min: u64,
+    /// The inputs of the working directory, as a path on the machine.
+    #[bilrost(tag(12), encoding(CText))]
+    pub inputs: Option<CString>,
+    /// The other paths at which the program saw `/zg/work`.
+    #[bilrost(tag(13), encoding(unpacked<CText>))]
+    pub folders: Vec<CString>,
 }
 
 /// What the slot process opens for the packer. No program can change any of these paths.
@@ -93,6 +100,8 @@ pub(super) struct PackFiles {
     pub(super) slot: OwnedFd,
     /// The changes that a container has made to its image.
     pub(super) container: Option<OwnedFd>,
+    /// See `PackOrder::inputs`.
+    pub(super) inputs: Option<OwnedFd>,
     /// True if this process sees the files as the program did.
     pub(super) is_in_sandbox: bool,
 }
@@ -120,7 +129,7 @@ pub(super) fn start(order: &PackOrder, files: PackFiles, exit: Option<&GroupExit
 /// Gives up everything that the run's program did not have.
 fn confine(user: Option<&Credentials>, files: &PackFiles) -> io::Result<()> {
     let mut needed = vec![files.pack.as_raw_fd(), files.slot.as_raw_fd()];
-    needed.extend(files.container.as_ref().map(AsRawFd::as_raw_fd));
+    needed.extend(files.container.iter().chain(&files.inputs).map(AsRawFd::as_raw_fd));
     close_all_but(needed)?;
     if let Some(user) = user {
         user.assume_for_good()?;

@@ -4,8 +4,8 @@
 //! one write. `/proc` is walked only if processes remain after the main process has ended. They are killed before the
 //! end is reported, unless they have time left after a SIGTERM (`grace.rs`).
 //!
-//! If the mount of the inputs does not respond, opening a file or starting a program hangs, and no commands are read.
-//! The worker then aborts the mount. It has to do that anyway to end the programs that are stuck on it.
+//! A program among the inputs is read from their mount while it starts, and no commands are read meanwhile. If its run
+//! is to end while storage is away, the worker fails that read (`mount/waiting.rs`), as it does for running programs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::{CStr, CString, OsStr};
@@ -576,9 +576,13 @@ impl SlotProcess {
         })?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
-        let stdin = match start.stdin.to_bytes() {
-            b"/dev/null" => self.null.try_clone().map_err(in_slot)?,
-            _ => open("cannot read standard input from", &self.sandbox, &start.stdin, OFlags::RDONLY)?,
+        let stdin = match &start.stdin_files {
+            Some(files) => self
+                .sandbox
+                .open_input(files, &start.stdin, OFlags::RDONLY)
+                .map_err(|errno| not_startable("cannot read standard input from", &start.stdin, errno))?,
+            None if start.stdin.to_bytes() == b"/dev/null" => self.null.try_clone().map_err(in_slot)?,
+            None => open("cannot read standard input from", &self.sandbox, &start.stdin, OFlags::RDONLY)?,
         };
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;

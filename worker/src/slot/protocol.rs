@@ -61,7 +61,7 @@ pub struct StartProgram {
     /// The working directory that the program sees; must exist.
     #[bilrost(tag(5), encoding(CText))]
     pub directory: CString,
-    /// A file to read, or `/dev/null`.
+    /// A file to read, or `/dev/null`. With `stdin_files`, a path relative to that directory.
     #[bilrost(tag(6), encoding(CText))]
     pub stdin: CString,
     /// The spool file for standard output.
@@ -119,6 +119,25 @@ pub struct StartProgram {
     /// Limit on the program's CPU time, in thousandths of a CPU. Enforced by the slot's control group.
     #[bilrost(23)]
     pub cpus_milli: u32,
+    /// The directory of inputs that contains `stdin`. No link is followed below it.
+    #[bilrost(tag(24), encoding(CText))]
+    pub stdin_files: Option<CString>,
+    /// Further directories to show in the sandbox, in this order.
+    #[bilrost(25)]
+    pub shown: Vec<ShownDirectory>,
+}
+
+/// A directory that programs see at an absolute path.
+#[derive(Clone, Debug, PartialEq, Eq, bilrost::Message)]
+pub struct ShownDirectory {
+    /// The directory of inputs that contains `source`, which is then read-only. No link is followed below it. `None` =
+    /// `source` is a path in the sandbox.
+    #[bilrost(tag(1), encoding(CText))]
+    pub files: Option<CString>,
+    #[bilrost(tag(2), encoding(CText))]
+    pub source: CString,
+    #[bilrost(tag(3), encoding(CText))]
+    pub at: CString,
 }
 
 /// A command from the worker to a slot process.
@@ -304,6 +323,8 @@ mod tests {
         StartProgram {
             run: 7,
             program: string(b"/bin/echo"),
+            stdin_files: Some(string(b"/w/files")),
+            shown: vec![ShownDirectory { files: None, source: string(b"/zg/work"), at: string(b"/home/ann") }],
             arguments: vec![string(b"echo"), string(b""), string(b"a b\nc\xff")],
             variables: vec![string(b"PATH=/bin")],
             directory: string(b"/"),
@@ -344,6 +365,8 @@ mod tests {
             SlotCommand::Join { session: 9, start: a_start() },
             SlotCommand::Leave { run: 8, session: 9 },
             SlotCommand::Pack(PackOrder {
+                inputs: Some(string(b"/w/files")),
+                folders: vec![string(b"/home/ann")],
                 number: 3,
                 user: None,
                 pack: string(b"/w/outbox/3"),

@@ -16,9 +16,13 @@
 //! that a program writes go to the slot's directory. To start programs quickly, the overlay stays mounted for the next
 //! run of the same job, unless something was written.
 //!
+//! A job may also show its working directory and its software at the paths that they have on its user's machine
+//! (`mount_point.rs`). None of these is a directory from which this process reads anything (`wire::job::can_be_covered`).
+//!
 //! Root has all privileges that the setup needs. Other users get them in a user namespace that maps only their own id.
 //! Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could uncover `/.host`.
 
+use std::collections::BTreeMap;
 use std::ffi::{CStr, CString, OsStr};
 use std::fmt::Display;
 use std::fs;
@@ -28,6 +32,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
+use rustix::fs::fstatvfs;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, openat2, statvfs};
 use rustix::io::Errno;
 use rustix::mount::{
@@ -39,10 +44,12 @@ use rustix::thread::{
     CapabilitySet, UnshareFlags, remove_capability_from_bounding_set, set_no_new_privs, unshare_unsafe,
 };
 use wire::SandboxLevel;
+use wire::job::as_path;
 
 use super::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
+use super::mount_point::{self, MountPoints};
 use super::pack::{PackFiles, PackOrder, WorkingDirectory};
-use super::protocol::{SlotSettings, StartProgram};
+use super::protocol::{ShownDirectory, SlotSettings, StartProgram};
 use crate::directory_state::{DirState, Snapshot, directory_state};
 
 /// Where programs see the directory of their slot.
@@ -51,6 +58,8 @@ pub(crate) const SLOT: &str = "/zg";
 pub(crate) const USER_FILES: [&str; 2] = ["/etc/passwd", "/etc/group"];
 /// Directories that everybody may write to, and that are private file systems in memory.
 const MEMORY_DIRECTORIES: [&str; 2] = ["/dev/shm", "/run/lock"];
+/// The paths of the private directory for temporary files.
+const TMP_DIRECTORIES: [&str; 2] = ["/tmp", "/var/tmp"];
 /// Process ids below this are not used again after the ids have wrapped around.
 const PID_MIN: u32 = 300;
 /// The machine's root directory in a sandbox.
@@ -82,7 +91,7 @@ const DROPPED: &[CapabilitySet] = &[
 /// From linux/shm.h.
 const SHM_INFO: i32 = 14;
 
-const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
+pub(super) const PRIVATE: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 /// `enter` forks, and returns one of these in each process.
 #[expect(clippy::large_enum_variant, reason = "there is one value, which is used at once")]
@@ -112,8 +121,10 @@ pub(super) struct Sandbox {
     /// Snapshot of them when they were last empty.
     memory_state: Option<Snapshot>,
     view: SandboxMounts,
-    /// The mount points for `view`, in the order in which they were mounted.
-    mounted: Vec<PathBuf>,
+    /// The root directories of the mounts for `view`, in the order in which they were mounted. A path would not do: a
+    /// program could make it lead to another mount.
+    mounted: Vec<OwnedFd>,
+    points: MountPoints,
 }
 
 /// The settings that determine the mounts for a run.
@@ -123,6 +134,7 @@ struct SandboxMounts {
     program: Option<CString>,
     previous: Option<CString>,
     host_tmp: bool,
+    shown: Vec<ShownDirectory>,
     /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the worker has changed the
     /// slot's directory below it.
     changes: u64,
@@ -149,6 +161,7 @@ impl Sandbox {
             memory_state: None,
             view: SandboxMounts::default(),
             mounted: Vec::new(),
+            points: MountPoints::default(),
         };
         if *level == SandboxLevel::None {
             return Ok(Entered::Inside(sandbox));
@@ -200,6 +213,12 @@ impl Sandbox {
         if self.hides(&opened) { Err(Errno::ACCESS) } else { Ok(opened) }
     }
 
+    /// Opens a path below a directory of inputs. The job has chosen the links in there, so none is followed.
+    pub(super) fn open_input(&self, files: &CStr, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
+        let files = rustix::fs::open(&*self.host_path(files), OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+        openat2(files, path, flags | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS | ResolveFlags::BENEATH)
+    }
+
     /// Opens the files that the packer starts with.
     pub(super) fn open_for_packer(&self, order: &PackOrder) -> io::Result<PackFiles> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
@@ -209,7 +228,9 @@ impl Sandbox {
             WorkingDirectory::Slot | WorkingDirectory::Machine(_) => None,
         };
         let slot = open_path(&self.on_host(&self.slot.join("zg")))?;
-        Ok(PackFiles { pack, slot, container, is_in_sandbox: self.host.is_some() })
+        let inputs =
+            order.inputs.as_ref().and_then(|inputs| open_path(as_path(self.host_path(inputs).to_bytes())).ok());
+        Ok(PackFiles { pack, slot, container, inputs, is_in_sandbox: self.host.is_some() })
     }
 
     /// Makes the next process id a random one. Every sandbox counts for itself, and programs use their ids to name
@@ -258,16 +279,20 @@ impl Sandbox {
             program: start.program_directory.clone(),
             previous: start.previous.clone(),
             host_tmp: start.host_tmp,
+            shown: start.shown.clone(),
             changes: if start.inputs.is_none() { 0 } else { start.changes },
         };
-        if self.view != view {
+        // The machine may have lost a mount point, and with it the mount.
+        if self.view != view || !self.has_all_mounts() {
             self.hide()?;
             // This value matches no real view: if a mount fails, the next run must not reuse the incomplete mounts.
             self.view = SandboxMounts { changes: u64::MAX, ..SandboxMounts::default() };
             self.show(&view, start.user.as_ref())?;
             self.view = view;
         }
-        if !start.host_tmp && !directory.starts_with(SLOT) && self.show_below_tmp(directory, start.user.as_ref())? {
+        let is_of_machine =
+            !directory.starts_with(SLOT) && !start.shown.iter().any(|shown| shown.at == start.directory);
+        if !start.host_tmp && is_of_machine && self.show_below_tmp(directory, start.user.as_ref())? {
             // The worker deletes the mount point after each run, so the next one starts afresh.
             self.view.changes = u64::MAX;
         }
@@ -293,7 +318,63 @@ impl Sandbox {
         if view.host_tmp {
             self.show_below_tmp(Path::new("/tmp"), user)?;
         }
+        let mut tmps = BTreeMap::new();
+        for shown in &view.shown {
+            let at = shown.at.to_string_lossy();
+            let shown = self.show_directory(shown, view.host_tmp, &mut tmps, user);
+            shown.map_err(|error| io::Error::new(error.kind(), format!("cannot mount {at}: {error}")))?;
+        }
         Ok(())
+    }
+
+    /// Mounts a directory of the job. `tmps` has those of `TMP_DIRECTORIES` that are mounted so far.
+    fn show_directory(
+        &mut self,
+        shown: &ShownDirectory,
+        host_tmp: bool,
+        tmps: &mut BTreeMap<&str, OwnedFd>,
+        user: Option<&Credentials>,
+    ) -> io::Result<()> {
+        let source = match &shown.files {
+            Some(files) => self.open_input(files, &shown.source, OFlags::PATH | OFlags::DIRECTORY)?,
+            None => open_path(as_path(shown.source.to_bytes()))?,
+        };
+        let at = as_path(shown.at.to_bytes());
+        let root = Path::new("/");
+        let point = match TMP_DIRECTORIES.into_iter().find_map(|tmp| Some((tmp, at.strip_prefix(tmp).ok()?))) {
+            None => self.points.make(root, at.strip_prefix(root).map_err(io::Error::other)?, user)?,
+            Some((tmp, below)) => {
+                if !tmps.contains_key(tmp) {
+                    // Through the link, a program would find another path than its own with `getcwd`.
+                    let point = self.points.make(root, Path::new(&tmp[1..]), user)?;
+                    let mount = mount_point::bind(&open_path(Path::new("/zg/tmp"))?, &point)?;
+                    self.mounted.push(mount.try_clone()?);
+                    tmps.insert(tmp, mount);
+                }
+                let first = below.iter().next().map(|name| Path::new(tmp).join(name)).unwrap_or_default();
+                match host_tmp {
+                    false => mount_point::make_in_tmp(&tmps[tmp], below, user)?,
+                    true if is_directory(&first) => self.points.make(Path::new(tmp), below, user)?,
+                    true => return Err(io::Error::other(format!("with --host-tmp, {} must exist", first.display()))),
+                }
+            }
+        };
+        let mount = mount_point::bind(&source, &point)?;
+        self.mounted.push(mount.try_clone()?);
+        if shown.files.is_some() && !fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
+            mount_point::set_writable(&mount, false)?;
+        }
+        Ok(())
+    }
+
+    /// True if the directories of the job are still at their paths.
+    fn has_all_mounts(&self) -> bool {
+        if self.view.shown.is_empty() {
+            return true;
+        }
+        let paths: Vec<PathBuf> =
+            self.mounted.iter().filter_map(|it| fs::read_link(descriptor_path(it)).ok()).collect();
+        self.view.shown.iter().all(|shown| paths.iter().any(|path| path == as_path(shown.at.to_bytes())))
     }
 
     /// Mounts a directory of the machine if the private `/tmp` would hide it, and returns whether it did. If the
@@ -315,9 +396,9 @@ impl Sandbox {
         fs::create_dir_all(&at)?;
         let point = openat2(CWD, &at, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS)?;
         drop(acting);
-        mount_bind_recursive(descriptor_path(&found), descriptor_path(&point))
-            .map_err(|error| failed("mount", directory.display(), error))?;
-        self.mounted.push(at.clone());
+        let mounted = mount_point::bind(&found, &point);
+        self.mounted
+            .push(mounted.map_err(|error| io::Error::other(format!("cannot mount {}: {error}", directory.display())))?);
         // Cover the hidden paths inside the directory. These mounts are removed together with the directory's mount.
         for path in self.hidden.iter().filter_map(|path| path.strip_prefix(&real).ok()) {
             cover(&at.join(path))?;
@@ -332,20 +413,21 @@ impl Sandbox {
 
     /// Removes all mounts of the current view.
     fn hide(&mut self) -> io::Result<()> {
-        while let Some(at) = self.mounted.pop() {
-            match unmount(&at, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+        while let Some(mount) = self.mounted.pop() {
+            match unmount(descriptor_path(&mount), UnmountFlags::DETACH) {
                 // The mount point was deleted after the run, and the mount with it.
                 Ok(()) | Err(Errno::NOENT | Errno::INVAL) => {}
-                Err(error) => return Err(failed("unmount", at.display(), error)),
+                Err(error) => return Err(failed("unmount", "a directory of the last run", error)),
             }
         }
+        self.points.forget_unmounted();
         Ok(())
     }
 
     fn bind(&mut self, from: &CStr, to: PathBuf) -> io::Result<()> {
         let host = self.host_path(from);
         mount_bind_recursive(&*host, &to).map_err(|error| failed("mount", from.to_string_lossy(), error))?;
-        self.mounted.push(to);
+        self.mounted.push(open_path(&to)?);
         Ok(())
     }
 
@@ -371,7 +453,7 @@ impl Sandbox {
         let options = CString::new(options.concat()).expect("paths contain no NUL");
         mount("zg", SLOT, "overlay", PRIVATE, options.as_c_str())
             .map_err(|error| failed("mount an overlay above", inputs.to_string_lossy(), error))?;
-        self.mounted.push(SLOT.into());
+        self.mounted.push(open_path(Path::new(SLOT))?);
         Ok(())
     }
 
@@ -499,7 +581,7 @@ fn path_on_machine(file: &OwnedFd) -> Option<PathBuf> {
     Some(Path::new("/").join(path.strip_prefix(HOST).ok()?))
 }
 
-fn descriptor_path(file: &OwnedFd) -> String {
+pub(super) fn descriptor_path(file: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 
@@ -608,7 +690,7 @@ fn has_ipc_objects() -> bool {
 
 /// Returns the path relative to `/tmp` or `/var/tmp` if it is below one of them, and has no `..`.
 fn below_tmp(path: &Path) -> Option<&Path> {
-    let below = ["/tmp", "/var/tmp"].iter().find_map(|tmp| path.strip_prefix(tmp).ok())?;
+    let below = TMP_DIRECTORIES.iter().find_map(|tmp| path.strip_prefix(tmp).ok())?;
     below.components().all(|component| matches!(component, Component::Normal(_))).then_some(below)
 }
 

@@ -8,6 +8,7 @@ mod process;
 mod signals;
 
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -77,6 +78,10 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval for checking the free disk space.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time within which a second Ctrl-C confirms the first.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of the query for the jobs that stopping would affect.
+const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl DevCommand {
@@ -114,8 +119,11 @@ impl DevCommand {
             layout.serve_metrics()?;
         }
         context.output.note(&format!("cluster directory: {}", layout.dir.display()));
+        if self.dir.is_none() {
+            context.output.note("it is deleted with all results when zg dev stops; to keep a cluster, add --dir DIR");
+        }
         let mut processes = Processes::new(&layout);
-        let result = run(&layout, &mut processes, &signals, &self.users);
+        let result = run(&layout, &mut processes, &signals, &self.users, self.dir.is_none());
         processes.stop(&signals);
         let forgotten = cluster::forget_running(&cluster::notes_dir(), std::process::id());
         let removed = layout.remove_if_temporary();
@@ -147,7 +155,13 @@ fn check_libzmq() -> Result<(), Failure> {
 }
 
 /// Starts all processes and keeps them running until a signal asks to stop.
-fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[AccountId]) -> Result<(), Failure> {
+fn run(
+    layout: &Layout,
+    processes: &mut Processes,
+    signals: &Signals,
+    users: &[AccountId],
+    is_temporary: bool,
+) -> Result<(), Failure> {
     processes.start_all()?;
     let cluster = Cluster::load(&layout.dir)?;
     let mut connection = Connection::open(cluster)?;
@@ -185,10 +199,20 @@ fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[A
     }
     drop(connection);
     let mut was_low = false;
+    let mut warned_at = None;
+    let clock = node::Clock::new();
     loop {
         let pause = processes.next_start().map_or(DISK_CHECK_INTERVAL, |start| start.min(DISK_CHECK_INTERVAL));
         if signals.wait(Some(pause)) {
-            return Ok(());
+            let is_confirmed = warned_at.is_some_and(|at| clock.now().since(at) < CONFIRM_TIMEOUT);
+            let Some(loss) = (!is_confirmed).then(|| loss(layout, is_temporary)).flatten() else { return Ok(()) };
+            eprint(&format!("\nwarning: {loss}\n"));
+            // Only a person can answer.
+            if !signals.was_interrupt.get() || !std::io::stderr().is_terminal() {
+                return Ok(());
+            }
+            eprint("To stop anyway, press Ctrl-C again\n");
+            warned_at = Some(clock.now());
         }
         processes.restart_ended(false)?;
         let (free, needed) = (free_bytes(&layout.dir), node::disk::WORKER_FREE_BYTES_MIN);
@@ -200,6 +224,34 @@ fn run(layout: &Layout, processes: &mut Processes, signals: &Signals, users: &[A
         }
         was_low = free < needed;
     }
+}
+
+/// What stopping the cluster now would cost; `None` = nothing.
+fn loss(layout: &Layout, is_temporary: bool) -> Option<String> {
+    let mut connection = Connection::open(Cluster::load(&layout.dir).ok()?).ok()?;
+    connection.timeout = LOSS_TIMEOUT;
+    connection.query_timeout = LOSS_TIMEOUT;
+    let Ok(jobs) = connection.jobs_of(is_temporary, true) else {
+        return is_temporary.then(|| "stopping deletes this cluster, with any results that it has".to_owned());
+    };
+    let jobs = jobs.iter().filter(|job| job.num_jobs.is_none());
+    let (ended, live): (Vec<_>, Vec<_>) = jobs.partition(|job| job.state.is_terminal());
+    let count = |jobs: &[_]| if jobs.len() == 1 { "1 job".to_owned() } else { format!("{} jobs", jobs.len()) };
+    let (results, running) = (format!("the results of {}", count(&ended)), format!("{} in progress", count(&live)));
+    let lost = match (ended.len(), live.len()) {
+        (0, 0) => return None,
+        _ if !is_temporary => {
+            return Some(format!(
+                "stopping interrupts {}; to go on later: zg dev --dir {}",
+                count(&live),
+                quoted(&layout.dir)
+            ));
+        }
+        (_, 0) => results,
+        (0, _) => running,
+        _ => format!("{results}, and {running}"),
+    };
+    Some(format!("stopping deletes {lost}. To keep results: zg job get JOB"))
 }
 
 /// Returns the cluster directory of an account, and creates it on first use.

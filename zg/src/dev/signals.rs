@@ -1,5 +1,6 @@
 //! Signals as events for the main loop of `zg dev`.
 
+use std::cell::Cell;
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 use std::time::Duration;
@@ -12,6 +13,8 @@ use crate::failure::Failure;
 /// SIGINT, SIGTERM, SIGHUP and SIGCHLD, blocked for the whole process and read here.
 pub struct Signals {
     fd: OwnedFd,
+    /// True if the last signal that asked to stop was SIGINT.
+    pub was_interrupt: Cell<bool>,
 }
 
 impl Signals {
@@ -37,7 +40,7 @@ impl Signals {
             return Err(failed());
         }
         // SAFETY: the descriptor is new and has no other owner.
-        Ok(Signals { fd: unsafe { OwnedFd::from_raw_fd(fd) } })
+        Ok(Signals { fd: unsafe { OwnedFd::from_raw_fd(fd) }, was_interrupt: Cell::new(false) })
     }
 
     /// Waits for a signal, up to `timeout`. Returns true if SIGINT, SIGTERM or SIGHUP has arrived.
@@ -49,7 +52,10 @@ impl Signals {
         let mut info = [0; size_of::<libc::signalfd_siginfo>()];
         while rustix::io::read(&self.fd, &mut info) == Ok(info.len()) {
             // The first field is the number of the signal.
-            must_stop |= !info.starts_with(&libc::SIGCHLD.to_ne_bytes());
+            if !info.starts_with(&libc::SIGCHLD.to_ne_bytes()) {
+                self.was_interrupt.set(info.starts_with(&libc::SIGINT.to_ne_bytes()));
+                must_stop = true;
+            }
         }
         must_stop
     }

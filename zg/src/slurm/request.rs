@@ -15,14 +15,10 @@ use wire::job::EarlySignal;
 use wire::{ArraySpec, DependencyKind, ErrorCode};
 
 use super::super::failure::Failure;
+use super::super::project::is_own_variable;
 use super::id::{ELEMENT_ID, SlurmId};
 use super::options::{check_nodes, count, text};
 use super::{CLUSTER, PARTITION, user_name};
-
-/// Variables that a job does not inherit, because they describe this shell or the job that this process runs in.
-const OWN_VARIABLES: [&str; 5] = ["_", "OLDPWD", "PWD", "SHLVL", "TMPDIR"];
-/// The `ZG_` variables that a job does inherit: they select the cluster and the account.
-const KEPT_VARIABLES: [&str; 2] = ["ZG_CLUSTER", "ZG_ACCOUNT"];
 
 /// The default destination of standard output and error.
 pub enum DefaultStreams {
@@ -282,10 +278,7 @@ pub fn inherited(export: &str) -> Vec<OsString> {
     for part in export.split(',').filter(|part| !part.is_empty()) {
         match part {
             "ALL" => {
-                let is_kept = |name: &str| {
-                    let is_own = name.starts_with("SLURM") || name.starts_with("ZG_") || OWN_VARIABLES.contains(&name);
-                    !is_own || KEPT_VARIABLES.contains(&name)
-                };
+                let is_kept = |name: &str| !name.starts_with("SLURM") && !is_own_variable(name);
                 let all = std::env::vars_os().filter(|(name, _)| is_kept(&name.to_string_lossy()));
                 variables.extend(all.map(|(name, value)| [name, value].join("=".as_ref())));
             }

@@ -9,7 +9,7 @@ use client::{Connection, JobRequest, Submitted};
 use wire::record::JobRecord;
 
 use super::super::context::{CommandResult, Context};
-use super::super::draft;
+use super::super::draft::{self, Defaults};
 use super::super::failure::Failure;
 use super::super::output::{eprint, print};
 use super::super::{script, wait};
@@ -73,7 +73,7 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let command = [&[[OsString::from("./"), name].join("".as_ref())], arguments].concat();
     let command = command.into_iter().map(Text::from).collect();
     let request = JobRequest { command, program: Some(ProgramBytes(content)), ..request };
-    let draft = draft::prepare(&mut connection, request, &context.output)?;
+    let draft = draft::prepare(&mut connection, request, Defaults::Nothing, &context.output)?.graph.jobs.remove(0);
     if matches.get_flag("test-only") {
         connection.check_fit(std::slice::from_ref(&draft))?;
         eprint("sbatch: the job can run\n");
@@ -91,7 +91,9 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
 /// Waits until a job has ended. Returns the highest exit code of its chunks.
 fn exit_code(context: &Context, connection: &mut Connection, submitted: &Submitted) -> CommandResult {
     wait::survive_restarts(connection, &context.output, submitted.number);
-    let ended: JobRecord = wait::wait_job(connection, &context.output, submitted.job, submitted.number, None)?;
+    let ended: JobRecord = connection
+        .wait_job(submitted.job, None, |_, _| {})
+        .map_err(|error| wait::wait_failure(error, submitted.number))?;
     if ended.counts.finished == ended.counts.total() {
         return Ok(0);
     }

@@ -6,7 +6,8 @@ use clap::Parser;
 use client::{ChunkSelector, ClientError, Connection};
 use serde_json::Value;
 use wire::change::JobStep;
-use wire::job::{PlaceholderValues, expand};
+use wire::job::PlaceholderValues;
+use wire::job::expand;
 use wire::{ChunkRange, ErrorCode, JobId, Role, WallTime, bytes_text};
 
 use super::super::context::{CommandResult, Context};

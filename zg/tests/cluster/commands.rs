@@ -5,10 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::dev::{CommandOutput, Dev, run, wait_for, zg};
+use crate::dev::{CommandOutput, Dev, PATH, run, wait_for, zg};
 
 /// Runs a command line in bash, in a directory that initially holds only `fa/a.fa`, `fa/b.fa` and `fa/c.fa`.
-fn typed(dev: &Dev, line: &str) -> CommandOutput {
+pub fn typed(dev: &Dev, line: &str) -> CommandOutput {
     let directory = dev.folder().join("typed");
     if !directory.exists() {
         fs::create_dir_all(directory.join("fa")).expect("made");
@@ -17,11 +17,10 @@ fn typed(dev: &Dev, line: &str) -> CommandOutput {
         }
     }
     let programs = Path::new(env!("CARGO_BIN_EXE_zg")).parent().expect("it is in a directory");
-    let path = std::env::var("PATH").expect("there is one");
     let mut shell = Command::new("bash");
     // Use the same environment as `dev::zg`, which hides the settings of the person who runs the tests.
     shell.envs(zg(&[]).get_envs().filter_map(|(name, value)| Some((name, value?))));
-    shell.env("PATH", format!("{}:{path}", programs.display())).env("ZG_CLUSTER", &dev.cluster);
+    shell.env("PATH", format!("{}:{PATH}", programs.display())).env("ZG_CLUSTER", &dev.cluster);
     shell.args(["-c", line]).current_dir(directory).stdin(Stdio::null());
     run(&mut shell)
 }
@@ -42,13 +41,12 @@ pub fn a_placeholder_in_the_arguments_is_replaced_on_request(dev: &Dev) {
     assert_eq!(sorted("cd fa && ls *.fa | zg run --each-line /dev/stdin -I {} --input {} -- wc -l {}"), expected);
     // An input keeps its directory prefix, but the other files of that directory are not sent.
     let line = "find . -name '[ab].fa' | zg run --each-line - -I {} --input {} -- sh -c 'wc -l {}; ls fa | wc -l'";
-    assert_eq!(sorted(line), "1 ./fa/a.fa\n2\n2\n2 ./fa/b.fa\n");
+    assert_eq!(sorted(line), "1\n1\n1 ./fa/a.fa\n2 ./fa/b.fa\n");
     assert_eq!(sorted("zg run --array 5-6 -I @ -- echo @ {} x@@"), "5 {} x55\n6 {} x66\n");
     assert_eq!(sorted("zg run --array 1-2 --label -- sh -c 'echo a; printf b'"), "1: a\n1: b\n2: a\n2: b\n");
 
-    typed(dev, "zg run -I {} -- true").expect_error(2, &["no argument and no --input contains this text"]);
-    let line = "ls $PWD/fa/* | zg run --each-line - -I {} --input {} -- wc -l {}";
-    typed(dev, line).expect_error(2, &["fa/a.fa' is not below this directory", "relative paths"]);
+    typed(dev, "zg run -I {} -- true").expect_error(2, &["no argument and no input contains '{}'"]);
+    assert_eq!(sorted("ls $PWD/fa/* | zg run --each-line - -I {} --input {} -- grep -c . {}"), "1\n2\n3\n");
     typed(dev, "echo none | zg run --each-line - -I {} --input {} -- cat {}").expect_error(3, &["no file none"]);
 }
 
@@ -79,7 +77,7 @@ pub fn a_pattern_is_expanded_if_quoted_and_explained_if_not(dev: &Dev) {
     );
     typed(dev, "zg run --input '*.bam' -- true").expect_error(3, &["no file matches '*.bam'"]);
 
-    let unsent = typed(dev, "zg run -- cat fa/a.fa");
+    let unsent = typed(dev, "zg run --no-input -- cat fa/a.fa");
     unsent.expect_error(1, &["fa/a.fa may be missing on the workers", "add --input fa/a.fa:fa/a.fa\n"]);
     let sent = typed(dev, "zg run --input fa/a.fa:fa/a.fa -- cat fa/a.fa").expect_success();
     assert_eq!((sent.text().as_str(), sent.stderr.contains("may be missing")), ("1\n", false), "{sent:?}");
@@ -100,7 +98,7 @@ pub fn a_command_that_cannot_work_is_refused_with_its_cause(dev: &Dev) {
     assert_eq!(foreign.text(), "hi\n");
     assert!(foreign.stderr.contains("./plain.sh:2: #SBATCH lines are ignored; write options as #ZG"), "{foreign:?}");
     typed(dev, "zg run ./fa/a.fa").expect_error(2, &["./fa/a.fa is not a program", "chmod +x"]);
-    typed(dev, "zg run 'echo $ZG_CHUNK'").expect_error(2, &["no program is named", "sh -c 'echo $ZG_CHUNK'"]);
+    typed(dev, "zg run 'echo $ZG_CHUNK'").expect_error(2, &["no program is named", "--shell 'echo $ZG_CHUNK'"]);
 
     write("tool", "#!/bin/sh\necho hi\n", 0o755);
     typed(dev, "zg run tool").expect_error(127, &["tool is not installed on the worker", "write ./tool"]);

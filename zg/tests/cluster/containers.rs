@@ -99,6 +99,8 @@ pub fn expect_images_run(dev: &Dev, executor: &str) {
         assert_eq!((&chunk["executor"], outputs), (&executor.into(), Some(2)), "{chunk}");
     }
 
+    dev.write("own.sh", "#!/bin/sh\necho ${0##*/}; pwd\n");
+    assert_eq!(dev.zg(&["run", "--image", "image.tar", "./own.sh"]).expect_success().text(), "own.sh\n/zg/work\n");
     assert_eq!(dev.zg(&["run", "--image", "image.tar"]).expect_success().text(), "its own command\n");
     let script =
         "id -u; pwd; cat /proc/sys/kernel/hostname; echo x > $ZG_OUTPUT_DIR/o && echo x > $ZG_ERROR_FILE; exit 3";

@@ -87,7 +87,7 @@ pub fn failed_chunks_run_again_with_their_numbers_and_lines(dev: &Dev) {
     dev.write("repaired", "");
     let again = dev.json(&["job", "resubmit", &format!("{job}.failed")])["job"]["number"].to_string();
     dev.expect_finished(&again);
-    assert_eq!(dev.zg(&["job", "logs", &again]).text(), "1 bob hi\n2 eve hi\n");
+    assert_eq!(dev.zg(&["job", "logs", &again]).text(), "1 ann hi\n2 bob hi\n3 eve hi\n");
     dev.zg(&["job", "resubmit", &format!("{again}.failed")]).expect_error(3, &["no failed chunks"]);
     let whole = dev.json(&["job", "resubmit", &job])["job"]["number"].to_string();
     assert_eq!(dev.wait(&whole)["chunks"]["finished"], 3);

@@ -14,6 +14,8 @@ use serde_json::Value;
 use crate::processes::{mounts_of, signal};
 
 const ZG: &str = env!("CARGO_BIN_EXE_zg");
+/// Jobs get this variable, so it must not lead to the programs of the person who runs the tests.
+pub const PATH: &str = "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin";
 /// Upper bound of every wait. A test that reaches it has failed.
 pub const SOON: Duration = Duration::from_secs(60);
 
@@ -298,6 +300,7 @@ pub fn zg(arguments: &[&str]) -> Command {
     let mut command = Command::new(ZG);
     command.args(arguments).stdin(Stdio::null()).env_remove("ZG_CLUSTER");
     command.env("XDG_RUNTIME_DIR", "/nonexistent").env("HOME", "/nonexistent").env("NO_COLOR", "1");
+    command.env("PATH", PATH);
     command
 }
 

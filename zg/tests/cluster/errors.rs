@@ -69,11 +69,7 @@ pub fn a_refused_submission_leaves_no_job(dev: &Dev) {
     let large = dev.write("arguments", "");
     refused(2, &["submit", "--each-line", "arguments", "--", "echo"], &["arguments", "no lines"]);
     File::create(&large).and_then(|file| file.set_len(3 << 30)).expect("a sparse file");
-    refused(
-        2,
-        &["submit", "--each-line", "arguments", "--", "echo"],
-        &["3221225472 bytes", "the limit for --each-line"],
-    );
+    refused(2, &["submit", "--each-line", "arguments", "--", "echo"], &["3221225472 bytes", "the limit for a table"]);
     let long = "x".repeat(100_000);
     let words: Vec<&str> = ["submit", "--", "echo"].into_iter().chain([long.as_str(); 12]).collect();
     refused(2, &words, &["1200017 bytes", "the limit is 1048576"]);

@@ -43,7 +43,7 @@ impl Reader {
 pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
     let go = dev.folder().join("end of lines");
     let path = go.to_string_lossy().into_owned();
-    let mut run = Reader::start(dev, &["run", "--host-tmp", "--", "sh", "-c", SCRIPT, &path]);
+    let mut run = Reader::start(dev, &["run", "--host-tmp", "--no-input", "--", "sh", "-c", SCRIPT, &path]);
     // The program only ends once `go` exists, so these lines arrive while it is running.
     run.expect_lines(1..4);
     let mut logs = Reader::start(dev, &["job", "logs", "last", "--follow"]);
@@ -54,13 +54,15 @@ pub fn followers_read_lines_as_they_are_written(dev: &Dev) {
     std::fs::write(&go, "").expect("written");
     run.expect_rest(4);
     logs.expect_rest(3);
-    let submitted = dev.zg(&["submit", "--follow", "--host-tmp", "--", "sh", "-c", SCRIPT, &path]).expect_success();
+    let submitted =
+        dev.zg(&["submit", "--follow", "--host-tmp", "--no-input", "--", "sh", "-c", SCRIPT, &path]).expect_success();
     assert!(submitted.text().ends_with(")\nend\n") && submitted.stderr.contains("told\n"), "{submitted:?}");
 }
 
 pub fn followers_miss_no_line_when_leader_load_balancer_and_worker_die(dev: &Dev) {
     let go = dev.folder().join("end of lines");
-    let mut run = Reader::start(dev, &["run", "--host-tmp", "--", "sh", "-c", SCRIPT, &go.to_string_lossy()]);
+    let mut run =
+        Reader::start(dev, &["run", "--host-tmp", "--no-input", "--", "sh", "-c", SCRIPT, &go.to_string_lossy()]);
     run.expect_lines(1..2);
     let chunk = || dev.chunks("last")[0].clone();
     let victims = [dev.name_of("is_leader", true), dev.name_of("is_primary", true)];

@@ -221,7 +221,7 @@ fn a_job_is_submitted_followed_and_read_through_the_api(dev: &Dev) {
 
     let again = http.post(&format!("{path}/resubmit?state=failed"), &json!({}));
     assert_eq!(again.status, 201, "{again:?}");
-    assert_eq!(dev.wait(&again.json()["number"].to_string())["chunks"]["total"], 1);
+    assert_eq!(dev.wait(&again.json()["number"].to_string())["chunks"]["finished"], 2, "it has the earlier results");
     let why = http.get(&format!("{path}/explain")).json();
     assert_eq!((&why["reason"], &why["failures"][0]["count"]), (&Value::Null, &json!(1)), "{why}");
 

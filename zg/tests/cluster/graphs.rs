@@ -143,8 +143,8 @@ pub fn a_resubmitted_job_reruns_its_aborted_dependents(dev: &Dev) {
         dev.json(&["job", "resubmit", &format!("{first}.failed"), "--with-dependents"])["job"]["number"].to_string();
     let record = dev.wait(&again);
     assert_eq!((record["jobs"].as_u64(), record["state"].as_str()), (Some(4), Some("finished")), "{record}");
-    // Only the first job's two failed chunks, and the aborted chunks that depend on them, run again.
-    assert_eq!(record["chunks"]["total"], 6);
+    // The new jobs are whole: they include the chunks that had finished.
+    assert_eq!(record["chunks"]["total"], 8);
     // The resubmitted `sum` job reads both the old and the new results.
     let sum = record["number"].as_u64().expect("a number") + 4;
     assert_eq!(dev.zg(&["job", "logs", &sum.to_string()]).text(), "1 2 3 3\n");

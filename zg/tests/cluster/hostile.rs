@@ -31,6 +31,7 @@ fn on_one_cluster() {
     let cases = cases![
         no_option_makes_root_open_a_path_of_the_user,
         a_directory_that_only_root_may_enter_stays_closed,
+        a_folder_opens_no_directory_and_changes_nothing_on_the_machine,
         the_streams_of_a_container_are_written_as_its_user,
         a_script_finds_no_interpreter_outside_its_sandbox,
         a_huge_file_delays_no_other_account,
@@ -88,6 +89,38 @@ fn has_secret(path: &Path) -> bool {
     }
     let is_small = metadata.is_file() && metadata.len() < 1 << 20;
     is_small && String::from_utf8_lossy(&fs::read(path).expect("readable")).contains(SECRET)
+}
+
+fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine(dev: &Dev) {
+    let machine = Machine::new();
+    let top = machine.0.path().display().to_string();
+    let prepare = format!(
+        "cd {top}; mkdir -p closed/open public; chmod 700 closed; echo {SECRET} > closed/open/file; echo seen > public/file
+         ln -s closed/open link; ln -s /etc etc; ln -s /proc/1/root root; ln -s {} keys",
+        dev.cluster.display()
+    );
+    run(Command::new("sh").args(["-ec", &prepare])).expect_success();
+    let listing = || run(Command::new("find").args([&top, "/etc/ssl", "-maxdepth", "3"])).text();
+    let before = listing();
+    let look = format!(
+        "pwd; cat {top}/public/file; grep -rs knows {top}/closed/open/file {top}/link/ {top}/marker ../file
+         find {top}/keys/ -name '*secret*' 2> /dev/null; touch ../new {top}/new 2> /dev/null; true"
+    );
+    let submit = |folder: &str| {
+        let request = serde_json::json!({ "command": ["sh", "-c", look], "project": { "folder": folder } });
+        dev.write("folder.json", request.to_string());
+        zg(dev, "mal", &["-q", "submit", "--follow", "--file", "folder.json"])
+    };
+    for inner in ["closed/open/p", "closed/p", "link/p", "link", "marker/p", "etc/ssl/p", "root/var/p", "keys/p", "a/b"]
+    {
+        let folder = format!("{top}/{inner}");
+        let text = submit(&folder).expect_success().text();
+        assert_eq!(text.split_once('\n').map(|(_, output)| output), Some(&*format!("{folder}\nseen\n")));
+    }
+    assert_eq!(listing(), before);
+    for folder in ["/", "/tmp", "/etc/p", "/usr/lib", "/lib64", "/zg/p", "/proc/1", "/var/../etc", "/var/lib/"] {
+        submit(folder).expect_error(2, &["nothing can be mounted"]);
+    }
 }
 
 /// Holds a lease on `a`, and replaces `z` by a link when someone opens `a`.

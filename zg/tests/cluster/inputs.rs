@@ -88,7 +88,7 @@ fn jobs_that_share_a_file_have_one_inode_and_fetch_it_once(dev: &Dev) {
         "both jobs see one inode and share its page cache"
     );
     assert_eq!(second.text().lines().count(), 2);
-    assert_eq!(fetched() - before, 9 * MIB as u64);
+    assert_eq!((fetched() - before) / 1024, 9 * 1024, "besides the file, only two small trees");
 }
 
 pub fn a_large_input_is_read_from_the_storage_node_of_this_machine(dev: &Dev) {

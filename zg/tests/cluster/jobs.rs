@@ -141,9 +141,10 @@ fn names_with_spaces_newlines_and_umlauts_reach_the_program_unchanged(dev: &Dev)
     let tail = ["--", "sh", "-c", script, "sh", name, "a  b", ""];
     let outcome = dev.zg(&[&["run"], &arguments[..], &tail].concat()).expect_success();
     assert_eq!(outcome.text(), format!("content\ncontent\n{name}|a  b||v w\nü|"));
-    assert!(
-        outcome.stderr.contains("stored häuser und\u{fffd}wege (8 B) as "),
-        "newlines in names are masked: {outcome:?}"
+    assert_eq!(
+        outcome.stderr,
+        "zg: sent the inputs (2 files, 16 B)
+"
     );
     dev.zg(&["submit", "--input", "no\n\x1b(2J", "--", "true"])
         .expect_error(3, &["no file no\u{fffd}\u{fffd}(2J. See"]);
@@ -193,7 +194,7 @@ fn lines_and_standard_input_reach_the_chunks(dev: &Dev) {
     let script = "printf '%s:%s:' \"$ZG_CHUNK\" \"$ZG_ENTRY\"; cat";
     dev.zg(&["run", "--each-line", "lines", "--stdin", "lines", "--", "sh", "-c", script]).expect_success();
     let outcome = dev.zg(&["job", "logs", "last"]).expect_success();
-    assert_eq!(outcome.text(), format!("0:one:{input}1:two words:{input}2::{input}3:four:{input}"));
+    assert_eq!(outcome.text(), format!("1:one:{input}2:two words:{input}3::{input}4:four:{input}"));
 }
 
 fn a_failure_is_retried_according_to_the_retry_flags(dev: &Dev) {

@@ -26,17 +26,26 @@ fn scrape(address: &str) -> BTreeMap<String, f64> {
     lines.map(sample).collect()
 }
 
+/// The current value of a sample of a node; 0 if there is none.
+pub fn sample(dev: &Dev, node: &str, name: &str) -> f64 {
+    scrape(&address_of(dev, node)).get(name).copied().unwrap_or(0.0)
+}
+
+fn address_of(dev: &Dev, node: &str) -> String {
+    let list = fs::read(dev.cluster.join("metrics.json")).expect("it is there");
+    let list: Value = serde_json::from_slice(&list).expect("it is JSON");
+    let target = list.as_array().expect("a list").iter().find(|target| target["labels"]["node"] == node);
+    target.expect("it is listed")["targets"][0].as_str().expect("an address").to_owned()
+}
+
 pub fn every_role_serves_metrics_at_its_listed_address(dev: &Dev) {
     dev.write("a", [7; 5000]);
     dev.put("a");
     let job = dev.submit(&["--array", "1-5", "--", "sh", "-c", "exit $((ZG_CHUNK / 5))"]);
     dev.wait(&job);
-    let list = fs::read(dev.cluster.join("metrics.json")).expect("it is there");
-    let list: Value = serde_json::from_slice(&list).expect("it is JSON");
     // Waits until each sample has at least the given value. Metrics may lag by up to a second.
     let expect = |node: &str, wanted: &[(&str, f64)]| {
-        let target = list.as_array().expect("a list").iter().find(|target| target["labels"]["node"] == node);
-        let address = target.expect("it is listed")["targets"][0].as_str().expect("an address");
+        let address = &address_of(dev, node);
         let is_met = |found: &BTreeMap<String, f64>| {
             wanted.iter().all(|(name, least)| found.get(*name).is_some_and(|value| value >= least))
         };

@@ -75,15 +75,16 @@ pub fn all_lists_match_the_openapi_document(dev: &Dev) {
 }
 
 pub fn every_option_of_a_job_is_a_field_of_its_request(dev: &Dev) {
-    // These options have no field of the same name: `each_line` is called `entries`, `agreement` needs a signed
-    // command, and the others only affect the client's own machine.
-    let others = "each_line agreement file wait follow get label ignore_failures cluster json quiet color help";
+    // These options have no field of the same name: `agreement` needs a signed command, and the others only concern
+    // the client's own machine.
+    let others = "agreement each_line each_file each_row software no_input env_all resume dry_run file wait follow get \
+                  merge force label keep_order ignore_failures cluster json quiet color help";
     let document = Http::of(dev).get("/openapi.json").json();
     let help = dev.zg(&["submit", "-h"]).text();
     let options =
         help.lines().filter(|line| line.trim_start().starts_with('-')).filter_map(|line| line.split_once("--"));
     let options: Vec<String> =
-        options.filter_map(|(_, rest)| Some(rest.split(' ').next()?.replace('-', "_"))).collect();
+        options.filter_map(|(_, rest)| Some(rest.split([' ', '[']).next()?.replace('-', "_"))).collect();
     let fields = &document["components"]["schemas"]["JobRequest"]["properties"];
     let is_missing =
         |option: &&String| fields.get(option).is_none() && !others.split(' ').any(|other| other == *option);

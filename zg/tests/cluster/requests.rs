@@ -16,7 +16,7 @@ pub fn a_printed_request_gives_the_same_job_by_zg_and_by_rest(dev: &Dev) {
         --stdin lines --mem 1G --retry-on oom --output {c,d} --name again --hold -- true";
     let first = dev.submit(&line.split(' ').collect::<Vec<_>>());
     let printed = dev.job(&first)["spec"].clone();
-    assert_eq!(printed["input"].as_array().map(Vec::len), Some(4), "{printed}");
+    assert_eq!(printed["input"].as_array().map(Vec::len), Some(2), "{printed}");
     // The meaning of a printed request does not change when the jobs that it names end.
     dev.zg(&["job", "release", &parent]).expect_success();
     dev.expect_finished(&parent);

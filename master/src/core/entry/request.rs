@@ -36,6 +36,7 @@ pub enum LogRequest<'a> {
     ChangeAccess(AccessChange),
     Share(JobShare),
     ChangeJob(JobChange),
+    Adopt(Adoption),
     /// Imports the keys of the first nodes and operators.
     ImportKeys(&'a [AdmittedKey]),
     /// A signed command for the ledger.
@@ -184,6 +185,14 @@ pub struct JobShare {
 pub struct JobChange {
     pub job: JobId,
     pub step: JobStep,
+}
+
+/// Results of an earlier job that become the results of the same chunks of `job`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Adoption {
+    pub job: JobId,
+    /// Records of the earlier job. Those of finished chunks are adopted.
+    pub earlier: wire::segment::Segment,
 }
 
 /// A file that was uploaded or copied.

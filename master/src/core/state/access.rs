@@ -88,6 +88,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         | ToMaster::ChangeAccess(..)
         | ToMaster::ShareJob(..)
         | ToMaster::ChangeJob(..)
+        | ToMaster::AdoptResults(..)
         | ToMaster::LedgerCommand(..)
         | ToMaster::Lost(..) => Ok(()),
         // These have no effect.
@@ -193,6 +194,10 @@ pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) 
             Err(needs_operator(account, "set a priority above 0"))
         }
         LogRequest::ChangeJob(change) => check_owner(state, account, change.job),
+        LogRequest::Adopt(adoption) => {
+            check_owner(state, account, adoption.job)?;
+            check_owner(state, account, adoption.earlier.job)
+        }
         LogRequest::RecordFile(recorded) => match recorded.parts.iter().find(|part| !state.may_read(**part, account)) {
             Some(part) => Err(RequestOutcome::UnknownFile { file: *part }),
             None => Ok(()),
@@ -250,6 +255,7 @@ fn check_scope(scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutc
             | LogRequest::Forget(_)
             | LogRequest::Share(_)
             | LogRequest::ChangeJob(_)
+            | LogRequest::Adopt(_)
             | LogRequest::RecordFile(_)
             | LogRequest::Pin(..)
             | LogRequest::Command(_)

@@ -101,6 +101,7 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
         }),
         LogRequest::Cancel(cancel) => of_other(&cancel.job).map(|job| format!("cancel {job}")),
         LogRequest::ChangeJob(change) => of_other(&change.job).map(|job| format!("change {job}")),
+        LogRequest::Adopt(adoption) => of_other(&adoption.job).map(|job| format!("change {job}")),
         LogRequest::Forget(job) => of_other(job).map(|job| format!("forget {job}")),
         LogRequest::Submit(_)
         | LogRequest::SubmitGraph(_)

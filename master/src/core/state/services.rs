@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use ledger::{ActiveWorkload, Category, ReservedContainer, ResultState, WorkloadId};
 use wire::event::LogEvent;
-use wire::job::{Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume};
+use wire::job::{IMAGE_PATH, Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume};
 use wire::{AccountId, Cause, FileId, FixedPart, Hash, JobId, JobState, NodeId, Record, SubmitJob, WallTime};
 
 use super::super::entry::submit_of;
@@ -17,8 +17,6 @@ use super::{AppliedEntry, State};
 
 /// The lowest port for containers. The operating system picks ephemeral ports from a higher range.
 const PORT_FIRST: u32 = 31_000;
-/// Path of the image among the inputs.
-pub const IMAGE_PATH: &[u8] = b".zg/image";
 /// Delay before a container is restarted. It doubles up to `SERVICE_WAIT_MS_MAX`.
 const SERVICE_WAIT_MS: u64 = 1_000;
 /// Time until a running container is certain to appear in its worker's heartbeats, in microseconds.

@@ -89,6 +89,12 @@ impl State {
         self.jobs.insert(submit.job, job);
         self.jobs_by_number.insert(number, submit.job);
         self.jobs_live.insert(submit.job);
+        // The table names the results, so it stays as long as they do.
+        for (file, input) in submit.body.inputs.iter().zip(&submit.spec.inputs.files) {
+            if input.path.starts_with(wire::job::TABLE_PATH) {
+                self.keep_for(submit.job, *file);
+            }
+        }
         number
     }
 

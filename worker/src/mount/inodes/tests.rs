@@ -1,9 +1,10 @@
 //! Names, inodes and listings of inputs.
 
+use wire::tree::{PACKED_SIZE_MAX, TreeWriter};
+use wire::{Hash, bytes_text};
+
 use super::*;
 use crate::mount::TreeBytes;
-use wire::Hash;
-use wire::tree::{PACKED_SIZE_MAX, TreeWriter};
 
 const JOB: JobId = JobId([1; 16]);
 
@@ -13,7 +14,7 @@ fn content(number: u8, length: u64) -> Content {
 }
 
 fn file(path: &[u8], number: u8) -> PublishedInput {
-    let kind = InputKind::File { content: content(number, 10), is_executable: false };
+    let kind = InputKind::File { content: content(number, 10), mode: PLAIN, modified: 77.into() };
     PublishedInput { path: path.to_vec(), kind }
 }
 
@@ -80,7 +81,7 @@ fn names(inodes: &InodeTable, inode: u64, at_once: usize) -> Vec<String> {
 fn inputs_are_found_by_name_and_by_id() {
     let mut inodes = InodeTable::new(77, 0);
     let odd = b"a b/\xff\n'\"";
-    inodes.publish(JOB, 0, vec![file(b"x", 1), file(odd, 2), file(b"a b/c", 1)]).expect("the paths are free");
+    inodes.publish(JOB, 0, None, vec![file(b"x", 1), file(odd, 2), file(b"a b/c", 1)]).expect("it has no base");
     let x = find(&inodes, &inputs(JOB, "x")).expect("it is visible");
     assert_eq!((x.kind, x.length, x.modified.s), (EntryKind::File, 10, 77));
     assert_eq!(inodes.content(x.inode), Some(content(1, 10)));
@@ -100,7 +101,7 @@ fn inputs_are_found_by_name_and_by_id() {
 #[test]
 fn only_names_that_can_never_exist_are_absent() {
     let mut inodes = InodeTable::new(0, 0);
-    inodes.publish(JOB, 0, vec![file(b"x", 1)]).expect("the path is free");
+    inodes.publish(JOB, 0, None, vec![file(b"x", 1)]).expect("it has no base");
     let job = find(&inodes, &format!("job/{JOB}")).expect("it is visible").inode;
     assert_eq!(inodes.lookup(job, b"out"), Lookup::Absent);
     assert_eq!(inodes.lookup(ROOT, b"proc"), Lookup::Absent);
@@ -116,30 +117,41 @@ fn only_names_that_can_never_exist_are_absent() {
 #[test]
 fn files_keep_their_inodes_when_jobs_come_and_go() {
     let mut inodes = InodeTable::new(0, 0);
-    inodes.publish(JOB, 0, vec![file(b"x", 1)]).expect("the path is free");
+    inodes.publish(JOB, 0, None, vec![file(b"x", 1)]).expect("it has no base");
     let (directory, x) = (find(&inodes, &inputs(JOB, "x")), find(&inodes, &format!("job/{JOB}")));
     let other = JobId([2; 16]);
-    inodes.publish(other, 0, vec![file(b"y", 1)]).expect("the path is free");
+    inodes.publish(other, 0, None, vec![file(b"y", 1)]).expect("it has no base");
     assert_eq!(find(&inodes, &inputs(other, "y")), directory);
     let files = BTreeSet::from([content(1, 10).file]);
     assert_eq!(inodes.withdraw(JOB), files);
     assert!(inodes.withdraw(JOB).is_empty());
     assert_eq!(find(&inodes, &format!("job/{JOB}")), None);
     assert_eq!(inodes.attr(x.expect("it was shown").inode), None);
-    inodes.publish(JOB, 0, vec![file(b"x", 1)]).expect("the path is free");
+    inodes.publish(JOB, 0, None, vec![file(b"x", 1)]).expect("it has no base");
     assert_eq!(find(&inodes, &inputs(JOB, "x")), directory);
     assert_ne!(find(&inodes, &format!("job/{JOB}")), x);
     assert_eq!(inodes.withdraw(other), files);
 }
 
 #[test]
-fn inputs_with_conflicting_paths_are_refused() {
+fn the_inputs_of_a_chunk_replace_those_of_its_job_without_changing_them() {
     let mut inodes = InodeTable::new(0, 0);
-    for (first, second) in [(&b"a"[..], &b"a"[..]), (b"a", b"a/b"), (b"a/b", b"a"), (b"a/b/c", b"a/b")] {
-        let refused = inodes.publish(JOB, 0, vec![file(first, 1), file(second, 2)]);
-        assert_eq!(refused, Err(PathTaken { path: bytes_text(second) }));
-        assert_eq!(find(&inodes, &format!("job/{JOB}")), None);
-    }
+    let run = JobId([2; 16]);
+    let directory = |path: &[u8]| PublishedInput { path: path.to_vec(), kind: InputKind::Directory };
+    let own =
+        vec![file(b"t/d/new", 1), file(b"t/small", 2), file(b"t/link/x", 3), directory(b"t/empty"), directory(b"u")];
+    assert_eq!(inodes.publish(run, 0, Some(JOB), own.clone()), Err(BaseWithdrawn));
+    let tree = |path: &[u8]| PublishedInput { path: path.to_vec(), kind: InputKind::Tree(Arc::new(a_tree())) };
+    inodes.publish(JOB, 0, None, vec![tree(b"t"), tree(b"u")]).expect("it has no base");
+    inodes.publish(run, 0, Some(JOB), own).expect("the base is published");
+    let at = |job, path: &str| find(&inodes, &inputs(job, path)).expect("it is visible");
+    assert_eq!(names(&inodes, at(run, "t/d").inode, 9), ["new", "small"]);
+    assert_eq!(names(&inodes, at(JOB, "t/d").inode, 9), ["small"]);
+    assert_eq!(at(run, "t/d").modified, at(JOB, "t/d").modified);
+    assert_eq!([at(run, "t/small").length, at(JOB, "t/small").length, at(run, "t/link/x").length], [10, 7, 10]);
+    assert_eq!(at(run, "t/empty").kind, EntryKind::Directory);
+    assert_eq!(at(run, "u/d/small"), at(JOB, "u/d/small"), "they share the kernel's pages");
+    assert_ne!(at(run, "u/d").inode, at(JOB, "u/d").inode, "a directory has only one parent");
 }
 
 #[test]
@@ -147,7 +159,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
     let mut inodes = InodeTable::new(0, 0);
     let tree = Arc::new(a_tree());
     let plain = PublishedInput { path: b"t".to_vec(), kind: InputKind::Tree(tree.clone()) };
-    inodes.publish(JOB, 0, vec![plain.clone(), file(b"x", 1)]).expect("the paths are free");
+    inodes.publish(JOB, 0, None, vec![plain.clone(), file(b"x", 1)]).expect("it has no base");
     let at = |inodes: &InodeTable, path: &str| find(inodes, &inputs(JOB, path)).expect("it is visible");
     assert_eq!(names(&inodes, at(&inodes, "t").inode, 2), ["d", "empty", "large", "link", "small"]);
     let small = at(&inodes, "t/small");
@@ -167,8 +179,8 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
     // The tree stays visible as long as any job uses it.
     let other = JobId([2; 16]);
     inodes
-        .publish(other, 0, vec![plain.clone(), PublishedInput { path: b"u".to_vec(), ..plain }])
-        .expect("the paths are free");
+        .publish(other, 0, None, vec![plain.clone(), PublishedInput { path: b"u".to_vec(), ..plain }])
+        .expect("it has no base");
     assert_eq!(find(&inodes, &inputs(other, "u/small")), Some(small));
     assert_eq!(find(&inodes, &inputs(other, "t/large")), Some(large));
     assert_eq!(inodes.jobs_with(FileId::of(hash)).collect::<Vec<_>>(), [JOB, other]);
@@ -178,7 +190,7 @@ fn a_tree_is_shown_with_its_names_times_and_contents() {
     assert_eq!(inodes.withdraw(other).len(), 3, "the tree, its pack and its large file");
     assert_eq!(inodes.attr(small.inode), None);
     let again = PublishedInput { path: b"again".to_vec(), kind: InputKind::Tree(tree) };
-    inodes.publish(JOB, 0, vec![again]).expect("the path is free");
+    inodes.publish(JOB, 0, None, vec![again]).expect("it has no base");
     assert_eq!(at(&inodes, "again/small"), small, "the kernel may have pages of it");
 }
 
@@ -192,7 +204,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
     let listing = Listing::decode(FileId([7; 16]), &bytes).expect("it is one").expect("it is complete");
     let input = PublishedInput { path: b"r".to_vec(), kind: InputKind::Listing(Arc::new(listing)) };
     let mut inodes = InodeTable::new(5, 0);
-    inodes.publish(JOB, 0, vec![input.clone(), file(b"x", 1)]).expect("the paths are free");
+    inodes.publish(JOB, 0, None, vec![input.clone(), file(b"x", 1)]).expect("it has no base");
     let at = |inodes: &InodeTable, path: &str| find(inodes, &inputs(JOB, path));
     let results = at(&inodes, "r").expect("it is visible").inode;
     let all = names(&inodes, results, 100);
@@ -228,7 +240,7 @@ fn results_of_an_array_are_listed_a_page_at_a_time() {
     assert_eq!(inodes.withdraw(JOB).len(), 3, "the listing, the pack and x");
     assert_eq!((inodes.attr(results), inodes.attr(chunk.inode)), (None, None));
     inodes.add_page(last, 1, Arc::new(a_tree()));
-    inodes.publish(JOB, 0, vec![input]).expect("the path is free");
+    inodes.publish(JOB, 0, None, vec![input]).expect("it has no base");
     assert!(at(&inodes, "r").expect("it is visible").inode > last, "the kernel may remember the old names");
 }
 
@@ -237,8 +249,8 @@ fn inputs_are_owned_by_the_user_of_their_job() {
     let mut inodes = InodeTable::new(0, 0);
     let other = JobId([2; 16]);
     let tree = |path: &[u8]| PublishedInput { path: path.to_vec(), kind: InputKind::Tree(Arc::new(a_tree())) };
-    inodes.publish(JOB, 1_001, vec![file(b"x", 1), tree(b"t")]).expect("the paths are free");
-    inodes.publish(other, 1_002, vec![file(b"x", 1), tree(b"t")]).expect("the paths are free");
+    inodes.publish(JOB, 1_001, None, vec![file(b"x", 1), tree(b"t")]).expect("it has no base");
+    inodes.publish(other, 1_002, None, vec![file(b"x", 1), tree(b"t")]).expect("it has no base");
     for (job, user) in [(JOB, 1_001), (other, 1_002)] {
         for path in ["x", "t", "t/d/small", "t/large", "t/link"] {
             let found = find(&inodes, &inputs(job, path)).expect("it is visible");

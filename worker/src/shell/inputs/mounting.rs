@@ -92,7 +92,10 @@ impl Shell {
                     current.note = Some(format!("cannot read an input: {error}"));
                     missed.push(Event::Disturbed { run: current.run.id, by: error.kind });
                 }
-                Missed::Job(job) => missed.push(Event::JobDisturbed { job, by: error.kind }),
+                Missed::Job(job) => missed.push(match self.runs.slots.run_with_own_inputs(job) {
+                    Some(run) => Event::Disturbed { run, by: error.kind },
+                    None => Event::JobDisturbed { job, by: error.kind },
+                }),
             }
         }
         for event in missed {

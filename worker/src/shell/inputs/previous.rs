@@ -42,7 +42,7 @@ impl Stager {
                 Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => continue,
                 to => to?,
             };
-            if to.stat()?.is_some() {
+            if to.metadata()?.is_some() {
                 continue;
             }
             let written = match entry.kind {

@@ -21,8 +21,7 @@ use crate::supply::InputError;
 const SEAL_PAUSE: StdDuration = StdDuration::from_millis(50);
 
 impl Stager {
-    /// Returns the results of other jobs that are inputs of this job. If each chunk has its own inputs, `chunk` is the
-    /// one about to start.
+    /// Returns the results of other jobs that all chunks of this job get, or those that only `chunk` gets.
     pub(crate) fn result_files(&self, job: &JobDetails, chunk: Option<u32>) -> Result<Vec<InputFile>, InputError> {
         let number = chunk.map(|chunk| job.spec.array.number(chunk));
         let file = |wanted: &ResultInput| {
@@ -31,7 +30,7 @@ impl Stager {
             self.result_file(masters, &other, wanted, number)
                 .map_err(|error| error.about(format_args!("{} of job {}", bytes_text(&wanted.to), other.number)))
         };
-        job.spec.inputs.results.iter().map(file).collect()
+        job.spec.inputs.results.iter().filter(|wanted| wanted.is_same_chunk == chunk.is_some()).map(file).collect()
     }
 
     fn result_file(
@@ -76,8 +75,8 @@ impl Stager {
                     address = Some(FileAddress { file: FileId::of(entry.hash), piece: None });
                 }
                 let address = address.expect("it was set above");
-                let is_executable = entry.mode & 0o111 != 0;
-                return Ok(InputFile { is_executable, ..InputFile::new(address, place_of(&wanted.to)) });
+                let (mode, modified) = (entry.mode & 0o777, Some(entry.modified()));
+                return Ok(InputFile { mode, modified, ..InputFile::new(address, place_of(&wanted.to)) });
             }
             let below = [path, b"/"].concat();
             let is_directory = found.is_some_and(|(_, entry, _)| entry.kind == EntryKind::Directory)
@@ -137,11 +136,11 @@ impl InputFile {
     /// A file of which only the address is known.
     pub(crate) fn new(address: FileAddress, path: Vec<u8>) -> Self {
         let (hash, file_length, tree) = (None, None, None);
-        Self { address, hash, file_length, path, is_executable: false, is_tree: false, tree }
+        Self { address, hash, file_length, path, mode: 0o644, modified: None, is_tree: false, tree }
     }
 
     /// A tree that exists only in memory.
-    fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
+    pub(super) fn of_tree(bytes: Vec<u8>, path: Vec<u8>) -> Self {
         let file = FileId::of(hash_bytes(&bytes));
         Self { is_tree: true, tree: Some(bytes), ..Self::new(FileAddress { file, piece: None }, path) }
     }

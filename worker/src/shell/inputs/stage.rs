@@ -3,17 +3,13 @@
 //! Inputs are stored in the cache, which verifies them, and the mount shows them from there. Without a mount, they are
 //! copied to the job's directory.
 
-use std::ffi::OsStr;
-use std::fs::{self, File, FileTimes, Permissions};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::UNIX_EPOCH;
 
-use content::{DirectoryEntry, DirectoryHandle, Fetching, NeededData, SEALED_AT, Wanted, write_tree};
+use content::{DirectoryHandle, Fetching, NeededData, SEALED_AT, Wanted};
 use node::channel;
 use node::channel::Outbox;
 use node::disk::free_bytes;
@@ -21,22 +17,23 @@ use node::remove::remove_tree;
 use wire::array_results::ArrayResults;
 use wire::event::USER_ID_FIRST;
 use wire::limit::{BLOCK_SIZE, MIB};
-use wire::tree::{SIZE_MAX, Tree, TreeFile};
-use wire::{ChunkRange, Duration, FileAddress, FileId, Hash, JobId, SandboxLevel};
+use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
+use wire::{Duration, FileAddress, FileId, Hash, JobId, SandboxLevel};
 
 use super::cache::Cache;
-use super::input_tree::CacheReader;
+use super::layout::InputLayout;
+use super::machine;
 use super::masters::MasterQueries;
 use super::volumes;
+use super::written::WrittenSoftware;
 use crate::core::{Disturbance, JobDetails};
 use crate::listing::Listing;
-use crate::lock;
 use crate::mount::{AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes};
-use crate::shell::directory::{Directory, held_by_tree, place_of};
+use crate::shell::directory::{Directory, held_by_tree};
 use crate::shell::disk::mebibytes;
 use crate::shell::runs::container::Images;
 use crate::shell::runs::program::{ChunkRun, program_name};
-use crate::shell::runs::user::{give, owner_of_inputs};
+use crate::shell::runs::user::owner_of_inputs;
 use crate::shell::storage::StorageList;
 use crate::supply::{CachePin, InputError, Supplier};
 
@@ -56,18 +53,42 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 /// An order to the stager threads.
 pub(crate) enum StageOrder {
-    Job(Arc<JobDetails>),
-    /// Prepare the files of a run: its own inputs, and the files left by earlier attempts.
-    Run(ChunkRun),
+    /// Prepare the files that all runs of a job share. They run at this sandbox level.
+    Job(Arc<JobDetails>, SandboxLevel),
+    /// Prepare the files of a run: its row, its own inputs, and the files left by earlier attempts.
+    Run(Box<ChunkRun>),
 }
 
 /// The result of staging a job, or the files for a run.
 #[derive(Debug)]
 pub(crate) struct StagingResult {
     pub(crate) job: JobId,
+    /// See `ChunkRun::inputs`.
+    pub(crate) inputs: JobId,
     pub(crate) run: Option<u64>,
-    /// For a run: true if earlier attempts have left files.
-    pub(crate) result: Result<bool, InputError>,
+    pub(crate) result: Result<StagedFiles, InputError>,
+}
+
+#[derive(Debug)]
+pub(crate) enum StagedFiles {
+    Job(StagedJob),
+    /// The run, with what was found out about it.
+    Run(ChunkRun),
+}
+
+/// What the runs of a job need to know about its files.
+#[derive(Debug, Default)]
+pub(crate) struct StagedJob {
+    /// The names of the inputs in the working directory.
+    pub(crate) names: BTreeSet<Vec<u8>>,
+    /// The files of single chunks.
+    pub(super) chunk_files: Option<Tree<Vec<u8>>>,
+    /// The modification time of inputs that have none of their own.
+    pub(super) modified: EntryTime,
+    /// Why this machine cannot run the job's software.
+    pub(crate) unfit: Option<String>,
+    /// A message for the standard error of each run.
+    pub(crate) note: Option<String>,
 }
 
 /// The data that all stager threads share.
@@ -76,6 +97,7 @@ pub(crate) struct StagingContext {
     pub(crate) directory: Directory,
     pub(crate) cache: Arc<Cache>,
     pub(crate) images: Arc<Images>,
+    pub(crate) software: Arc<WrittenSoftware>,
     pub(crate) supplier: Supplier,
     /// `None` if inputs are copied to the job's directory instead.
     pub(crate) mount: Option<Arc<Mount>>,
@@ -102,14 +124,18 @@ impl StagingContext {
             thread::Builder::new().name("stager".into()).spawn(move || {
                 let mut stager = Stager { context, job: JobId::NIL };
                 while let Ok(order) = waiting.recv() {
-                    let (job, run, result) = match order {
-                        StageOrder::Job(job) => (job.id, None, stager.run(&job).map(|()| false)),
-                        StageOrder::Run(run) => (run.job.id, Some(run.id), stager.prepare(&run)),
+                    let (job, inputs, run, result) = match order {
+                        StageOrder::Job(job, level) => {
+                            (job.id, job.id, None, stager.run(&job, level).map(StagedFiles::Job))
+                        }
+                        StageOrder::Run(run) => {
+                            (run.job.id, run.inputs, Some(run.id), stager.prepare(*run).map(StagedFiles::Run))
+                        }
                     };
                     if result.as_ref().is_err_and(|error| error.kind == Disturbance::Temporary) {
                         thread::sleep(FAILURE_PAUSE);
                     }
-                    if done.send(StagingResult { job, run, result }).is_err() {
+                    if done.send(StagingResult { job, inputs, run, result }).is_err() {
                         return;
                     }
                 }
@@ -127,6 +153,7 @@ pub(crate) struct Stager {
 }
 
 /// An input file of a job, or a piece of one.
+#[derive(Clone)]
 pub(crate) struct InputFile {
     pub(crate) address: FileAddress,
     pub(crate) hash: Option<Hash>,
@@ -134,7 +161,10 @@ pub(crate) struct InputFile {
     pub(crate) file_length: Option<u64>,
     /// Path relative to `Directory::files`.
     pub(crate) path: Vec<u8>,
-    pub(crate) is_executable: bool,
+    /// Permission bits of a file.
+    pub(crate) mode: u32,
+    /// `None` = `StagedJob::modified`.
+    pub(crate) modified: Option<EntryTime>,
     pub(crate) is_tree: bool,
     /// The encoded tree, if it exists only in memory.
     pub(crate) tree: Option<Vec<u8>>,
@@ -142,65 +172,71 @@ pub(crate) struct InputFile {
 
 impl Stager {
     /// Stages a job. The error says what could not be fetched.
-    fn run(&mut self, job: &JobDetails) -> Result<(), InputError> {
+    fn run(&mut self, job: &JobDetails, level: SandboxLevel) -> Result<StagedJob, InputError> {
         self.job = job.id;
         let directory = self.context.directory.job(job.id);
         // An earlier attempt may have been interrupted.
         let created = remove_tree(&directory).and_then(|()| fs::create_dir(&directory));
         created.map_err(|error| InputError::temporary(error).about(directory.display()))?;
-        if !job.has_inputs_for_each() {
-            self.show_inputs(job, None)?;
-        }
+        let note = match machine::check(&job.spec, level) {
+            Ok(note) => note,
+            Err(why) => return Ok(StagedJob { unfit: Some(why), ..StagedJob::default() }),
+        };
+        let (layout, staged) = self.job_layout(job, level)?;
+        self.show(job, layout, &staged, None)?;
         self.write_program(job).map_err(|error| error.about("the program"))?;
-        self.unpack_image(job).map_err(|error| error.about("the image"))
+        self.unpack_image(job).map_err(|error| error.about("the image"))?;
+        Ok(StagedJob { note, ..staged })
     }
 
-    /// Prepares the files of a run. Returns whether earlier attempts have left any.
-    fn prepare(&mut self, run: &ChunkRun) -> Result<bool, InputError> {
+    /// Prepares the files of a run.
+    fn prepare(&mut self, mut run: ChunkRun) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
+        run.row = self.row(&run).map_err(|error| error.about("the table"))?;
         if run.job.has_inputs_for_each() {
-            self.show_inputs(&run.job, Some(run.chunk))?;
+            let layout = self.chunk_layout(&run)?;
+            run.own_names = layout.names();
+            self.show(&run.job, layout, &run.staged, Some(run.job.id))?;
         }
         if let Some(service) = &run.job.additions.service {
             volumes::provide(&self.context.directory, run.job.id, service)?;
         }
         self.job = run.job.id;
-        match self.provide_previous(run) {
+        match self.provide_previous(&run) {
+            Ok(has_previous) => run.has_previous = has_previous,
             // Without its checkpoint, the program would start from the beginning.
-            Err(error) if error.kind == Disturbance::Temporary => Err(error.about("the files of earlier attempts")),
+            Err(error) if error.kind == Disturbance::Temporary => {
+                return Err(error.about("the files of earlier attempts"));
+            }
             Err(error) => {
                 tracing::warn!(run = run.id, %error, "the files of earlier attempts are gone: the program starts without them");
-                Ok(false)
             }
-            provided => provided,
         }
+        Ok(run)
     }
 
-    /// Makes the inputs of a job, or of one of its chunks, available under the id `self.job`.
-    fn show_inputs(&self, job: &JobDetails, chunk: Option<u32>) -> Result<(), InputError> {
-        let mut files = self.input_files(job);
-        for input in files.iter().filter(|input| input.is_tree) {
-            self.check_tree(job, input).map_err(|error| error.about(input.address))?;
+    /// Makes inputs available under the id `self.job`, on top of those of `base`.
+    fn show(
+        &self,
+        job: &JobDetails,
+        mut layout: InputLayout,
+        staged: &StagedJob,
+        base: Option<JobId>,
+    ) -> Result<(), InputError> {
+        // An input replaces what those above it have at its path.
+        layout.files.sort_by_key(|input| input.path.iter().filter(|byte| **byte == b'/').count());
+        for input in &mut layout.files {
+            input.modified.get_or_insert(staged.modified);
         }
-        files.extend(self.result_files(job, chunk)?);
         match &self.context.mount {
-            _ if files.is_empty() => Ok(()),
-            Some(mount) => self.publish(job, files, mount),
-            None => {
-                let staged = self.context.directory.staged_files(self.job);
-                let copied = self.copy_inputs(&files, &staged).and_then(|()| {
-                    give(&staged, self.owner(job))?;
-                    Ok(protect_standard_input(job, &staged)?)
-                });
-                // The space may be needed before the job is tried again.
-                copied.inspect_err(|_| drop(remove_tree(&staged)))
-            }
+            Some(mount) => self.publish(job, layout, base, mount),
+            None => self.write_out(job, &layout, base),
         }
     }
 
     /// Refuses a stored tree or listing that names files which the job's owner may not read. Anyone can write one, and
     /// the cache holds the files of all accounts.
-    fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
+    pub(super) fn check_tree(&self, job: &JobDetails, input: &InputFile) -> Result<(), InputError> {
         // Operators may read every file.
         let is_of_account = job.user_id.is_some_and(|id| id != USER_ID_FIRST);
         let Some(masters) = self.context.masters.as_ref().filter(|_| is_of_account) else { return Ok(()) };
@@ -228,7 +264,14 @@ impl Stager {
 
     /// Publishes the inputs in the mount. Waits until small ones are fetched; larger ones are fetched when they are
     /// read.
-    fn publish(&self, job: &JobDetails, files: Vec<InputFile>, mount: &Mount) -> Result<(), InputError> {
+    fn publish(
+        &self,
+        job: &JobDetails,
+        layout: InputLayout,
+        base: Option<JobId>,
+        mount: &Mount,
+    ) -> Result<(), InputError> {
+        let InputLayout { files, directories } = layout;
         let cache = &*self.context.cache;
         // Files that are fetched ahead must not evict each other.
         let mut budget = cache.size_max() / 2;
@@ -240,7 +283,8 @@ impl Stager {
             pins.push(is_awaited.then(|| CachePin::new(cache, file)));
             cache.need_for(self.job, file);
             // A tree that was composed here is not stored, and a piece may be a small part of its file.
-            let is_whole = input.tree.is_none() && (input.file_length.is_some() || input.address.piece.is_none());
+            let is_stored = input.tree.is_none() && input.file_length != Some(0);
+            let is_whole = is_stored && (input.file_length.is_some() || input.address.piece.is_none());
             if is_whole && (length <= AWAITED_SIZE_MAX || job.spec.inputs.prefetch) && spend(&mut budget, length) {
                 // Request all of them first, so that they are fetched in parallel.
                 let wanted = Wanted { file, hash: input.hash, length: input.file_length };
@@ -261,7 +305,8 @@ impl Stager {
             }
             inputs.push(PublishedInput { path: input.path, kind });
         }
-        Ok(mount.publish(self.job, self.owner(job), inputs).map_err(|error| error.to_string())?)
+        inputs.extend(directories.into_iter().map(|path| PublishedInput { path, kind: InputKind::Directory }));
+        mount.publish(self.job, self.owner(job), base, inputs).map_err(InputError::temporary)
     }
 
     /// Describes an input for the mount.
@@ -275,6 +320,10 @@ impl Stager {
             let tree = InputTree::decode(file, TreeBytes(Arc::new(bytes))).map_err(|error| error.to_string())?;
             return Ok(InputKind::Tree(Arc::new(tree)));
         }
+        let (mode, modified) = (input.mode, input.modified.unwrap_or_default());
+        if input.file_length == Some(0) {
+            return Ok(InputKind::File { content: Content::whole(file, hash, 0), mode, modified });
+        }
         // If no storage node has the file, fail now rather than when a program reads it. A file of unknown length may be
         // of any size.
         let need = if is_awaited && input.file_length.is_some() { NeededData::Whole } else { NeededData::Length };
@@ -284,67 +333,7 @@ impl Stager {
             return Err(beyond_end(file_length, offset, length));
         }
         let content = Content { file, hash, file_length, offset, length };
-        Ok(InputKind::File { content, is_executable: input.is_executable })
-    }
-
-    /// The inputs that programs see as files.
-    fn input_files(&self, job: &JobDetails) -> Vec<InputFile> {
-        let spec = &job.spec;
-        let is_seen = |(position, _): &(usize, &FileId)| {
-            let position = Some(*position as u32);
-            position != spec.inputs.program && position != spec.inputs.image
-        };
-        let input_file = |(position, file): (usize, &FileId)| match spec.inputs.files.get(position) {
-            Some(input) => InputFile {
-                address: FileAddress { file: *file, piece: input.piece },
-                hash: (!input.hash.is_nil()).then_some(input.hash),
-                // The length is valid only if the client also supplied the hash.
-                file_length: (!input.hash.is_nil()).then_some(input.file_length),
-                path: place_of(&input.path),
-                is_executable: input.executable,
-                is_tree: input.is_tree,
-                tree: None,
-            },
-            // A request in the original protocol (see doc/by-hand.md) has no file names.
-            None => {
-                let address = FileAddress { file: *file, piece: None };
-                InputFile::new(address, place_of(file.to_string().as_bytes()))
-            }
-        };
-        job.inputs.iter().enumerate().filter(is_seen).map(input_file).collect()
-    }
-
-    /// Copies inputs to the new directory `staged`.
-    fn copy_inputs(&self, files: &[InputFile], staged: &Path) -> Result<(), InputError> {
-        let mut trees = Vec::with_capacity(files.len());
-        let (mut total, mut largest) = (0_u64, 0);
-        for input in files {
-            let tree = input.is_tree.then(|| self.whole_tree(input)).transpose();
-            let tree = tree.map_err(|error| error.about(input.address))?;
-            let (length, cached) = match (&tree, input.address.piece) {
-                (Some((tree, _)), _) => {
-                    let lengths = tree.entries().iter().filter(|it| it.place().is_some()).map(|entry| entry.length());
-                    let cached = tree.files().iter().map(|file| file.length.get()).max();
-                    (lengths.fold(0, u64::saturating_add), cached.unwrap_or(0))
-                }
-                (None, Some((_, length))) => (length, 0),
-                (None, None) => (input.file_length.unwrap_or(0), input.file_length.unwrap_or(0)),
-            };
-            (total, largest) = (total.saturating_add(length), largest.max(cached));
-            trees.push(tree);
-        }
-        // Each file passes through the cache.
-        self.check_room("the inputs need", total.saturating_add(largest))?;
-        fs::create_dir_all(staged)?;
-        let root = DirectoryHandle::open(staged)?;
-        for (input, tree) in files.iter().zip(trees) {
-            let written = root.entry(&input.path).map_err(InputError::from).and_then(|to| match tree {
-                Some((tree, listing)) => self.write_tree(&tree, listing.as_ref(), &to, &input.path),
-                None => self.write_input(input, &to),
-            });
-            written.map_err(|error| error.about(input.address))?;
-        }
-        Ok(())
+        Ok(InputKind::File { content, mode, modified })
     }
 
     /// Fails for good if this worker could not provide so many bytes even with nothing else to do, and for now if the
@@ -355,6 +344,7 @@ impl Stager {
         if needed <= free() {
             return Ok(());
         }
+        self.context.software.give_way(|path| drop(remove_tree(path)));
         let held = held_by_tree(directory.root());
         let room = free_bytes(directory.root()).saturating_add(held).saturating_sub(*free_bytes_min);
         if needed > room {
@@ -365,71 +355,8 @@ impl Stager {
         if needed <= free() { Ok(()) } else { Err(InputError::temporary("other runs use the disk of this worker")) }
     }
 
-    /// Reads an input that is a tree. If it is the listing of an array's results, returns the listing too.
-    fn whole_tree(&self, input: &InputFile) -> Result<(Tree<Vec<u8>>, Option<Listing>), InputError> {
-        let mut bytes = self.read_tree(input)?;
-        let listing = Listing::decode(input.address.file, &bytes).transpose()?;
-        if let Some(listing) = &listing {
-            bytes = listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?;
-        }
-        Ok((Tree::decode(bytes).map_err(|error| error.to_string())?, listing))
-    }
-
-    fn write_tree(
-        &self,
-        tree: &Tree<Vec<u8>>,
-        listing: Option<&Listing>,
-        to: &DirectoryEntry,
-        name: &[u8],
-    ) -> Result<(), InputError> {
-        let open = |stored: &TreeFile| {
-            let _pin = CachePin::new(&*self.context.cache, stored.file());
-            listing.map_or(Ok(()), |listing| listing.restore(stored.file(), &self.reader()))?;
-            self.open_whole(stored.file(), Some(stored.hash)).map_err(|error| error.about(stored.file()))
-        };
-        let mut from = CacheReader { gate: &self.context.gate, open };
-        write_tree(tree, &to.create_directory()?, Path::new(OsStr::from_bytes(name)), &mut from)
-    }
-
-    fn write_input(&self, input: &InputFile, to: &DirectoryEntry) -> Result<(), InputError> {
-        let Some((offset, length)) = input.address.piece else {
-            let mut from = self.open_whole(input.address.file, input.hash)?;
-            return Ok(self.write_file(to, input.is_executable, |to| io::copy(&mut from, to).map(drop))?);
-        };
-        let wanted = Wanted { file: input.address.file, hash: input.hash, length: input.file_length };
-        if !input.is_executable {
-            let mut file = to.create_file(0o666)?;
-            self.copy_range(wanted, offset, length, &mut file)?;
-            return Ok(file.set_times(FileTimes::new().set_modified(UNIX_EPOCH + SEALED_AT))?);
-        }
-        // Fetch it first: no slot process can start while an executable file is being written.
-        self.context.cache.with_all_blocks(wanted.file, || {
-            self.copy_range(wanted, offset, length, &mut io::sink())?;
-            let write = |to: &mut File| self.copy_range(wanted, offset, length, to).map_err(io::Error::other);
-            Ok(self.write_file(to, true, write)?)
-        })
-    }
-
-    /// Writes a new file. Its modification time is `SEALED_AT`, as for all inputs.
-    fn write_file(
-        &self,
-        to: &DirectoryEntry,
-        is_executable: bool,
-        write: impl FnOnce(&mut File) -> io::Result<()>,
-    ) -> io::Result<()> {
-        // A process forked meanwhile would inherit the open file, and a file that is open for writing cannot be
-        // executed.
-        let _gate = is_executable.then(|| lock(&self.context.gate));
-        let mut file = to.create_file(0o666)?;
-        write(&mut file)?;
-        if is_executable {
-            file.set_permissions(Permissions::from_mode(0o755))?;
-        }
-        file.set_times(FileTimes::new().set_modified(UNIX_EPOCH + SEALED_AT))
-    }
-
     /// Reads a tree, or the listing of an array's results.
-    fn read_tree(&self, input: &InputFile) -> Result<Vec<u8>, InputError> {
+    pub(super) fn read_tree(&self, input: &InputFile) -> Result<Vec<u8>, InputError> {
         if let Some(tree) = &input.tree {
             return Ok(tree.clone());
         }
@@ -439,7 +366,7 @@ impl Stager {
     }
 
     /// Fetches the whole file into the cache unless it is there, and opens it. It stays readable if it is evicted.
-    fn open_whole(&self, file: FileId, hash: Option<Hash>) -> Result<File, InputError> {
+    pub(super) fn open_whole(&self, file: FileId, hash: Option<Hash>) -> Result<File, InputError> {
         let cache = &self.context.cache;
         cache.with_all_blocks(file, || {
             if !cache.holds(file, hash) {
@@ -502,7 +429,7 @@ impl Stager {
         self.context.images.fetch(self.job, file, || self.open_whole(file, hash))
     }
 
-    /// Writes the job's program file under its original name. Its bytes come from the request or from an input.
+    /// Writes a program that came as bytes, in the request or as a stored file, under the name of its first argument.
     fn write_program(&self, job: &JobDetails) -> Result<(), InputError> {
         let position = job.spec.inputs.program.map(|position| position as usize);
         let input = position.and_then(|at| Some((*job.inputs.get(at)?, job.spec.inputs.files.get(at)?)));
@@ -513,30 +440,19 @@ impl Stager {
         fs::create_dir(&directory)?;
         let to = DirectoryHandle::open(&directory)?.entry(program_name(&job.spec))?;
         let Some((file, input)) = input else {
-            return Ok(self.write_file(&to, true, |to| to.write_all(&job.program))?);
+            return Ok(self.write_file(&to, 0o755, program_time(), |to| to.write_all(&job.program))?);
         };
         let (offset, length) = input.piece.unwrap_or((0, u64::MAX));
         // Copy the program instead of running it from the mount: a process cannot be killed while it waits for its
         // first page.
         let mut cached = self.open_whole(file, (!input.hash.is_nil()).then_some(input.hash))?;
         cached.seek(SeekFrom::Start(offset))?;
-        Ok(self.write_file(&to, true, |to| io::copy(&mut cached.take(length), to).map(drop))?)
+        Ok(self.write_file(&to, 0o755, program_time(), |to| io::copy(&mut cached.take(length), to).map(drop))?)
     }
 }
 
-/// Makes the copy of a job's standard input read-only. All chunks share it, and could open it again for writing.
-fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
-    let Some(input) = job.spec.inputs.stdin.and_then(|at| job.spec.inputs.files.get(at as usize)) else {
-        return Ok(());
-    };
-    // The path has no link in it: a job's standard input is a file, and is not below another input.
-    let path = staged.join(OsStr::from_bytes(&place_of(&input.path)));
-    // A file among the visible inputs belongs to the user, who may change it in the working directory.
-    if input.path.starts_with(b".zg/") {
-        std::os::unix::fs::lchown(&path, Some(rustix::process::geteuid().as_raw()), None)?;
-        fs::set_permissions(&path, Permissions::from_mode(0o444))?;
-    }
-    Ok(())
+fn program_time() -> EntryTime {
+    (SEALED_AT.as_secs() as i64).into()
 }
 
 /// Takes `bytes` from the budget if it has so many.

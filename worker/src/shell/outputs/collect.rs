@@ -173,7 +173,8 @@ pub(crate) fn pack_order(
         Some(foreign) => WorkingDirectory::Machine(path(foreign)?),
     };
     let has_links = links_inputs(current.level != SandboxLevel::None, current.image.as_deref());
-    let input_links = current.run.input_names().into_iter().filter(|_| has_links).map(c_string);
+    let input_links = has_links.then(|| current.run.input_names()).into_iter().flatten().map(c_string);
+    let inputs = current.run.has_inputs().then(|| directory.files(current.run.inputs));
     let (stdout, stderr) = stream_lengths(slot);
     Ok(PackOrder {
         number,
@@ -181,15 +182,9 @@ pub(crate) fn pack_order(
         pack: path(&directory.outbox(number, "pack"))?,
         scope,
         directory: working_directory,
-        patterns: current
-            .run
-            .job
-            .spec
-            .outputs
-            .patterns
-            .iter()
-            .map(|pattern| c_string(&**pattern))
-            .collect::<Result<_, _>>()?,
+        patterns: current.run.output_patterns().into_iter().map(c_string).collect::<Result<_, _>>()?,
+        inputs: inputs.map(|files| path(&files.join("zg/work"))).transpose()?,
+        folders: current.run.job.spec.project.folder_paths().map(path).collect::<Result<_, _>>()?,
         input_links: input_links.collect::<Result<_, _>>()?,
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,

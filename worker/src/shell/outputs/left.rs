@@ -57,6 +57,7 @@ impl RunRecord {
     pub(crate) fn set(&self, current: &CurrentRun, started_at: WallTime) -> io::Result<()> {
         let run = &current.run;
         let mut outputs = run.job.spec.outputs.clone();
+        outputs.patterns = run.output_patterns();
         // If the job has its own working directory on the machine, its outputs stay there and need not be collected.
         if run.job.spec.host.cwd.is_some() {
             outputs.patterns.clear();

@@ -207,7 +207,7 @@ impl UnpackedImage {
     /// Creates a container for the program in the slot, and returns the command that runs it.
     ///
     /// As with Docker, arguments follow the image's entry point, and the image's own arguments are used if there are
-    /// none. A program file that comes with the job replaces both.
+    /// none. A program that comes with the job replaces both.
     pub(crate) fn contain(
         &self,
         start: StartProgram,

@@ -32,6 +32,19 @@ impl Shell {
             slot.current = Some(CurrentRun::new(run, self.runs.level));
             return self.give_up(index, format!("cannot fetch the inputs: {why}"));
         }
+        if let Some(staged) = self.inputs.staged_jobs.get(&run.job.id) {
+            run.staged = staged.clone();
+        }
+        if let Some(why) = run.staged.unfit.clone() {
+            slot.current = Some(CurrentRun::new(run, self.runs.level));
+            return self.give_up(index, format!("cannot run the program: {why}"));
+        }
+        let table = &run.job.spec.table;
+        let has_stored_row = table.is_stored();
+        if !has_stored_row {
+            let row = table.row(run.chunk_number(), |_, _| Err(String::new()));
+            run.row = row.expect("the table was checked, and nothing of it is stored");
+        }
         // Never start a run without its image: the command would run directly on this machine.
         let image = run.job.spec.inputs.image.map(|position| {
             self.inputs.images.at(run.job.inputs[position as usize]).expect("the image of a staged job is unpacked")
@@ -41,27 +54,39 @@ impl Shell {
         let zg = if has_sandbox { PathBuf::from(SLOT) } else { slot.path.join("zg") };
         // A wrong path is reported when the program starts.
         let directory = working_directory(&run, &zg, image.as_deref()).unwrap_or_else(|_| zg.join("work"));
-        let foreign_directory = (directory != zg.join("work")).then_some(directory);
-        let needs_files = run.job.has_inputs_for_each() || run.job.additions.service.is_some();
+        let is_own = directory == zg.join("work") || run.folder(&zg, image.as_deref()).is_some();
+        let foreign_directory = (!is_own).then_some(directory);
+        let needs_files = has_stored_row || run.job.has_inputs_for_each() || run.job.additions.service.is_some();
         let may_have_previous = run.attempt > 1 && self.inputs.has_masters;
-        let order = (needs_files || may_have_previous).then(|| StageOrder::Run(run.clone()));
+        let order = (needs_files || may_have_previous).then(|| StageOrder::Run(Box::new(run.clone())));
         let is_staging = order.is_some();
-        let current = CurrentRun { image, foreign_directory, cpus, is_staging, ..CurrentRun::new(run, level) };
+        let note = run.staged.note.clone();
+        let current = CurrentRun { image, foreign_directory, note, cpus, is_staging, ..CurrentRun::new(run, level) };
         self.runs.slots.at(index).current = Some(current);
         let Some(order) = order else { return self.try_start(index) };
         self.inputs.run_stager.push(order);
     }
 
     /// Handles the result of staging a run: its files are ready, or its inputs could not be fetched.
-    pub(crate) fn on_run_staged(&mut self, run: u64, result: Result<bool, InputError>) -> Result<(), ShellError> {
+    pub(crate) fn on_run_staged(
+        &mut self,
+        run: u64,
+        inputs: JobId,
+        result: Result<ChunkRun, InputError>,
+    ) -> Result<(), ShellError> {
         let Some(slot) = self.runs.slots.slot_of(run).filter(|slot| self.runs.slots.current(*slot).is_staging) else {
             self.discard(&self.directory.previous(run));
+            // The run has ended before its own inputs were published.
+            if !self.jobs.contains_key(&inputs) {
+                self.release_inputs(inputs);
+                self.discard(&self.directory.job(inputs));
+            }
             return Ok(());
         };
         self.runs.slots.current(slot).is_staging = false;
         match result {
-            Ok(has_previous) => {
-                self.runs.slots.current(slot).run.has_previous = has_previous;
+            Ok(run) => {
+                self.runs.slots.current(slot).run = run;
                 self.try_start(slot);
             }
             Err(InputError { why, kind }) => {
@@ -87,6 +112,7 @@ impl Shell {
         let needs = SlotNeeds {
             level,
             mount: current.mount,
+            places: current.run.places().filter(|_| level != SandboxLevel::None),
             account: Some(current.run.job.user_id.unwrap_or_else(|| rustix::process::geteuid().as_raw())),
         };
         match self.runs.slots.make_ready(index, needs, &mut self.sweeper) {

@@ -8,21 +8,30 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use wire::job::{JobSpec, PlaceholderValues, expand, replace};
+use content::PathPattern;
+use wire::job::{
+    ChunkValues, JobMount, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH, STDIN_PATH,
+    TableRow, WORK_DIRECTORY, as_path, column_variable,
+};
 use wire::limit::NAME_SIZE_MAX;
-use wire::{JobId, NodeId, SessionCommand};
+use wire::{Hash, JobId, NodeId, SessionCommand};
 
 use super::container::UnpackedImage;
 use super::user::{UnixUser, own_name};
 use crate::core::JobDetails;
 use crate::shell::directory::{Directory, place_of};
-use crate::slot::{CLUSTER_USER_HOME, SLOT, StartProgram, c_string};
+use crate::shell::inputs::stage::StagedJob;
+use crate::slot::{CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, c_string};
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
 const INHERITED: &[(&str, &str)] = &[("PATH", "/usr/local/bin:/usr/bin:/bin"), ("HOME", "/"), ("LANG", "C.UTF-8")];
 
 /// Variables with the name of the user.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
+
+/// Variables from which OpenMP, the numerical libraries, Python, joblib and R take the size of their pools.
+const POOL_VARIABLES: [&str; 5] =
+    ["OMP_NUM_THREADS", "PYTHON_CPU_COUNT", "LOKY_MAX_CPU_COUNT", "MC_CORES", "R_PARALLELLY_AVAILABLECORES_FALLBACK"];
 
 /// `argv[0]` of a program without a name.
 const NAMELESS: &CStr = c"program";
@@ -54,50 +63,115 @@ pub(crate) struct ChunkRun {
     pub(crate) user: Option<UnixUser>,
     /// Name of this worker.
     pub(crate) node: Arc<str>,
+    pub(crate) row: TableRow,
+    pub(crate) staged: Arc<StagedJob>,
+    /// The names in the working directory of the inputs that only this chunk has.
+    pub(crate) own_names: BTreeSet<Vec<u8>>,
 }
 
 impl ChunkRun {
     /// A run with the job's memory limit and inputs, as the worker's user.
     pub(crate) fn new(id: u64, job: Arc<JobDetails>, chunk: u32, attempt: u32) -> Self {
         let (memory, inputs) = (job.spec.limits.memory, job.id);
-        Self { id, job, chunk, attempt, memory, inputs, has_previous: false, user: None, node: "".into() }
+        Self {
+            id,
+            job,
+            chunk,
+            attempt,
+            memory,
+            inputs,
+            has_previous: false,
+            user: None,
+            node: "".into(),
+            row: TableRow::default(),
+            staged: Arc::default(),
+            own_names: BTreeSet::new(),
+        }
     }
 
     /// Number of the chunk in the job's array.
-    fn chunk_number(&self) -> u64 {
+    pub(crate) fn chunk_number(&self) -> u64 {
         self.job.spec.array.number(self.chunk)
     }
 
-    /// Returns the first component of an input's path in the working directory, or `None` if it does not appear there.
-    fn input_name(&self, position: usize) -> Option<Vec<u8>> {
-        let JobDetails { spec, inputs, .. } = &*self.job;
-        if [spec.inputs.program, spec.inputs.image].contains(&Some(position as u32)) {
-            return None;
-        }
-        let place = match spec.inputs.files.get(position) {
-            Some(input) => place_of(&input.path),
-            None => place_of(inputs[position].to_string().as_bytes()),
-        };
-        Some(place.strip_prefix(b"zg/work/")?.split(|byte| *byte == b'/').next()?.to_vec())
-    }
-
+    /// The names of the inputs in the working directory.
     pub(crate) fn input_names(&self) -> BTreeSet<Vec<u8>> {
-        let results = self.job.spec.inputs.results.iter().map(|result| &result.to);
-        let first = |path: &Vec<u8>| path.split(|byte| *byte == b'/').next().unwrap_or_default().to_vec();
-        (0..self.job.inputs.len()).filter_map(|position| self.input_name(position)).chain(results.map(first)).collect()
+        self.staged.names.union(&self.own_names).cloned().collect()
     }
 
-    /// True if programs find input files in their working directory.
+    /// True if programs find input files in their working directory, or in a mount.
     pub(crate) fn has_inputs(&self) -> bool {
-        !self.job.spec.inputs.results.is_empty()
-            || (0..self.job.inputs.len()).any(|position| self.input_name(position).is_some())
+        let JobDetails { spec, inputs, .. } = &*self.job;
+        let is_visible = |position: usize| {
+            let is_reserved =
+                spec.inputs.files.get(position).is_some_and(|input| input.path.starts_with(RESERVED_PATH));
+            !is_reserved && ![spec.inputs.program, spec.inputs.image].contains(&Some(position as u32))
+        };
+        !spec.inputs.results.is_empty()
+            || !spec.project.chunk_inputs.is_empty()
+            || self.places().is_some()
+            || (0..inputs.len()).any(is_visible)
     }
 
-    /// Replaces the placeholders in a path or variable of the job.
-    fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, String> {
+    /// See `SlotNeeds::places`.
+    pub(crate) fn places(&self) -> Option<Hash> {
+        let spec = &self.job.spec;
+        let mounts = spec.project.mounts.iter().map(|mount| &mount.path[..]);
+        let paths: Vec<&[u8]> = spec.project.folder.as_deref().into_iter().chain(mounts).collect();
+        (!paths.is_empty()).then(|| content::hash_bytes(&[paths.join(&0), vec![spec.host.host_tmp.into()]].concat()))
+    }
+
+    /// The working directory, if it appears at the path that it has on the user's machine. `zg` is the slot's directory
+    /// as the program sees it.
+    pub(crate) fn folder(&self, zg: &Path, image: Option<&UnpackedImage>) -> Option<&Path> {
+        self.job.spec.project.folder.as_deref().filter(|_| zg == Path::new(SLOT) && image.is_none()).map(as_path)
+    }
+
+    /// The directories to mount in a sandbox, each after those that it lies in.
+    fn shown_directories(&self, directory: &Directory) -> Result<Vec<ShownDirectory>, String> {
+        let project = &self.job.spec.project;
+        let path = |path: &Path| c_string(path.as_os_str().as_bytes());
+        let (mut inner, mut outer) = (Vec::new(), Vec::new());
+        for mount in project.mounts.iter().filter(|mount| mount.kind != MountKind::Folder) {
+            let inputs = if mount.kind == MountKind::ChunkFiles { self.inputs } else { self.job.id };
+            let (files, source) = (Some(path(&directory.files(inputs))?), c_string([ROOT_PATH, &mount.path].concat())?);
+            match project.inner_path(mount) {
+                Some(within) => {
+                    inner.push(ShownDirectory { files, source, at: path(&Path::new(WORK_DIRECTORY).join(within))? });
+                }
+                None => outer.push(ShownDirectory { files, source, at: path(mount.path())? }),
+            }
+        }
+        for folder in project.folder_paths() {
+            outer.push(ShownDirectory { files: None, source: c_string(WORK_DIRECTORY)?, at: path(folder)? });
+        }
+        inner.sort_by_key(|shown| shown.at.count_bytes());
+        outer.sort_by_key(|shown| shown.at.count_bytes());
+        inner.append(&mut outer);
+        Ok(inner)
+    }
+
+    /// The values that replace columns and placeholders.
+    pub(crate) fn values(&self) -> ChunkValues<'_> {
         let (job, chunk, attempt) = (self.job.number, self.chunk_number(), self.attempt);
-        let values = PlaceholderValues { job, chunk, attempt, node: &self.node };
-        expand(pattern, &values).map_err(|error| error.to_string())
+        let placeholders = PlaceholderValues { job, chunk, attempt, node: &self.node };
+        ChunkValues { row: &self.row, replace: self.job.spec.command.replace.as_deref(), placeholders }
+    }
+
+    /// The patterns of `--output`. A value in them matches only itself.
+    pub(crate) fn output_patterns(&self) -> Vec<Vec<u8>> {
+        let escape = |value: &[u8], _: &[u8]| {
+            let parts =
+                value.utf8_chunks().map(|part| PathPattern::escape(part.valid()) + &"?".repeat(part.invalid().len()));
+            parts.collect::<String>().into_bytes()
+        };
+        let values = ChunkValues { replace: None, ..self.values() };
+        self.job.spec.outputs.patterns.iter().map(|pattern| values.escaped(pattern, escape)).collect()
+    }
+
+    /// Replaces the columns and placeholders in a path or variable of the job.
+    fn expand(&self, pattern: &[u8]) -> Result<Vec<u8>, String> {
+        self.values().with_placeholders(pattern).map_err(|error| error.to_string())
     }
 
     /// Replaces the placeholders in a path of the job, and makes it absolute.
@@ -151,20 +225,23 @@ impl BaseEnvironment {
         let (job, spec) = (&run.job, &run.job.spec);
         let zg = if slot.has_sandbox || image.is_some() { PathBuf::from(SLOT) } else { slot.path.join("zg") };
         let files = directory.files(run.inputs);
+        let has_own_stdin = spec.project.chunk_inputs.iter().any(|input| input.to.as_deref() == Some(STDIN_PATH));
         let stdin = match spec.inputs.stdin.and_then(|position| spec.inputs.files.get(position as usize)) {
-            Some(input) => files.join(OsStr::from_bytes(&place_of(&input.path))),
-            None => "/dev/null".into(),
+            _ if has_own_stdin => Some((files.clone(), STDIN_PATH.to_vec())),
+            Some(input) => Some((directory.files(job.id), place_of(&input.path))),
+            None => None,
         };
         let has_program_file = !job.program.is_empty() || spec.inputs.program.is_some();
         let program = match has_program_file {
             true if zg == Path::new(SLOT) => zg.join("bin").join(OsStr::from_bytes(program_name(spec))),
             true => directory.program(job.id).join(OsStr::from_bytes(program_name(spec))),
-            false => PathBuf::new(),
+            false => match spec.project.program.as_deref().map(as_path) {
+                // An image may have a working directory of its own.
+                Some(program) if image.is_some() => Path::new(WORK_DIRECTORY).join(program),
+                program => program.map(Path::to_owned).unwrap_or_default(),
+            },
         };
-        let number = run.chunk_number().to_string();
-        let entry = spec.entries.get(run.chunk as usize).map_or(number.as_bytes(), |entry| entry);
-        let pattern = spec.command.replace.as_deref().unwrap_or_default();
-        let arguments = spec.command.arguments.iter().map(|argument| c_string(replace(argument, pattern, entry)));
+        let arguments = spec.command.arguments_with(&run.values()).into_iter().map(c_string);
         let path = |path: PathBuf| c_string(path.into_os_string().into_vec());
         let file_of = |pattern: &Option<Vec<u8>>| match pattern {
             None => Ok(None),
@@ -176,7 +253,9 @@ impl BaseEnvironment {
             arguments: arguments.collect::<Result<_, _>>()?,
             variables: self.variables(run, &zg, directory, image)?,
             directory: path(working_directory(run, &zg, image)?)?,
-            stdin: path(stdin)?,
+            stdin: stdin.as_ref().map_or(Ok(c"/dev/null".into()), |(_, place)| c_string(&**place))?,
+            stdin_files: stdin.map(|(files, _)| path(files)).transpose()?,
+            shown: if slot.has_sandbox { run.shown_directories(directory)? } else { Vec::new() },
             stdout: path(slot.path.join("spool/stdout"))?,
             stderr: path(slot.path.join("spool/stderr"))?,
             stdout_file: file_of(&spec.host.stdout)?,
@@ -197,7 +276,10 @@ impl BaseEnvironment {
             let from = if image.is_some() { Path::new("/zg/in").to_owned() } else { files.join("zg/work") };
             let link = |name: Vec<u8>| {
                 let name = OsStr::from_bytes(&name);
-                match symlink(from.join(name), slot.path.join("zg/work").join(name)) {
+                let is_at_name = |mount: &&JobMount| spec.project.inner_path(mount) == Some(Path::new(name));
+                // Without a sandbox, software is the worker's own.
+                let target = spec.project.mounts.iter().find(is_at_name).map_or(from.join(name), |it| it.path().into());
+                match symlink(target, slot.path.join("zg/work").join(name)) {
                     // The link is left from an earlier, failed start of this run.
                     Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
                     linked => linked,
@@ -214,7 +296,7 @@ impl BaseEnvironment {
         if start.arguments.is_empty() {
             start.arguments.push(NAMELESS.into());
         }
-        if !has_program_file {
+        if start.program.is_empty() {
             start.program = start.arguments[0].clone();
         }
         Ok(start)
@@ -268,15 +350,25 @@ impl BaseEnvironment {
                 variables.set(name, &user.name);
             }
         }
-        spec.command.environment.iter().for_each(|(name, value)| variables.set(name, value));
-        let path = |path: &Path| path.as_os_str().as_bytes().to_vec();
+        let cpus = u64::from(spec.limits.cpus_milli);
+        for name in POOL_VARIABLES {
+            variables.set(name.as_bytes(), (cpus / 1000).max(1).to_string().as_bytes());
+        }
+        // Otherwise Python holds its output back, and loses it if the chunk is canceled.
+        variables.set(b"PYTHONUNBUFFERED", b"1");
         let in_sandbox = zg == Path::new(SLOT);
+        let tmp = if in_sandbox { "/tmp".into() } else { zg.join("tmp") };
+        variables.set(b"TMPDIR", tmp.as_os_str().as_bytes());
+        // A job can override the variables above, but not those below.
+        spec.command.environment.iter().for_each(|(name, value)| variables.set(name, value));
+        for prefix in spec.project.mounts.iter().rev().filter(|mount| mount.kind == MountKind::Prefix) {
+            variables.search_first(&[&prefix.path[..], b"/bin"].concat());
+        }
+        let path = |path: &Path| path.as_os_str().as_bytes().to_vec();
         let inputs =
             if in_sandbox || !run.has_inputs() { zg.join("in") } else { directory.files(run.inputs).join("zg/work") };
         let previous = if in_sandbox || !run.has_previous { zg.join("prev") } else { directory.previous(run.id) };
-        let tmp = if in_sandbox { "/tmp".into() } else { zg.join("tmp") };
-        let cpus = u64::from(spec.limits.cpus_milli);
-        let own: [(&str, Vec<u8>); 17] = [
+        let own: [(&str, Vec<u8>); 15] = [
             ("ZG_JOB_ID", run.job.shown_id().to_string().into()),
             ("ZG_JOB_NUMBER", run.job.number.to_string().into()),
             ("ZG_CHUNK", run.chunk_number().to_string().into()),
@@ -291,23 +383,20 @@ impl BaseEnvironment {
             ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
             ("ZG_NODE_ID", self.node.clone().into()),
             ("ZG_SUBMIT_DIR", spec.command.submit_dir.clone().unwrap_or_default()),
-            ("OMP_NUM_THREADS", (cpus / 1000).max(1).to_string().into()),
-            ("TMPDIR", path(&tmp)),
             // Without `PWD`, shells would print the real path: /zg/tmp instead of /tmp.
             ("PWD", path(&working_directory(run, zg, image)?)),
         ];
-        let is_set_by_job = |name: &str| spec.command.environment.contains_key(name.as_bytes());
         for (name, value) in own {
-            // A job can override these two, but not the others.
-            if !matches!(name, "OMP_NUM_THREADS" | "TMPDIR") || !is_set_by_job(name) {
-                variables.set(name.as_bytes(), &value);
-            }
+            variables.set(name.as_bytes(), &value);
         }
         for (name, pattern) in &spec.command.chunk_environment {
             variables.set(name, &run.expand(pattern)?);
         }
-        if let Some(entry) = spec.entries.get(run.chunk as usize) {
-            variables.set(b"ZG_ENTRY", entry);
+        for (column, cell) in &run.row.0 {
+            variables.set(column_variable(column).as_bytes(), cell);
+        }
+        if let Some(line) = run.row.cell(LINE_COLUMN) {
+            variables.set(b"ZG_ENTRY", line);
         }
         if let Some(service) = &run.job.additions.service {
             variables.set(b"PORT", service.port.to_string().as_bytes());
@@ -327,6 +416,9 @@ pub(crate) fn working_directory(run: &ChunkRun, zg: &Path, image: Option<&Unpack
     if let Some(cwd) = &run.job.spec.host.cwd {
         return run.path_on_machine(cwd);
     }
+    if let Some(folder) = run.folder(zg, image) {
+        return Ok(folder.to_owned());
+    }
     let of_image = image.and_then(|image| image.image.as_ref().ok()).map(|image| &image.working_directory);
     let of_image = of_image.filter(|path| path.starts_with('/') && *path != "/");
     Ok(of_image.map_or_else(|| zg.join("work"), PathBuf::from))
@@ -341,6 +433,14 @@ impl Environment {
         match self.0.iter_mut().find(|(known, _)| known == name) {
             Some((_, known)) => *known = value.to_vec(),
             None => self.0.push((name.to_vec(), value.to_vec())),
+        }
+    }
+
+    /// Makes a directory the first of `PATH`.
+    fn search_first(&mut self, directory: &[u8]) {
+        let Some((_, search)) = self.0.iter_mut().find(|(name, _)| name == b"PATH") else { return };
+        if search.split(|byte| *byte == b':').next() != Some(directory) {
+            *search = [directory, b":", search].concat();
         }
     }
 }
@@ -379,7 +479,8 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         let directory = Directory::open(root.path()).expect("we own it");
         let environment = BaseEnvironment::new(NodeId([2; 16]), "w1");
-        let run = ChunkRun { node: "w1".into(), ..ChunkRun::new(1, Arc::new(job), 1, 2) };
+        let row = TableRow(vec![(LINE_COLUMN.into(), b"b c".to_vec())]);
+        let run = ChunkRun { node: "w1".into(), row, ..ChunkRun::new(1, Arc::new(job), 1, 2) };
         let path = Path::new("/slot/0");
         let slot = SlotPlace { path, has_sandbox, changes: 0, cpus: &[], output_size_max: 1 };
         environment.start(&run, &directory, &slot, None).expect("it has no NUL")
@@ -394,7 +495,6 @@ mod tests {
     fn a_program_sees_the_array_index_of_its_chunk() {
         let spec = JobSpec {
             array: ArraySpec::parse("5-9:2").expect("an array"),
-            entries: vec![b"a".to_vec(), b"b c".to_vec(), b"d".to_vec()],
             command: Invocation {
                 arguments: vec![b"echo".to_vec(), b"{} %{CHUNK} _".to_vec()],
                 environment: [(b"LANG".to_vec(), b"de".to_vec()), (b"ZG_CHUNK".to_vec(), b"no".to_vec())].into(),

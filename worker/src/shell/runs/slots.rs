@@ -17,7 +17,7 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 use rustix::process::geteuid;
-use wire::{SandboxLevel, WallTime};
+use wire::{Hash, JobId, SandboxLevel, WallTime};
 
 use super::container::{self, CONTAINER, UnpackedImage};
 use super::current_run::CurrentRun;
@@ -62,6 +62,8 @@ pub(crate) struct Slot {
     deaths: u32,
     /// Which mount its process sees (see `Mount::current`). `None` if no run has needed one.
     mount: Option<u64>,
+    /// See `SlotNeeds::places`.
+    places: Option<Hash>,
     /// Number of times that the worker has changed the directory that programs see as `/zg`.
     pub(crate) changes: u64,
     /// Set if the slot process died during a container run: the container may still be running and writing here.
@@ -79,6 +81,9 @@ pub(crate) struct SlotNeeds {
     /// The user id of its account. Another account gets a new process and new directories, because a program can leave
     /// things in both, and can keep a directory open from another slot.
     pub(crate) account: Option<u32>,
+    /// Identifies the absolute paths at which it mounts directories, if there are any. The sandbox makes room for them
+    /// and never undoes that, so a run with other paths gets a new process.
+    pub(crate) places: Option<Hash>,
 }
 
 /// All slots that have been used, with one descriptor that is readable when any of them has an event.
@@ -112,7 +117,7 @@ impl SlotPool {
     ) -> io::Result<SandboxLevel> {
         let best = if geteuid().is_root() { SandboxLevel::Full } else { SandboxLevel::User };
         for level in [best, SandboxLevel::None] {
-            self.make_ready(index, SlotNeeds { level, mount, account: None }, sweeper)?;
+            self.make_ready(index, SlotNeeds { level, mount, account: None, places: None }, sweeper)?;
             let link = self.at(index).link.as_mut().expect("it was just started");
             if link.wait_until_ready()? {
                 return Ok(level);
@@ -135,6 +140,7 @@ impl SlotPool {
             is_replaced: false,
             deaths: 0,
             mount: None,
+            places: None,
             changes: 0,
             leftover_container: None,
             record: None,
@@ -154,6 +160,12 @@ impl SlotPool {
     pub(crate) fn run_of(&mut self, slot_process: u32) -> Option<&mut CurrentRun> {
         let is_its = |slot: &&mut Slot| slot.link.as_ref().is_some_and(|link| link.pid() == slot_process);
         self.slots.values_mut().find(is_its)?.current.as_mut()
+    }
+
+    /// The run whose own inputs are published under this id.
+    pub(crate) fn run_with_own_inputs(&self, inputs: JobId) -> Option<u64> {
+        let mut runs = self.slots.values().filter_map(|slot| Some(&slot.current.as_ref()?.run));
+        runs.find(|run| run.inputs == inputs && run.job.id != inputs).map(|run| run.id)
     }
 
     /// The process ids of the slot processes whose runs were told to end.
@@ -209,7 +221,8 @@ impl SlotPool {
     pub(crate) fn make_ready(&mut self, index: SlotIndex, needs: SlotNeeds, sweeper: &mut Sweeper) -> io::Result<bool> {
         let slot = self.at(index);
         let is_foreign = needs.account.zip(slot.account).is_some_and(|(next, last)| next != last);
-        let is_outdated = needs.mount.is_some() && slot.mount != needs.mount;
+        let has_other_places = slot.places.is_some() && slot.places != needs.places;
+        let is_outdated = needs.mount.is_some() && slot.mount != needs.mount || has_other_places;
         if let Some(link) = &slot.link
             && (is_foreign || is_outdated || link.level() != needs.level || link.is_dying() || slot.is_replaced)
         {
@@ -226,6 +239,7 @@ impl SlotPool {
             slot.is_clean = false;
         }
         slot.account = needs.account.or(slot.account);
+        slot.places = needs.places;
         if !slot.is_clean {
             slot.clean(sweeper)?;
         }

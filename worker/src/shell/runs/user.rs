@@ -65,7 +65,8 @@ pub(crate) fn owner_of_inputs(job: &JobDetails, level: SandboxLevel) -> u32 {
 /// The tree must be one that no program can reach yet, because its names are resolved again for each file.
 pub(crate) fn give(path: &Path, user: u32) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
-    if metadata.uid() != user {
+    // A file with several names is shared with other runs, and has its owner already.
+    if metadata.uid() != user && (metadata.is_dir() || metadata.nlink() == 1) {
         lchown(path, Some(user), Some(user))?;
     }
     if metadata.is_dir() {

@@ -32,8 +32,8 @@ pub(super) struct Area {
 
 /// How the links of an area are resolved.
 pub(super) enum LinkView {
-    /// From the root directory, in which the area has this path.
-    Sandbox(PathBuf),
+    /// From the root directory, in which the area has the path `area`. `folders` are other paths of `/zg/work`.
+    Sandbox { area: PathBuf, folders: Vec<PathBuf> },
     /// Beneath `base`, in which the area has the path `area`. The program knew `base` as `seen`.
     Beneath { base: OwnedFd, area: PathBuf, seen: PathBuf },
 }
@@ -89,7 +89,17 @@ impl Area {
 
     /// The path of the area, in the terms of [`Area::resolve`].
     pub(super) fn real_path(&self) -> Option<PathBuf> {
-        real_path(&self.open_linked(b"", b".", OFlags::PATH).ok()?)
+        self.path_of(&self.open_linked(b"", b".", OFlags::PATH).ok()?)
+    }
+
+    /// The real path of a file. For a file in `/zg` that has other paths too, it is the one in there.
+    fn path_of(&self, file: &File) -> Option<PathBuf> {
+        let real = real_path(file)?;
+        let LinkView::Sandbox { folders, .. } = &self.links else { return Some(real) };
+        let within = |seen: &Path, own: &str| Some(Path::new(SLOT).join(own).join(real.strip_prefix(seen).ok()?));
+        let in_work = folders.iter().find_map(|folder| within(folder, "work"));
+        let in_tmp = || ["/tmp", "/var/tmp"].iter().find_map(|tmp| within(Path::new(tmp), "tmp"));
+        Some(in_work.or_else(in_tmp).unwrap_or(real.clone()))
     }
 
     /// Returns the real path and the metadata of a link's target. Unless `follows`, a target that is a link itself is
@@ -97,7 +107,7 @@ impl Area {
     pub(super) fn resolve(&self, link: &[u8], target: &[u8], follows: bool) -> Option<(PathBuf, Metadata)> {
         let flags = if follows { OFlags::PATH } else { OFlags::PATH | OFlags::NOFOLLOW };
         let file = self.open_linked(link, target, flags).ok()?;
-        Some((real_path(&file)?, file.metadata().ok()?))
+        Some((self.path_of(&file)?, file.metadata().ok()?))
     }
 
     /// Opens the regular file that a link leads to, if it still has the path that `resolve` returned.
@@ -106,13 +116,15 @@ impl Area {
             allow(&self.open_linked(link, target, OFlags::PATH)?, 0o400);
         }
         let file = open_regular(|flags| self.open_linked(link, target, flags))?;
-        if real_path(&file).as_deref() == Some(real) { Ok(file) } else { Err(io::Error::other("it has changed")) }
+        if self.path_of(&file).as_deref() == Some(real) { Ok(file) } else { Err(io::Error::other("it has changed")) }
     }
 
     /// True if a file with this real path disappears with the run, or is in the area itself.
     pub(super) fn is_of_run(&self, real: &Path) -> bool {
         match &self.links {
-            LinkView::Sandbox(_) => real.starts_with(SLOT) || self.real_path().is_some_and(|own| real.starts_with(own)),
+            LinkView::Sandbox { .. } => {
+                real.starts_with(SLOT) || self.real_path().is_some_and(|own| real.starts_with(own))
+            }
             LinkView::Beneath { .. } => true,
         }
     }
@@ -122,7 +134,7 @@ impl Area {
         let is_private = |path: &Path| [SLOT, "/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| path.starts_with(own));
         match (real, &self.links) {
             (Some(real), _) => self.is_of_run(real) || is_private(real),
-            (None, LinkView::Sandbox(_)) => false,
+            (None, LinkView::Sandbox { .. }) => false,
             // It cannot be followed from here.
             (None, LinkView::Beneath { .. }) => is_private(path(target)),
         }
@@ -131,7 +143,9 @@ impl Area {
     fn open_linked(&self, link: &[u8], target: &[u8], flags: OFlags) -> io::Result<File> {
         let (parent, target) = (path(parent_of(link)), path(target));
         match &self.links {
-            LinkView::Sandbox(area) => open(CWD, &area.join(parent).join(target), flags, ResolveFlags::NO_MAGICLINKS),
+            LinkView::Sandbox { area, .. } => {
+                open(CWD, &area.join(parent).join(target), flags, ResolveFlags::NO_MAGICLINKS)
+            }
             LinkView::Beneath { base, area, seen } => {
                 // Without a sandbox, the program saw the real path.
                 let in_base = target.strip_prefix(seen).ok().or_else(|| target.strip_prefix(real_path(base)?).ok());

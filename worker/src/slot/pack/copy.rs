@@ -19,6 +19,7 @@ use wire::{EntryKind, Hash, bytes_text};
 
 use super::area::{Area, LinkView, allow, open_directory, open_directory_of_machine, path};
 use super::find::{Finder, FoundOutput};
+use super::leftover::{Leftovers, PYTHON_CACHE};
 use super::manifest::{MANIFEST_SIZE_MAX, PackManifest, PackedFile, components, shown};
 use super::{PackFiles, PackOrder, PackScope, WorkingDirectory, check_time};
 use crate::slot::SLOT;
@@ -44,13 +45,14 @@ pub(super) fn pack(order: &PackOrder, files: PackFiles) -> io::Result<()> {
     let is_live = order.scope == PackScope::Save;
     if !is_live {
         allow(&files.slot, 0o700);
-        writer.copy_error_file(&slot_area(&files, "", true)?, &mut manifest);
+        writer.copy_error_file(&slot_area(order, &files, "", true)?, &mut manifest);
     }
     if order.scope != PackScope::ErrorFile {
-        let out = existing(slot_area(&files, "out", !is_live), "$ZG_OUTPUT_DIR", &mut manifest);
+        let out = existing(slot_area(order, &files, "out", !is_live), "$ZG_OUTPUT_DIR", &mut manifest);
         let work = if is_live { Ok(None) } else { working_area(order, &files) };
         let work = existing(work, "the working directory", &mut manifest).flatten();
-        let (found, shadowed) = find(order, out.as_ref(), work.as_ref(), &mut manifest);
+        let inputs = input_area(order, &files)?;
+        let (found, shadowed) = find(order, out.as_ref(), work.as_ref(), inputs.as_ref(), &mut manifest);
         writer.copy_outputs(found, &mut manifest);
         writer.compare_shadowed(shadowed, &mut manifest);
     }
@@ -78,9 +80,12 @@ fn existing<T>(opened: io::Result<T>, what: &str, manifest: &mut PackManifest) -
 }
 
 /// The directory with this name in `/zg`.
-fn slot_area(files: &PackFiles, name: &str, is_disposable: bool) -> io::Result<Area> {
+fn slot_area(order: &PackOrder, files: &PackFiles, name: &str, is_disposable: bool) -> io::Result<Area> {
     let links = match files.is_in_sandbox {
-        true => LinkView::Sandbox(Path::new(SLOT).join(name)),
+        true => {
+            let folders = order.folders.iter().map(|folder| path(folder.as_bytes()).into()).collect();
+            LinkView::Sandbox { area: Path::new(SLOT).join(name), folders }
+        }
         false => LinkView::Beneath { base: files.slot.try_clone()?, area: name.into(), seen: SLOT.into() },
     };
     Ok(Area::new(open_directory(&files.slot, Path::new(name))?, is_disposable, links))
@@ -92,12 +97,15 @@ fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
         io::Result::Ok(LinkView::Beneath { base: directory.try_clone()?, area: PathBuf::new(), seen: seen.into() })
     };
     let area = match (&order.directory, &files.container) {
-        (WorkingDirectory::Slot, _) => slot_area(files, "work", true)?,
+        (WorkingDirectory::Slot, _) => slot_area(order, files, "work", true)?,
         _ if order.patterns.is_empty() => return Ok(None),
         (WorkingDirectory::Machine(seen), _) => {
             let seen = path(seen.as_bytes());
             let directory = open_directory_of_machine(seen)?;
-            let links = if files.is_in_sandbox { LinkView::Sandbox(seen.into()) } else { beneath(&directory, seen)? };
+            let links = match files.is_in_sandbox {
+                true => LinkView::Sandbox { area: seen.into(), folders: Vec::new() },
+                false => beneath(&directory, seen)?,
+            };
             Area::new(directory, false, links)
         }
         (WorkingDirectory::Container(seen), changes) => {
@@ -114,15 +122,28 @@ fn working_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>
     Ok(Some(area))
 }
 
+/// The inputs that the working directory began with.
+fn input_area(order: &PackOrder, files: &PackFiles) -> io::Result<Option<Area>> {
+    let Some(inputs) = files.inputs.as_ref().filter(|_| order.directory == WorkingDirectory::Slot) else {
+        return Ok(None);
+    };
+    let links = LinkView::Beneath { base: inputs.try_clone()?, area: PathBuf::new(), seen: "/zg/in".into() };
+    Ok(Some(Area::new(inputs.try_clone()?, false, links)))
+}
+
 /// Returns the outputs, and the files of the working directory whose names are taken.
 fn find<'a>(
     order: &PackOrder,
     out: Option<&'a Area>,
     work: Option<&'a Area>,
+    inputs: Option<&'a Area>,
     manifest: &mut PackManifest,
 ) -> (Vec<FoundOutput<'a>>, Vec<FoundOutput<'a>>) {
     let is_live = order.scope == PackScope::Save;
-    let mut finder = Finder { found: BTreeMap::new(), shadowed: Vec::new(), manifest, is_live, is_full: false };
+    let keeps_caches = order.patterns.iter().any(|pattern| pattern.to_string_lossy().contains(PYTHON_CACHE));
+    let leftovers = Leftovers { work, inputs, keeps_caches };
+    let mut finder =
+        Finder { found: BTreeMap::new(), shadowed: Vec::new(), leftovers, manifest, is_live, is_full: false };
     if let Some(out) = out {
         finder.add_all(out, &[]);
     }
@@ -138,6 +159,7 @@ fn find<'a>(
     if let Some(work) = work.filter(|work| work.is_disposable && (order.patterns.is_empty() || !is_success)) {
         finder.add_all(work, &order.input_links);
     }
+    finder.drop_input_directories();
     let is_declared = |area: &Area| out.is_some_and(|out| std::ptr::eq(out, area)) || !order.patterns.is_empty();
     let is_required = |area: &Area| order.scope == PackScope::Results && area.is_disposable && is_declared(area);
     finder.settle_links(&out.into_iter().chain(work).collect::<Vec<_>>(), is_required);

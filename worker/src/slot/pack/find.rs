@@ -18,6 +18,7 @@ use wire::{EntryKind, Hash, bytes_text};
 
 use super::area::{Area, joined, parent_of, path};
 use super::check_time;
+use super::leftover::Leftovers;
 use super::manifest::{OUTPUTS_MAX, PackManifest, components, shown};
 
 /// Maximum nesting of directories in the outputs.
@@ -35,6 +36,7 @@ pub(super) struct Finder<'a, 'm> {
     pub(super) found: BTreeMap<Vec<u8>, FoundOutput<'a>>,
     /// Files of the working directory that have the name of a file in the output directory.
     pub(super) shadowed: Vec<FoundOutput<'a>>,
+    pub(super) leftovers: Leftovers<'a>,
     pub(super) manifest: &'m mut PackManifest,
     /// True if the program is still running, so that files may disappear.
     pub(super) is_live: bool,
@@ -107,6 +109,7 @@ impl<'a> Finder<'a, '_> {
             return false;
         }
         let output = match self.describe(area, name) {
+            Ok(Some(entry)) if self.leftovers.contains(area, name, entry.kind) => return false,
             Ok(Some(entry)) => FoundOutput { entry, area, linked: None },
             Ok(None) => return false,
             Err(error) => {
@@ -156,6 +159,18 @@ impl<'a> Finder<'a, '_> {
         }
         let target = if kind == EntryKind::Symlink { area.link_target(name)? } else { Vec::new() };
         Ok(Some(OutputEntry { target, ..entry(name, kind, &metadata) }))
+    }
+
+    /// Removes the directories of the inputs that contain no results.
+    pub(super) fn drop_input_directories(&mut self) {
+        let directories = self.found.values().filter(|output| output.entry.kind == EntryKind::Directory);
+        let of_inputs = directories.filter(|output| self.leftovers.is_input_directory(output.area, &output.entry.name));
+        for name in of_inputs.rev().map(|output| output.entry.name.clone()).collect::<Vec<_>>() {
+            let below = [&name[..], b"/"].concat();
+            if !self.found.range(below.clone()..).next().is_some_and(|(next, _)| next.starts_with(&below)) {
+                self.found.remove(&name);
+            }
+        }
     }
 
     /// Decides about each link. It stays a link if its target is kept too. Otherwise it is replaced by the file that it
@@ -308,8 +323,11 @@ mod tests {
             fs::write(path, "x").expect("written");
         }
         std::os::unix::fs::symlink("/etc", dir.path().join("link")).expect("created");
-        let area =
-            Area::new(File::open(dir.path()).expect("opened").into(), false, LinkView::Sandbox(dir.path().into()));
+        let area = Area::new(
+            File::open(dir.path()).expect("opened").into(),
+            false,
+            LinkView::Sandbox { area: dir.path().into(), folders: Vec::new() },
+        );
         let found = |pattern: &str| -> Vec<String> {
             matches(&area, pattern.as_bytes()).expect("a pattern").iter().map(|name| bytes_text(name)).collect()
         };

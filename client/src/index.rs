@@ -1,0 +1,167 @@
+//! Indexes: what this user's clients remember about local files, so that they need not read them again.
+//!
+//! An index maps stamps to hashes, and is a file in the user's cache directory. It may be lost or unwritable at any
+//! time: then files are read again, and nothing is taken for a result of an earlier `zg job get`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, Metadata};
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use content::hash_bytes;
+use wire::Hash;
+
+/// Number of entries that an index keeps although they were not used.
+const UNUSED_MAX: usize = 100_000;
+/// An index that has not changed for this long is deleted.
+const AGE_MAX: Duration = Duration::from_secs(90 * 86_400);
+const ENTRY_SIZE: usize = size_of::<FileStamp>() + size_of::<Hash>();
+
+/// Identifies a version of a local file by its device, inode, size and times, as git's index does.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct FileStamp([u8; 16]);
+
+impl FileStamp {
+    pub(crate) fn of_file(file: &Metadata) -> Self {
+        let times = [file.mtime(), file.mtime_nsec(), file.ctime(), file.ctime_nsec()].map(|time| time as u64);
+        let numbers = [file.dev(), file.ino(), file.len()].into_iter().chain(times);
+        Self::of_bytes(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
+    }
+
+    /// Identifies a directory, whatever it contains, until it is renamed or made again.
+    fn of_directory(path: &Path, directory: &Metadata) -> Self {
+        let born = directory.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+        let numbers = [directory.dev().into(), directory.ino().into(), born.as_nanos()].map(u128::to_le_bytes);
+        Self::of_bytes(&[&numbers.concat(), path.as_os_str().as_bytes()].concat())
+    }
+
+    pub(crate) fn of_bytes(bytes: &[u8]) -> Self {
+        Self(*hash_bytes(bytes).0.first_chunk().expect("a hash has 32 bytes"))
+    }
+}
+
+/// One index. The default one is never saved.
+#[derive(Debug, Default)]
+pub struct HashIndex {
+    file: Option<PathBuf>,
+    /// The entries of the file that this process has not used.
+    unused: BTreeMap<FileStamp, Hash>,
+    used: BTreeMap<FileStamp, Hash>,
+    has_changed: bool,
+}
+
+impl HashIndex {
+    /// The hashes of the files that were sent from a directory.
+    pub fn of_sent(directory: &Path) -> Self {
+        Self::open("sent", directory)
+    }
+
+    /// The hashes of the results that were written to a directory.
+    pub(crate) fn of_written(directory: &Path) -> Self {
+        Self::open("written", directory)
+    }
+
+    fn open(subject: &str, directory: &Path) -> Self {
+        let name = format!("{subject}-{}", wire::hex(&FileStamp::of_bytes(directory.as_os_str().as_bytes()).0));
+        Self::at(cache_directory().map(|cache| cache.join(name)))
+    }
+
+    pub(crate) fn at(file: Option<PathBuf>) -> Self {
+        Self { unused: file.as_deref().map(read).unwrap_or_default(), file, ..Self::default() }
+    }
+
+    pub(crate) fn peek(&self, stamp: FileStamp) -> Option<Hash> {
+        self.used.get(&stamp).or(self.unused.get(&stamp)).copied()
+    }
+
+    /// Like `peek`, and keeps the entry.
+    pub(crate) fn find(&mut self, stamp: FileStamp) -> Option<Hash> {
+        self.used.extend(self.unused.remove_entry(&stamp));
+        self.used.get(&stamp).copied()
+    }
+
+    pub(crate) fn insert(&mut self, stamp: FileStamp, hash: Hash) {
+        self.has_changed |= self.find(stamp) != Some(hash);
+        self.used.insert(stamp, hash);
+    }
+
+    pub(crate) fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Writes the index if it has changed. A failure costs only time later.
+    pub fn save(&mut self) {
+        let Some(file) = self.file.as_ref().filter(|_| std::mem::take(&mut self.has_changed)) else { return };
+        // Another process may have added entries meanwhile.
+        let others = read(file).into_iter().filter(|(stamp, _)| !self.used.contains_key(stamp)).take(UNUSED_MAX);
+        let mut bytes = Vec::new();
+        for (stamp, hash) in others.chain(self.used.iter().map(|(stamp, hash)| (*stamp, *hash))) {
+            bytes.extend(stamp.0);
+            bytes.extend(hash.0);
+        }
+        bytes.extend(hash_bytes(&bytes).0);
+        let _ = replace(file, &bytes);
+    }
+}
+
+/// The directories that `zg job get` has made. They are not sent with the folder.
+#[derive(Debug)]
+pub struct ResultDirectories(HashIndex);
+
+impl ResultDirectories {
+    pub fn open() -> Self {
+        Self(HashIndex::open("directories", Path::new("")))
+    }
+
+    /// `path` must be canonical.
+    pub fn contains(&self, path: &Path, directory: &Metadata) -> bool {
+        self.0.peek(FileStamp::of_directory(path, directory)).is_some()
+    }
+
+    pub fn insert(&mut self, path: &Path) {
+        if let (Ok(path), Ok(directory)) = (path.canonicalize(), path.metadata()) {
+            self.0.insert(FileStamp::of_directory(&path, &directory), Hash::NIL);
+        }
+    }
+
+    pub fn save(&mut self) {
+        self.0.save();
+    }
+}
+
+/// The entries of a file. A damaged one has none.
+fn read(file: &Path) -> BTreeMap<FileStamp, Hash> {
+    let bytes = fs::read(file).unwrap_or_default();
+    let entries = bytes.split_last_chunk().filter(|(entries, sum)| hash_bytes(entries).0 == **sum);
+    let entry = |bytes: &[u8]| Some((FileStamp(*bytes.first_chunk()?), Hash(*bytes.last_chunk()?)));
+    entries.unwrap_or((&[], &[0; 32])).0.chunks_exact(ENTRY_SIZE).filter_map(entry).collect()
+}
+
+fn replace(file: &Path, bytes: &[u8]) -> io::Result<()> {
+    let directory = file.parent().expect("it is in the cache directory");
+    let mut new = tempfile::NamedTempFile::new_in(directory)?;
+    new.write_all(bytes)?;
+    let now = new.persist(file)?.metadata()?.modified()?;
+    for other in fs::read_dir(directory)?.flatten() {
+        if other.metadata()?.modified()? + AGE_MAX < now {
+            fs::remove_file(other.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// The directory of the indexes, which only this user can write. A user without a home has it in `/tmp`.
+fn cache_directory() -> Option<PathBuf> {
+    let variable = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let of_home = || variable("HOME").filter(|home| home.is_dir()).map(|home| home.join(".cache"));
+    let own = variable("XDG_CACHE_HOME").or_else(of_home).map(|cache| cache.join("ziggurat/index"));
+    let user = rustix::process::getuid().as_raw();
+    let is_usable = |directory: &PathBuf| {
+        let found = DirBuilder::new().recursive(true).mode(0o700).create(directory).and(directory.symlink_metadata());
+        found.is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0)
+    };
+    own.into_iter().chain([format!("/tmp/ziggurat-index-{user}").into()]).find(is_usable)
+}

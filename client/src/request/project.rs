@@ -1,0 +1,106 @@
+//! The project of a request: the paths at which its folder and its software appear. `zg` derives it from the local
+//! options, and it is printed with a job's definition.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wire::job::{ChunkInput, JobMount, MountKind, Project, SystemPython};
+
+use super::Text;
+
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, Default, PartialEq)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(inline)]
+pub struct ProjectRequest {
+    /// Absolute path at which the working directory appears
+    #[serde(skip_serializing_if = "Option::is_none")]
+    folder: Option<Text>,
+    /// Directories at absolute paths. The content of PATH is the input .zg/root/PATH
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    mounts: Vec<MountRequest>,
+    /// Paths with columns in them, which each chunk gets from the input .zg/chunks
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    chunk_inputs: Vec<ChunkInputRequest>,
+    /// File to run, instead of looking up the first argument
+    #[serde(skip_serializing_if = "Option::is_none")]
+    program: Option<Text>,
+    /// Processor that the software needs, e.g. x86_64
+    #[serde(skip_serializing_if = "Option::is_none")]
+    architecture: Option<String>,
+    /// Pythons that the workers must have
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    interpreters: Vec<InterpreterRequest>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
+#[serde(rename_all = "snake_case")]
+#[schemars(inline)]
+enum MountRequest {
+    /// Read-only files of all chunks
+    Software(Text),
+    /// The same, and its bin comes first in PATH
+    Prefix(Text),
+    /// Read-only files of single chunks
+    ChunkFiles(Text),
+    /// Another path of the working directory
+    Folder(Text),
+}
+
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+struct ChunkInputRequest {
+    path: Text,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    to: Option<Text>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
+#[serde(deny_unknown_fields)]
+#[schemars(inline)]
+struct InterpreterRequest {
+    path: Text,
+    version: String,
+}
+
+impl From<ProjectRequest> for Project {
+    fn from(request: ProjectRequest) -> Self {
+        let ProjectRequest { folder, mounts, chunk_inputs, program, architecture, interpreters } = request;
+        let mount = |mount| match mount {
+            MountRequest::Software(Text(path)) => JobMount { path, kind: MountKind::Software },
+            MountRequest::Prefix(Text(path)) => JobMount { path, kind: MountKind::Prefix },
+            MountRequest::ChunkFiles(Text(path)) => JobMount { path, kind: MountKind::ChunkFiles },
+            MountRequest::Folder(Text(path)) => JobMount { path, kind: MountKind::Folder },
+        };
+        let input = |ChunkInputRequest { path, to }| ChunkInput { path: path.0, to: to.map(|to| to.0) };
+        let python = |InterpreterRequest { path, version }| SystemPython { path: path.0, version };
+        Self {
+            folder: folder.map(|path| path.0),
+            mounts: mounts.into_iter().map(mount).collect(),
+            chunk_inputs: chunk_inputs.into_iter().map(input).collect(),
+            program: program.map(|path| path.0),
+            architecture,
+            interpreters: interpreters.into_iter().map(python).collect(),
+        }
+    }
+}
+
+impl From<Project> for ProjectRequest {
+    fn from(Project { folder, mounts, chunk_inputs, program, architecture, interpreters }: Project) -> Self {
+        let mount = |JobMount { path, kind }| match kind {
+            MountKind::Software => MountRequest::Software(Text(path)),
+            MountKind::Prefix => MountRequest::Prefix(Text(path)),
+            MountKind::ChunkFiles => MountRequest::ChunkFiles(Text(path)),
+            MountKind::Folder => MountRequest::Folder(Text(path)),
+        };
+        let input = |ChunkInput { path, to }| ChunkInputRequest { path: Text(path), to: to.map(Text) };
+        let python = |SystemPython { path, version }| InterpreterRequest { path: Text(path), version };
+        Self {
+            folder: folder.map(Text),
+            mounts: mounts.into_iter().map(mount).collect(),
+            chunk_inputs: chunk_inputs.into_iter().map(input).collect(),
+            program: program.map(Text),
+            architecture,
+            interpreters: interpreters.into_iter().map(python).collect(),
+        }
+    }
+}

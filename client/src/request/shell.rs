@@ -1,0 +1,169 @@
+//! Checks the script of `--shell`. A value is quoted where it is put in, and that makes it one literal word only where
+//! the shell reads words: not inside quotes, a comment, a here-document or an arithmetic expression.
+
+use wire::bytes_text;
+use wire::job::{Substitute, TemplateNames, column_variable};
+
+/// A construct of the shell that has begun and not ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Construct {
+    Parentheses,
+    SingleQuotes,
+    /// Bash's `$'…'`, in which a backslash escapes.
+    DollarQuotes,
+    DoubleQuotes,
+    Backquotes,
+    Expansion,
+    Arithmetic,
+}
+
+impl Construct {
+    /// `None` where the shell reads words.
+    fn name(self) -> Option<&'static str> {
+        match self {
+            Self::Parentheses => None,
+            Self::SingleQuotes | Self::DollarQuotes | Self::DoubleQuotes => Some("inside quotes"),
+            Self::Backquotes => Some("inside backquotes"),
+            Self::Expansion => Some("inside ${...}"),
+            Self::Arithmetic => Some("inside an arithmetic expression"),
+        }
+    }
+}
+
+/// Returns why a value could become code, if it could.
+pub(super) fn check(script: &[u8], names: &TemplateNames<'_>) -> Result<(), String> {
+    let places = places(script);
+    for found in names.find(script) {
+        let variable = match found.by {
+            Substitute::Literal(_) => continue,
+            Substitute::Cell(column, _) => format!(", or use ${}", column_variable(column)),
+            Substitute::Replaced => String::new(),
+        };
+        if let Some(place) = places[found.range.start] {
+            let word = bytes_text(&script[found.range]);
+            return Err(format!(
+                "{word} is {place}, where a value could become code. zg quotes values itself: write {word} outside{variable}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// For each byte, the place that it is in; `None` where the shell reads words.
+fn places(script: &[u8]) -> Vec<Option<&'static str>> {
+    use Construct::*;
+    let mut places = Vec::with_capacity(script.len());
+    let mut open: Vec<Construct> = Vec::new();
+    // The words that end the here-documents which begin after this line.
+    let mut documents: Vec<Vec<u8>> = Vec::new();
+    while places.len() < script.len() {
+        let (before, rest) = script.split_at(places.len());
+        let place = open.iter().rev().find_map(|construct| construct.name());
+        let top = open.last().copied();
+        let reads_words = matches!(top, None | Some(Parentheses));
+        let begins_word = before.last().is_none_or(|byte| b" \t\n;&|()".contains(byte));
+        let mut begin = |construct, length| {
+            open.push(construct);
+            (length, place)
+        };
+        let (length, place) = match (top, rest) {
+            (Some(SingleQuotes | DollarQuotes), [b'\'', ..])
+            | (Some(DoubleQuotes), [b'"', ..])
+            | (Some(Backquotes), [b'`', ..])
+            | (Some(Expansion), [b'}', ..])
+            | (Some(Parentheses | Arithmetic), [b')', ..]) => {
+                open.pop();
+                (1, place)
+            }
+            (Some(SingleQuotes), _) => (1, place),
+            (_, [b'\\', _, ..]) => (2, place.or(Some("after a backslash"))),
+            (Some(DollarQuotes | Backquotes), _) => (1, place),
+            (_, [b'`', ..]) => begin(Backquotes, 1),
+            (_, [b'$', b'{', ..]) => begin(Expansion, 2),
+            (_, [b'$', b'(', b'(', ..]) => begin(Arithmetic, 2),
+            (_, [b'$', b'(', ..]) => begin(Parentheses, 2),
+            (Some(DoubleQuotes), _) => (1, place),
+            (_, [b'"', ..]) => begin(DoubleQuotes, 1),
+            (_, [b'$', b'\'', ..]) => begin(DollarQuotes, 2),
+            (_, [b'\'', ..]) => begin(SingleQuotes, 1),
+            (Some(Arithmetic), [b'(', ..]) | (None | Some(Parentheses), [b'(', b'(', ..]) => begin(Arithmetic, 1),
+            // The `)` of its patterns would be taken for the end of the command.
+            (_, [b'c', b'a', b's', b'e', ..]) if reads_words && begins_word && place.is_some() => (rest.len(), place),
+            (_, [b'(', ..]) if reads_words => begin(Parentheses, 1),
+            (_, [b'#', ..]) if reads_words && begins_word => (line_length(rest), Some("in a comment")),
+            (_, [b'<', b'<', b'<', ..]) => (3, place),
+            (_, [b'<', b'<', word @ ..]) if reads_words => {
+                let skipped = word.iter().take_while(|byte| b"- \t".contains(byte)).count();
+                let length = word[skipped..].iter().take_while(|byte| !b" \t\n;&|<>()".contains(byte)).count();
+                documents
+                    .push(word[skipped..][..length].iter().copied().filter(|byte| !b"'\"\\".contains(byte)).collect());
+                (2 + skipped + length, Some("in a here-document"))
+            }
+            (_, [b'\n', lines @ ..]) if reads_words => {
+                (1 + documents_length(lines, std::mem::take(&mut documents)), Some("in a here-document"))
+            }
+            _ => (1, place),
+        };
+        places.extend(std::iter::repeat_n(place, length));
+    }
+    places
+}
+
+fn line_length(text: &[u8]) -> usize {
+    text.iter().take_while(|byte| **byte != b'\n').count()
+}
+
+/// The bytes that here-documents with these last lines take at the start of `lines`.
+fn documents_length(lines: &[u8], ends: Vec<Vec<u8>>) -> usize {
+    let mut lines = lines.split_inclusive(|byte| *byte == b'\n');
+    let mut length = 0;
+    for end in ends {
+        for line in lines.by_ref() {
+            length += line.len();
+            // An indented end counts only after `<<-`. Taking it for a line of the document errs on the safe side.
+            if line[..line_length(line)] == end {
+                break;
+            }
+        }
+    }
+    length
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(script: &str) -> Option<String> {
+        check(script.as_bytes(), &TemplateNames { columns: vec!["f"], replace: None }).err()
+    }
+
+    #[test]
+    fn a_column_may_stand_where_the_shell_reads_words() {
+        for script in [
+            r#"cmd {f} > {f.stem}.txt 'a'{f}"b" \'{f} a#{f} $(wc {f}) "{{f}}" '${f}' '{g}'"#,
+            "echo $((1 + (2))) ${x} `a` \"$(b \")\")\" {f} # it's\n(cat {f})",
+            "cat <<'A' {f} <<B\n'\nA\n\"\nB\ncat {f} <<< {f}",
+        ] {
+            assert_eq!(refusal(script), None, "{script}");
+        }
+    }
+
+    #[test]
+    fn a_column_is_refused_where_quoting_would_not_protect_it() {
+        for (script, place) in [
+            ("echo '{f}'", "inside quotes"),
+            (r#"echo "a \" {f}""#, "inside quotes"),
+            (r#"echo "$(cat {f})""#, "inside quotes"),
+            (r"echo $'\' {f}'", "inside quotes"),
+            (r#"echo "$(case a in a) echo "{f}";; esac)""#, "inside quotes"),
+            ("echo `cat {f}`", "inside backquotes"),
+            ("echo ${x:-{f}}", "inside ${"),
+            ("echo $(( (1) + {f} ))", "arithmetic"),
+            (r"echo \{f}", "backslash"),
+            ("echo # {f}", "comment"),
+            ("cat <<E; echo\n E\n{f}\nE", "here-document"),
+        ] {
+            assert!(refusal(script).is_some_and(|why| why.contains(place) && why.contains("$ZG_PARAM_f")), "{script}");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Hashes the files of a set, joins the small ones into packs, and writes the tree.
+//!
+//! Packs are filled in path order, and end where the hash of a path says so. A new or changed file therefore changes
+//! only the pack that it falls into, and all others are stored already. The index supplies the hashes of unchanged
+//! files and packs, so they are not even read.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::io::Read;
+use std::path::PathBuf;
+
+use content::{Hasher, Source, SourcePart, hash_bytes};
+use wire::tree::{EntryTime, PACK_SIZE_MAX, PACKED_SIZE_MAX, TreeWriter};
+use wire::{Hash, WallTime};
+
+use super::changed;
+use super::walk::{FileSet, SetDirectory, SetEntry, SetFile};
+use crate::ClientError;
+use crate::error::put_failed;
+use crate::index::{FileStamp, HashIndex};
+
+/// Average size of a pack, in bytes.
+const PACK_SIZE: u64 = 1 << 20;
+/// A file that has changed this recently may change again without getting another time, so its hash is not remembered.
+/// In microseconds, for file systems whose times have fractions of a second, and for the others.
+const RECENT_US: [u64; 2] = [20_000, 2_000_000];
+
+/// A file to store: the concatenated beginnings of local files, with their lengths.
+#[derive(Debug)]
+pub(super) struct JoinedContent {
+    pub(super) hash: Hash,
+    pub(super) length: u64,
+    parts: Vec<(PathBuf, u64)>,
+}
+
+impl JoinedContent {
+    pub(super) fn source(&self) -> Source {
+        let part =
+            |(path, length): &(PathBuf, u64)| SourcePart::File { path: path.clone(), offset: 0, length: *length };
+        Source::new(self.parts.iter().map(part).collect())
+    }
+}
+
+/// The hash of a file, and the position of its stored file with the offset in it.
+type FileContent = (Hash, Option<(u32, u64)>);
+
+struct Packing<'a> {
+    index: &'a mut HashIndex,
+    /// No file has been read before this time.
+    begun_at: WallTime,
+    contents: Vec<JoinedContent>,
+    /// The position in `contents` of each hash.
+    positions: BTreeMap<Hash, u32>,
+    /// The content of each file, by its address in the set.
+    files: BTreeMap<*const SetFile, FileContent>,
+    /// The files of the pack that is being filled, and their total length.
+    open: Vec<&'a SetFile>,
+    open_length: u64,
+}
+
+/// Returns the bytes of the tree, and the files that it refers to.
+pub(super) fn pack(
+    set: &FileSet,
+    index: &mut HashIndex,
+    now: WallTime,
+) -> Result<(Vec<u8>, Vec<JoinedContent>), ClientError> {
+    let (contents, positions, files, open) = Default::default();
+    let mut packing = Packing { index, begun_at: now, contents, positions, files, open, open_length: 0 };
+    packing.add_directory(&set.root, &mut Vec::new())?;
+    packing.close()?;
+    Ok((packing.write(&set.root), packing.contents))
+}
+
+impl<'a> Packing<'a> {
+    fn add_directory(&mut self, directory: &'a SetDirectory, path: &mut Vec<u8>) -> Result<(), ClientError> {
+        let length = path.len();
+        for (name, entry) in &directory.children {
+            path.truncate(length);
+            path.push(b'/');
+            path.extend(name);
+            match entry {
+                SetEntry::Directory(directory) => self.add_directory(directory, path)?,
+                SetEntry::File(file) => self.add_file(file, path)?,
+                SetEntry::Link { .. } => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn add_file(&mut self, file: &'a SetFile, path: &[u8]) -> Result<(), ClientError> {
+        if file.length == 0 {
+            self.files.insert(file, (hash_bytes(b""), None));
+            return Ok(());
+        }
+        if file.length > PACKED_SIZE_MAX {
+            let mut content = JoinedContent { hash: Hash::NIL, length: file.length, parts: vec![part_of(file)] };
+            content.hash =
+                self.index.find(file.stamp).map_or_else(|| content.source().hash().map_err(put_failed), Ok)?;
+            self.remember(file, content.hash);
+            let (hash, position) = (content.hash, self.store(content));
+            self.files.insert(file, (hash, Some((position, 0))));
+            return Ok(());
+        }
+        if self.open_length + file.length > PACK_SIZE_MAX {
+            self.close()?;
+        }
+        self.open.push(file);
+        self.open_length += file.length;
+        // Each byte ends a pack with the same probability.
+        let dice = u64::from_le_bytes(*hash_bytes(path).0.first_chunk().expect("a hash has 32 bytes"));
+        if dice % PACK_SIZE < file.length { self.close() } else { Ok(()) }
+    }
+
+    /// Ends the open pack. Equal files are in it only once.
+    fn close(&mut self) -> Result<(), ClientError> {
+        let files = std::mem::take(&mut self.open);
+        self.open_length = 0;
+        if files.is_empty() {
+            return Ok(());
+        }
+        let known: Option<Vec<Hash>> = files.iter().map(|file| self.index.find(file.stamp)).collect();
+        let known = known.and_then(|hashes| Some((self.index.find(stamp_of_pack(&hashes))?, hashes)));
+        let (hash, hashes) = known.map_or_else(|| self.read_pack(&files), Ok)?;
+        let mut pack = JoinedContent { hash, length: 0, parts: Vec::new() };
+        let mut offsets = BTreeMap::new();
+        for (file, hash) in files.iter().zip(&hashes) {
+            offsets.entry(*hash).or_insert_with(|| {
+                pack.parts.push(part_of(file));
+                pack.length += file.length;
+                pack.length - file.length
+            });
+        }
+        let position = self.store(pack);
+        for (file, hash) in files.into_iter().zip(hashes) {
+            self.files.insert(file, (hash, Some((position, offsets[&hash]))));
+        }
+        Ok(())
+    }
+
+    /// Returns the hash of the pack of these files, and their own.
+    fn read_pack(&mut self, files: &[&SetFile]) -> Result<(Hash, Vec<Hash>), ClientError> {
+        let (mut pack, mut hashes, mut seen) = (Hasher::default(), Vec::new(), std::collections::BTreeSet::new());
+        let mut bytes = Vec::new();
+        for file in files {
+            bytes.clear();
+            // A log may have grown meanwhile. It is sent as it was.
+            let read = File::open(&file.path).and_then(|opened| opened.take(file.length).read_to_end(&mut bytes));
+            if read.map_err(|error| ClientError::local(file.path.display(), error))? as u64 != file.length {
+                return Err(changed(&file.path));
+            }
+            let hash = hash_bytes(&bytes);
+            if seen.insert(hash) {
+                pack.update(&bytes);
+            }
+            self.remember(file, hash);
+            hashes.push(hash);
+        }
+        self.index.insert(stamp_of_pack(&hashes), pack.finish());
+        Ok((pack.finish(), hashes))
+    }
+
+    fn remember(&mut self, file: &SetFile, hash: Hash) {
+        let EntryTime { s, ns } = file.changed;
+        let changed_us = (s as u64).saturating_mul(1_000_000).saturating_add(u64::from(ns / 1_000));
+        if changed_us.saturating_add(RECENT_US[usize::from(ns == 0)]) < self.begun_at.0 {
+            self.index.insert(file.stamp, hash);
+        }
+    }
+
+    /// Returns the position of a stored file. Equal ones are stored once.
+    fn store(&mut self, content: JoinedContent) -> u32 {
+        *self.positions.entry(content.hash).or_insert_with(|| {
+            self.contents.push(content);
+            self.contents.len() as u32 - 1
+        })
+    }
+
+    fn write(&self, root: &SetDirectory) -> Vec<u8> {
+        let mut to = TreeWriter::new(root.modified);
+        for content in &self.contents {
+            to.add_stored(content.hash, content.length);
+        }
+        let mut open = VecDeque::from([(root, 0)]);
+        while let Some((directory, at)) = open.pop_front() {
+            to.open_directory(at);
+            for (name, entry) in &directory.children {
+                match entry {
+                    SetEntry::Directory(inner) => {
+                        open.push_back((inner, to.add_directory(name, inner.modified, inner.mode)))
+                    }
+                    SetEntry::Link { target, modified } => drop(to.add_symlink(name, *modified, target)),
+                    SetEntry::File(file) => {
+                        let (hash, place) = self.files[&std::ptr::from_ref(file)];
+                        let entry = to.add_file(name, file.modified, file.mode, file.length);
+                        to.set_content(entry, hash, place);
+                    }
+                }
+            }
+            to.close_directory(at);
+        }
+        to.finish()
+    }
+}
+
+fn part_of(file: &SetFile) -> (PathBuf, u64) {
+    (file.path.clone(), file.length)
+}
+
+fn stamp_of_pack(hashes: &[Hash]) -> FileStamp {
+    FileStamp::of_bytes(&hashes.iter().flat_map(|hash| hash.0).collect::<Vec<u8>>())
+}

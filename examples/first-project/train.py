@@ -1,0 +1,21 @@
+"""Fits a line to the points of a CSV file, prints the error, and saves the line."""
+
+import argparse
+import csv
+import json
+
+from model import fit
+
+parser = argparse.ArgumentParser(description=__doc__)
+parser.add_argument("data", nargs="?", default="data/north.csv")
+parser.add_argument("--lr", type=float, default=0.01, help="learning rate")
+parser.add_argument("--seed", type=int, default=1)
+parser.add_argument("--out", default="line.json")
+options = parser.parse_args()
+
+with open(options.data) as file:
+    points = [(float(row["x"]), float(row["y"])) for row in csv.DictReader(file)]
+slope, intercept, loss = fit(points, options.lr, options.seed)
+with open(options.out, "w") as file:
+    json.dump({"slope": slope, "intercept": intercept}, file)
+print(f"loss {loss:.4f}")

@@ -1,0 +1,227 @@
+//! Where the files of a job appear, so that a command finds them at the paths that they have on the user's machine.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Component, Path, PathBuf};
+
+/// Inputs below this path do not appear in the working directory.
+pub const RESERVED_PATH: &[u8] = b".zg/";
+pub const PROGRAM_PATH: &[u8] = b".zg/program";
+pub const STDIN_PATH: &[u8] = b".zg/stdin";
+pub const IMAGE_PATH: &[u8] = b".zg/image";
+/// The directory of the stored factors of the table.
+pub const TABLE_PATH: &[u8] = b".zg/table";
+/// The tree with the files of single chunks, each at its `FilePlace::key`.
+pub const CHUNK_FILES_PATH: &[u8] = b".zg/chunks";
+/// The content of a mount is the input at this path followed by the mount's own.
+pub const ROOT_PATH: &[u8] = b".zg/root";
+/// The working directory of a job without a folder.
+pub const WORK_DIRECTORY: &str = "/zg/work";
+/// Maximum number of a job's mounts.
+pub const MOUNTS_MAX: usize = 256;
+
+/// Every machine has its own version of these directories, and no job may cover anything in them.
+const SYSTEM_DIRECTORIES: [&str; 9] = ["/bin", "/sbin", "/usr", "/etc", "/proc", "/sys", "/dev", "/zg", "/.host"];
+/// Directories that cannot be covered, although those below them can.
+const SHARED_DIRECTORIES: [&str; 6] = ["/", "/tmp", "/var", "/var/tmp", "/opt", "/run"];
+
+/// The paths of the user's machine that a job brings along. Empty for a job that runs in `WORK_DIRECTORY` with the
+/// worker's software.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Project {
+    /// The absolute path at which the working directory appears in a sandbox.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub folder: Option<Vec<u8>>,
+    #[bilrost(2)]
+    pub mounts: Vec<JobMount>,
+    /// The files that each chunk gets from `CHUNK_FILES_PATH`.
+    #[bilrost(3)]
+    pub chunk_inputs: Vec<ChunkInput>,
+    /// The file to run, instead of looking up the first argument. A relative path is among the inputs.
+    #[bilrost(tag(4), encoding(plainbytes))]
+    pub program: Option<Vec<u8>>,
+    /// The processor that the software was built for, such as `x86_64`; `None` = any.
+    #[bilrost(5)]
+    pub architecture: Option<String>,
+    /// The interpreters of the system that the software needs.
+    #[bilrost(6)]
+    pub interpreters: Vec<SystemPython>,
+}
+
+/// A directory that programs see at an absolute path.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct JobMount {
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub path: Vec<u8>,
+    #[bilrost(2)]
+    pub kind: MountKind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Enumeration)]
+pub enum MountKind {
+    /// Read-only files that all chunks share.
+    Software = 0,
+    /// Like `Software`, and its `bin` comes first in `PATH`.
+    Prefix = 1,
+    /// Read-only files of single chunks.
+    ChunkFiles = 2,
+    /// The working directory again. The user has reached the folder through a link with this path.
+    Folder = 3,
+}
+
+/// A path with columns in it, which names another file or directory for each chunk.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ChunkInput {
+    /// The path on the user's machine.
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub path: Vec<u8>,
+    /// The input path at which the chunk finds it; `None` = its own.
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub to: Option<Vec<u8>>,
+}
+
+/// The Python of the system from which a venv was made.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct SystemPython {
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub path: Vec<u8>,
+    /// Major and minor version, such as `3.11`.
+    #[bilrost(2)]
+    pub version: String,
+}
+
+/// Where a path of the user's machine lies.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum FilePlace {
+    /// This relative path in the folder; empty for the folder itself.
+    Inside(PathBuf),
+    /// This absolute path.
+    Outside(PathBuf),
+}
+
+impl FilePlace {
+    /// The path in the tree at `CHUNK_FILES_PATH`.
+    pub fn key(&self) -> PathBuf {
+        match self {
+            Self::Inside(path) => Path::new("inside").join(path),
+            Self::Outside(path) => Path::new("outside").join(path.strip_prefix("/").unwrap_or(path)),
+        }
+    }
+
+    /// The path of an input that programs find at this place.
+    pub fn input_path(&self) -> Vec<u8> {
+        match self {
+            Self::Inside(path) => path.as_os_str().as_bytes().to_vec(),
+            Self::Outside(path) => [ROOT_PATH, path.as_os_str().as_bytes()].concat(),
+        }
+    }
+}
+
+impl JobMount {
+    pub fn path(&self) -> &Path {
+        as_path(&self.path)
+    }
+}
+
+impl Project {
+    /// Finds the place of a path without looking at any file. `submit_dir` is the directory in which it was typed.
+    pub fn locate(&self, submit_dir: &Path, path: &Path) -> FilePlace {
+        let mut absolute = PathBuf::from("/");
+        for component in submit_dir.join(path).components() {
+            match component {
+                Component::Normal(name) => absolute.push(name),
+                Component::ParentDir => drop(absolute.pop()),
+                Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
+            }
+        }
+        let aliases = self.mounts.iter().filter(|mount| mount.kind == MountKind::Folder).map(JobMount::path);
+        match [submit_dir].into_iter().chain(aliases).find_map(|folder| absolute.strip_prefix(folder).ok()) {
+            Some(inner) => FilePlace::Inside(inner.to_owned()),
+            None => FilePlace::Outside(absolute),
+        }
+    }
+
+    /// The absolute paths at which the working directory appears, besides `WORK_DIRECTORY`.
+    pub fn folder_paths(&self) -> impl Iterator<Item = &Path> {
+        let aliases = self.mounts.iter().filter(|mount| mount.kind == MountKind::Folder).map(JobMount::path);
+        self.folder.as_deref().map(as_path).into_iter().chain(aliases)
+    }
+
+    /// The path of a mount relative to the working directory, if it lies in there.
+    pub fn inner_path<'a>(&self, mount: &'a JobMount) -> Option<&'a Path> {
+        let mut folders = self.folder_paths().chain([Path::new(WORK_DIRECTORY)]);
+        folders.find_map(|folder| mount.path().strip_prefix(folder).ok()).filter(|inner| !inner.as_os_str().is_empty())
+    }
+
+    /// Returns the rule that the project breaks, if any.
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.mounts.len() > MOUNTS_MAX {
+            return Err(format!("{} directories are to be mounted, but the limit is {MOUNTS_MAX}", self.mounts.len()));
+        }
+        let is_in_work = |mount: &&JobMount| {
+            let inner = mount.path.strip_prefix(WORK_DIRECTORY.as_bytes()).is_some_and(is_plain_absolute);
+            inner && mount.kind != MountKind::Folder
+        };
+        for path in self.mounts.iter().filter(|mount| !is_in_work(mount)).map(|mount| &mount.path).chain(&self.folder) {
+            if !can_be_covered(as_path(path)) {
+                return Err(format!("nothing can be mounted at '{}'", crate::bytes_text(path)));
+            }
+        }
+        match self.interpreters.iter().find(|python| !is_of_system(as_path(&python.path))) {
+            Some(python) => Err(format!("'{}' is not a file of the system", crate::bytes_text(&python.path))),
+            None => Ok(()),
+        }
+    }
+}
+
+pub fn as_path(bytes: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(bytes))
+}
+
+/// True for an absolute path without `.`, `..` and empty names.
+fn is_plain_absolute(path: &[u8]) -> bool {
+    path.strip_prefix(b"/").is_some_and(|rest| super::rule::check_path(rest).is_ok())
+}
+
+/// True for a path in a directory of the operating system, such as `/usr` or `/lib64`.
+pub fn is_of_system(path: &Path) -> bool {
+    let is_library = path.as_os_str().as_bytes().starts_with(b"/lib");
+    let is_listed = SYSTEM_DIRECTORIES.iter().any(|directory| path.starts_with(directory));
+    let is_lock = ["/run/lock", "/var/lock", "/var/run"].iter().any(|directory| path.starts_with(directory));
+    (is_library || is_listed || is_lock) && !path.components().any(|name| name == Component::ParentDir)
+}
+
+/// True if a job may show its own files at this path. The sandbox itself depends on the others.
+pub fn can_be_covered(path: &Path) -> bool {
+    let is_shared = SHARED_DIRECTORIES.iter().any(|directory| path == Path::new(directory));
+    is_plain_absolute(path.as_os_str().as_bytes()) && !is_shared && !is_of_system(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directories_of_the_system_are_never_covered() {
+        for path in ["/home/ann", "/tmp/p", "/var/tmp/p", "/var/lib/p", "/opt/p", "/root", "/run/media/p", "/binary"] {
+            assert!(can_be_covered(Path::new(path)), "{path}");
+        }
+        let refused = "/ /tmp /tmp/ /var /var/tmp /opt /run /run/lock/x /usr/src/app /lib64/x /etc /zg/work /.host/x a \
+            //etc /home/../etc /home/./a /proc/1";
+        for path in refused.split(' ') {
+            assert!(!can_be_covered(Path::new(path)), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_path_is_inside_the_folder_however_it_is_written() {
+        let alias = JobMount { path: b"/link".to_vec(), kind: MountKind::Folder };
+        let project = Project { mounts: vec![alias], ..Project::default() };
+        let locate = |path: &str| project.locate(Path::new("/home/p"), Path::new(path));
+        for path in ["a/b", "./a//b/", "/home/p/a/b", "../p/a/b", "/link/a/b"] {
+            assert_eq!(locate(path), FilePlace::Inside("a/b".into()), "{path}");
+        }
+        assert_eq!(locate("../../../q"), FilePlace::Outside("/q".into()));
+        assert_eq!(locate("/home/pq").input_path(), b".zg/root/home/pq");
+    }
+}

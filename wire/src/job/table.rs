@@ -1,0 +1,288 @@
+//! The table of a job: named columns, and a row for each chunk. The number of a chunk is its row, counted from 1.
+//!
+//! A table is the product of its factors, and a row is computed from its number. So the spec stays small however many
+//! rows there are: ranges are not written out, and a long list is a stored file that is read by range.
+//!
+//! ```text
+//! a stored factor:  "zgrows1\n" | offset u64 of each row, and of the end | the rows
+//! a row:            its cells, each followed by a NUL byte
+//! ```
+
+use super::SpecError;
+use crate::{ArraySpec, Reader, Writer, bytes_text};
+
+const MAGIC: &[u8] = b"zgrows1\n";
+/// Maximum size of a stored row, in bytes.
+pub const ROW_SIZE_MAX: u64 = crate::limit::ARGUMENTS_SIZE_MAX as u64;
+/// The column of `--each-line`.
+pub const LINE_COLUMN: &str = "line";
+/// The column of `--each-file`.
+pub const FILE_COLUMN: &str = "file";
+
+/// All combinations of the rows of its factors. The last factor changes fastest. Without factors, a job has no table.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct JobTable {
+    #[bilrost(1)]
+    pub factors: Vec<TableFactor>,
+}
+
+/// The columns and rows that one option gives.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct TableFactor {
+    #[bilrost(1)]
+    pub columns: Vec<String>,
+    #[bilrost(oneof(2, 3, 4))]
+    pub rows: FactorRows,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum FactorRows {
+    /// No rows, which is invalid.
+    Empty,
+    /// The cells of all rows, row after row.
+    #[bilrost(tag(2), message)]
+    Listed {
+        #[bilrost(encoding(plainbytes))]
+        cells: Vec<Vec<u8>>,
+    },
+    /// The values of a single column. One such as `1-10` stands for each number of that range.
+    #[bilrost(tag(3), message)]
+    Values {
+        #[bilrost(encoding(plainbytes))]
+        values: Vec<Vec<u8>>,
+    },
+    /// This many rows are in the input at `TableFactor::input_path`.
+    #[bilrost(4)]
+    Stored(u32),
+}
+
+/// The cells of one chunk, each with the name of its column.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TableRow(pub Vec<(String, Vec<u8>)>);
+
+impl TableRow {
+    pub fn cell(&self, column: &str) -> Option<&[u8]> {
+        self.0.iter().find(|(name, _)| name == column).map(|(_, cell)| &cell[..])
+    }
+
+    /// The name of the chunk for people: its only cell, or else `lr=0.1 seed=3`.
+    pub fn name(&self) -> Vec<u8> {
+        if let [(_, cell)] = &self.0[..] {
+            return cell.clone();
+        }
+        let pairs: Vec<Vec<u8>> = self.0.iter().map(|(name, cell)| [name.as_bytes(), b"=", cell].concat()).collect();
+        pairs.join(&b' ')
+    }
+}
+
+/// The variable in which programs find a column, such as `ZG_PARAM_lr`.
+pub fn column_variable(column: &str) -> String {
+    format!("ZG_PARAM_{}", column.replace(|character: char| !character.is_ascii_alphanumeric(), "_"))
+}
+
+impl JobTable {
+    pub fn is_empty(&self) -> bool {
+        self.factors.is_empty()
+    }
+
+    /// Number of rows, up to `u64::MAX`.
+    pub fn count(&self) -> u64 {
+        self.factors.iter().map(TableFactor::count).fold(1, u64::saturating_mul)
+    }
+
+    pub fn columns(&self) -> Vec<&str> {
+        self.factors.iter().flat_map(|factor| &factor.columns).map(String::as_str).collect()
+    }
+
+    /// True if `row` has to read a stored file.
+    pub fn is_stored(&self) -> bool {
+        self.factors.iter().any(|factor| matches!(factor.rows, FactorRows::Stored(_)))
+    }
+
+    /// Returns row `number` of a table that has passed `JobSpec::check`. `read` returns a piece `(offset, length)` of
+    /// the stored factor at a position.
+    pub fn row<E: From<String>>(
+        &self,
+        number: u64,
+        mut read: impl FnMut(usize, (u64, u64)) -> Result<Vec<u8>, E>,
+    ) -> Result<TableRow, E> {
+        let mut row = TableRow::default();
+        let mut stride = self.count();
+        for (position, factor) in self.factors.iter().enumerate() {
+            let (count, width) = (factor.count(), factor.columns.len());
+            stride /= count;
+            let index = (number - 1) / stride % count;
+            let cells = match &factor.rows {
+                FactorRows::Empty => Vec::new(),
+                FactorRows::Listed { cells } => cells[index as usize * width..][..width].to_vec(),
+                FactorRows::Values { values } => vec![value_at(values, index)],
+                FactorRows::Stored(_) => stored_row(index, |piece| read(position, piece))?,
+            };
+            if cells.len() != width {
+                return Err(format!("row {number} of the table has {} cells instead of {width}", cells.len()).into());
+            }
+            row.0.extend(factor.columns.iter().cloned().zip(cells));
+        }
+        Ok(row)
+    }
+
+    /// Fails if the array has a chunk for which the table has no row.
+    pub fn check_array(&self, array: &ArraySpec) -> Result<(), SpecError> {
+        let rows = self.count();
+        let mut ends = array.parts.iter().flat_map(|(first, last, step)| [*first, last - (last - first) % step]);
+        match ends.find(|number| !self.is_empty() && !(1..=rows).contains(number)) {
+            Some(number) => Err(SpecError::NoSuchRow { number, rows }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the rule that the table breaks, if any.
+    pub fn check(&self) -> Result<(), String> {
+        let mut variables = std::collections::BTreeSet::new();
+        for column in self.columns() {
+            if column.is_empty() || column.contains(['{', '}', '\0']) || column.len() > crate::limit::NAME_SIZE_MAX {
+                return Err(format!("'{}' cannot be the name of a column", bytes_text(column.as_bytes())));
+            }
+            if !variables.insert(column_variable(column)) {
+                return Err(format!("two columns are named '{column}': rename one of them"));
+            }
+        }
+        for factor in &self.factors {
+            let (name, width) = (factor.columns.join(", "), factor.columns.len());
+            let (cells, is_regular) = match &factor.rows {
+                FactorRows::Listed { cells } => (&cells[..], cells.len().is_multiple_of(width)),
+                FactorRows::Values { values } => (&values[..], width == 1),
+                FactorRows::Empty | FactorRows::Stored(_) => (&[][..], true),
+            };
+            if width == 0 || !is_regular {
+                return Err(format!("the rows of '{name}' do not have a cell for each column"));
+            }
+            if factor.count() == 0 {
+                return Err(format!("'{name}' has no rows, but a job needs at least one chunk"));
+            }
+            if let Some(cell) = cells.iter().find(|cell| cell.contains(&0)) {
+                return Err(format!("the value '{}' contains a NUL byte", bytes_text(cell)));
+            }
+        }
+        match self.count() > crate::limit::CHUNKS_MAX {
+            true => Err(format!("it has more than {} rows", crate::limit::CHUNKS_MAX)),
+            false => Ok(()),
+        }
+    }
+}
+
+impl TableFactor {
+    /// The input path of the stored factor at this position.
+    pub fn input_path(position: usize) -> Vec<u8> {
+        [super::TABLE_PATH, b"/", position.to_string().as_bytes()].concat()
+    }
+
+    /// Number of rows, up to `u64::MAX`.
+    pub fn count(&self) -> u64 {
+        match &self.rows {
+            FactorRows::Empty => 0,
+            FactorRows::Listed { cells } => (cells.len() / self.columns.len().max(1)) as u64,
+            FactorRows::Values { values } => values.iter().map(|value| count_of(value)).fold(0, u64::saturating_add),
+            FactorRows::Stored(count) => u64::from(*count),
+        }
+    }
+}
+
+/// The first and last number of a value that consists of two unsigned integers in rising order.
+fn range_of(value: &[u8]) -> Option<(u64, u64)> {
+    let number = |text: &str| text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
+    let (first, last) = str::from_utf8(value).ok()?.split_once('-')?;
+    Some((number(first)?, number(last)?)).filter(|(first, last)| first < last)
+}
+
+fn count_of(value: &[u8]) -> u64 {
+    range_of(value).map_or(1, |(first, last)| (last - first).saturating_add(1))
+}
+
+/// A range with leading zeros, such as `01-10`, keeps the width of its first number.
+fn value_at(values: &[Vec<u8>], mut index: u64) -> Vec<u8> {
+    for value in values {
+        if index >= count_of(value) {
+            index -= count_of(value);
+            continue;
+        }
+        let Some((first, _)) = range_of(value) else { return value.clone() };
+        let width = value.iter().take_while(|byte| **byte != b'-').count();
+        return format!("{:0width$}", first + index).into_bytes();
+    }
+    unreachable!("the index is below the count")
+}
+
+/// Builds the file of a stored factor. `cells` has `width` cells for each row.
+pub fn encode_rows(cells: &[Vec<u8>], width: usize) -> Vec<u8> {
+    let mut to = Writer::new();
+    to.raw(MAGIC);
+    let mut offset = (MAGIC.len() + 8 * (cells.len() / width + 1)) as u64;
+    to.raw(&offset.to_le_bytes());
+    for row in cells.chunks(width) {
+        offset += row.iter().map(|cell| cell.len() as u64 + 1).sum::<u64>();
+        to.raw(&offset.to_le_bytes());
+    }
+    for cell in cells {
+        to.raw(cell).raw(&[0]);
+    }
+    to.bytes
+}
+
+fn stored_row<E: From<String>>(
+    index: u64,
+    mut read: impl FnMut((u64, u64)) -> Result<Vec<u8>, E>,
+) -> Result<Vec<Vec<u8>>, E> {
+    let damaged = || E::from("the stored table is malformed".to_owned());
+    let bounds = read((MAGIC.len() as u64 + 8 * index, 16))?;
+    let [begin, end] = Reader::new(&bounds).plain::<[crate::U64; 2]>().map_err(|_| damaged())?.map(|at| at.get());
+    let length = end.checked_sub(begin).filter(|length| (1..=ROW_SIZE_MAX).contains(length)).ok_or_else(damaged)?;
+    let row = read((begin, length))?;
+    Ok(row.strip_suffix(&[0]).ok_or_else(damaged)?.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bytes(words: &str) -> Vec<Vec<u8>> {
+        words.split(',').map(|word| word.into()).collect()
+    }
+
+    fn values(name: &str, list: &str) -> TableFactor {
+        TableFactor { columns: vec![name.into()], rows: FactorRows::Values { values: bytes(list) } }
+    }
+
+    fn names(factors: Vec<TableFactor>, stored: &[u8]) -> Vec<String> {
+        let table = JobTable { factors };
+        table.check().unwrap();
+        let read = |_, (offset, length)| Ok::<_, String>(stored[offset as usize..][..length as usize].to_vec());
+        (1..=table.count()).map(|number| bytes_text(&table.row(number, read).unwrap().name())).collect()
+    }
+
+    #[test]
+    fn only_two_rising_unsigned_integers_are_a_range() {
+        let found = names(vec![values("x", "9-11,08-10,3-1,2-2,1e-3,-1-4,+1-3,2020-01-02,")], b"");
+        assert_eq!(found.join(" "), "9 10 11 08 09 10 3-1 2-2 1e-3 -1-4 +1-3 2020-01-02 ");
+    }
+
+    #[test]
+    fn listed_and_stored_rows_multiply_with_the_last_factor_fastest() {
+        let (columns, cells) = (vec!["a".to_owned(), "b".into()], bytes("1,,3,4"));
+        let stored = encode_rows(&cells, 2);
+        for rows in [FactorRows::Listed { cells }, FactorRows::Stored(2)] {
+            let found = names(vec![TableFactor { columns: columns.clone(), rows }, values("c", "x,y")], &stored);
+            assert_eq!(found, ["a=1 b= c=x", "a=1 b= c=y", "a=3 b=4 c=x", "a=3 b=4 c=y"]);
+        }
+    }
+
+    #[test]
+    fn invalid_tables_are_refused() {
+        let refused = |factors| JobTable { factors }.check().unwrap_err();
+        assert!(refused(vec![values("a b", "1"), values("a_b", "2")]).contains("two columns"));
+        assert!(refused(vec![values("", "1")]).contains("name of a column"));
+        assert!(refused(vec![values("a", "0-18446744073709551615")]).contains("more than"));
+        assert!(refused(vec![values("a", "x\0")]).contains("NUL"));
+        assert!(refused(vec![TableFactor { rows: FactorRows::Stored(0), ..values("a", "") }]).contains("no rows"));
+    }
+}

@@ -1,0 +1,259 @@
+//! Writes inputs to the worker's disk. Used when they are not mounted.
+//!
+//! What many chunks or jobs share is written once, and then linked: the inputs of a job into the directory of each chunk
+//! that has inputs of its own, and software into the directory of each job.
+
+use std::collections::VecDeque;
+use std::fs::{self, File, FileTimes, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use content::{DirectoryEntry, DirectoryHandle, Wanted, write_tree};
+use node::remove::remove_tree;
+use wire::job::{RESERVED_PATH, ROOT_PATH, as_path};
+use wire::tree::{EntryTime, Tree, TreeFile};
+use wire::{ChunkRange, JobId};
+
+use super::input_tree::CacheReader;
+use super::layout::InputLayout;
+use super::stage::{InputFile, Stager};
+use crate::core::JobDetails;
+use crate::listing::Listing;
+use crate::lock;
+use crate::shell::directory::{WORK_PLACE, place_of};
+use crate::shell::runs::user::give;
+use crate::supply::{CachePin, InputError};
+
+/// Number of software trees that are kept for later jobs.
+const SOFTWARE_KEPT_MAX: usize = 16;
+
+/// The directories of the software that was written, the least recently used first. Jobs have links to their files, so
+/// they can be deleted at any time.
+#[derive(Debug, Default)]
+pub(crate) struct WrittenSoftware(Mutex<VecDeque<PathBuf>>);
+
+impl WrittenSoftware {
+    /// Passes all directories to `discard`, unless one is being written. Returns false if there are none.
+    pub(crate) fn give_way(&self, mut discard: impl FnMut(&Path)) -> bool {
+        let Ok(mut kept) = self.0.try_lock() else { return false };
+        let has_some = !kept.is_empty();
+        for path in kept.drain(..) {
+            discard(&path);
+        }
+        has_some
+    }
+}
+
+impl Stager {
+    /// Writes inputs to the directory of `self.job`, on top of links to those of `base`.
+    pub(super) fn write_out(
+        &self,
+        job: &JobDetails,
+        layout: &InputLayout,
+        base: Option<JobId>,
+    ) -> Result<(), InputError> {
+        let staged = self.context.directory.staged_files(self.job);
+        let write = || {
+            fs::create_dir_all(staged.join("zg"))?;
+            if let Some(base) = base {
+                let work = as_path(WORK_PLACE);
+                link_tree(&self.context.directory.staged_files(base).join(work), &staged.join(work))?;
+            }
+            let is_software =
+                |input: &InputFile| input.is_tree && input.tree.is_none() && input.path.starts_with(ROOT_PATH);
+            let (software, others): (Vec<&InputFile>, Vec<&InputFile>) =
+                layout.files.iter().partition(|input| is_software(input));
+            for input in software {
+                self.link_software(job, input, &clear_way(&staged, &input.path)?)?;
+            }
+            self.copy_inputs(&others, &staged)?;
+            for path in &layout.directories {
+                make_directories(&staged, as_path(path))?;
+            }
+            give(&staged, self.owner(job))?;
+            if base.is_none() {
+                protect_standard_input(job, &staged)?;
+            }
+            Ok(())
+        };
+        // The space may be needed before the job is tried again.
+        write().inspect_err(|_| drop(remove_tree(&staged)))
+    }
+
+    fn link_software(&self, job: &JobDetails, input: &InputFile, to: &Path) -> Result<(), InputError> {
+        let name = format!("{}-{}-{}", job.user_id.unwrap_or(0), self.owner(job), input.address.file);
+        let written = self.context.directory.software().join(name);
+        let mut kept = lock(&self.context.software.0);
+        if let Some(position) = kept.iter().position(|path| *path == written) {
+            kept.remove(position);
+        } else {
+            let alone = InputFile { path: b"tree".to_vec(), ..input.clone() };
+            fs::create_dir(&written)?;
+            let copied = self.copy_inputs(&[&alone], &written).and_then(|()| Ok(give(&written, self.owner(job))?));
+            copied.inspect_err(|_| drop(remove_tree(&written)))?;
+        }
+        kept.push_back(written.clone());
+        if kept.len() > SOFTWARE_KEPT_MAX {
+            remove_tree(&kept.pop_front().expect("it is not empty"))?;
+        }
+        Ok(link_tree(&written.join("tree"), to)?)
+    }
+
+    /// Copies inputs to the directory `staged`.
+    fn copy_inputs(&self, files: &[&InputFile], staged: &Path) -> Result<(), InputError> {
+        let mut trees = Vec::with_capacity(files.len());
+        let (mut total, mut largest) = (0_u64, 0);
+        for input in files {
+            let tree = input.is_tree.then(|| self.whole_tree(input)).transpose();
+            let tree = tree.map_err(|error| error.about(input.address))?;
+            let (length, cached) = match (&tree, input.address.piece) {
+                (Some((tree, _)), _) => {
+                    let lengths = tree.entries().iter().filter(|it| it.place().is_some()).map(|entry| entry.length());
+                    let cached = tree.files().iter().map(|file| file.length.get()).max();
+                    (lengths.fold(0, u64::saturating_add), cached.unwrap_or(0))
+                }
+                (None, Some((_, length))) => (length, 0),
+                (None, None) => (input.file_length.unwrap_or(0), input.file_length.unwrap_or(0)),
+            };
+            (total, largest) = (total.saturating_add(length), largest.max(cached));
+            trees.push(tree);
+        }
+        // Each file passes through the cache.
+        self.check_room("the inputs need", total.saturating_add(largest))?;
+        let root = DirectoryHandle::open(staged)?;
+        for (input, tree) in files.iter().zip(trees) {
+            clear_way(staged, &input.path)?;
+            let written = root.entry(&input.path).map_err(InputError::from).and_then(|to| match tree {
+                Some((tree, listing)) => self.write_tree(&tree, listing.as_ref(), &to, &input.path),
+                None => self.write_input(input, &to),
+            });
+            written.map_err(|error| error.about(input.address))?;
+        }
+        Ok(())
+    }
+
+    /// Reads an input that is a tree. If it is the listing of an array's results, returns the listing too.
+    fn whole_tree(&self, input: &InputFile) -> Result<(Tree<Vec<u8>>, Option<Listing>), InputError> {
+        let mut bytes = self.read_tree(input)?;
+        let listing = Listing::decode(input.address.file, &bytes).transpose()?;
+        if let Some(listing) = &listing {
+            bytes = listing.tree(ChunkRange::new(0, listing.count()), &self.reader())?;
+        }
+        Ok((Tree::decode(bytes).map_err(|error| error.to_string())?, listing))
+    }
+
+    fn write_tree(
+        &self,
+        tree: &Tree<Vec<u8>>,
+        listing: Option<&Listing>,
+        to: &DirectoryEntry,
+        name: &[u8],
+    ) -> Result<(), InputError> {
+        let open = |stored: &TreeFile| {
+            let _pin = CachePin::new(&*self.context.cache, stored.file());
+            listing.map_or(Ok(()), |listing| listing.restore(stored.file(), &self.reader()))?;
+            self.open_whole(stored.file(), Some(stored.hash)).map_err(|error| error.about(stored.file()))
+        };
+        let mut from = CacheReader { gate: &self.context.gate, open };
+        write_tree(tree, &to.create_directory()?, as_path(name), &mut from)
+    }
+
+    fn write_input(&self, input: &InputFile, to: &DirectoryEntry) -> Result<(), InputError> {
+        let (mode, modified) = (input.mode | 0o600, input.modified.unwrap_or_default());
+        if input.file_length == Some(0) {
+            return Ok(self.write_file(to, mode, modified, |_| Ok(()))?);
+        }
+        let Some((offset, length)) = input.address.piece else {
+            let mut from = self.open_whole(input.address.file, input.hash)?;
+            return Ok(self.write_file(to, mode, modified, |to| io::copy(&mut from, to).map(drop))?);
+        };
+        let wanted = Wanted { file: input.address.file, hash: input.hash, length: input.file_length };
+        if mode & 0o111 == 0 {
+            let mut file = to.create_file(0o600)?;
+            self.copy_range(wanted, offset, length, &mut file)?;
+            return Ok(finish_file(&file, mode, modified)?);
+        }
+        // Fetch it first: no slot process can start while an executable file is being written.
+        self.context.cache.with_all_blocks(wanted.file, || {
+            self.copy_range(wanted, offset, length, &mut io::sink())?;
+            let write = |to: &mut File| self.copy_range(wanted, offset, length, to).map_err(io::Error::other);
+            Ok(self.write_file(to, mode, modified, write)?)
+        })
+    }
+
+    /// Writes a new file.
+    pub(super) fn write_file(
+        &self,
+        to: &DirectoryEntry,
+        mode: u32,
+        modified: EntryTime,
+        write: impl FnOnce(&mut File) -> io::Result<()>,
+    ) -> io::Result<()> {
+        // A process forked meanwhile would inherit the open file, and a file that is open for writing cannot be
+        // executed.
+        let _gate = (mode & 0o111 != 0).then(|| lock(&self.context.gate));
+        let mut file = to.create_file(0o600)?;
+        write(&mut file)?;
+        finish_file(&file, mode, modified)
+    }
+}
+
+fn finish_file(file: &File, mode: u32, modified: EntryTime) -> io::Result<()> {
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.set_times(FileTimes::new().set_modified(content::entry_time(modified)))
+}
+
+/// Creates the directories of a relative path, in place of any link or file. No program can reach `root` yet.
+fn make_directories(root: &Path, path: &Path) -> io::Result<()> {
+    let mut at = root.to_owned();
+    for name in path {
+        at.push(name);
+        match fs::symlink_metadata(&at) {
+            Ok(found) if found.is_dir() => continue,
+            Ok(_) => fs::remove_file(&at)?,
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+        fs::create_dir(&at)?;
+    }
+    Ok(())
+}
+
+/// Frees a path for an input, and returns it.
+fn clear_way(root: &Path, path: &[u8]) -> io::Result<PathBuf> {
+    let path = as_path(path);
+    make_directories(root, path.parent().expect("an input has a name"))?;
+    remove_tree(&root.join(path))?;
+    Ok(root.join(path))
+}
+
+/// Creates the directory `to` with hard links to the files below `from`.
+fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() { link_tree(&entry.path(), &copy)? } else { fs::hard_link(entry.path(), copy)? }
+    }
+    let metadata = fs::symlink_metadata(from)?;
+    let directory = File::open(to)?;
+    directory.set_permissions(metadata.permissions())?;
+    directory.set_times(FileTimes::new().set_modified(metadata.modified()?))
+}
+
+/// Makes the copy of a job's standard input read-only. All chunks share it, and could open it again for writing.
+fn protect_standard_input(job: &JobDetails, staged: &Path) -> io::Result<()> {
+    let Some(input) = job.spec.inputs.stdin.and_then(|at| job.spec.inputs.files.get(at as usize)) else {
+        return Ok(());
+    };
+    // The path has no link in it: a job's standard input is a file, and the directories above it were made for it.
+    let path = staged.join(as_path(&place_of(&input.path)));
+    // A file among the visible inputs belongs to the user, who may change it in the working directory.
+    if input.path.starts_with(RESERVED_PATH) {
+        std::os::unix::fs::lchown(&path, Some(rustix::process::geteuid().as_raw()), None)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o444))?;
+    }
+    Ok(())
+}

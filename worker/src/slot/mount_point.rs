@@ -1,0 +1,222 @@
+//! Makes room in a sandbox for a directory at any absolute path, without changing the machine.
+//!
+//! The path is followed name by name, with the rights of the job's user and without following links. Where the next name
+//! is missing, its parent is covered by a read-only tmpfs, in which the parent's other entries are mounted again. A
+//! directory that the user cannot enter is covered by an empty one. So the user reaches nothing that was closed before.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rustix::fs::{
+    AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat, openat2, readlinkat,
+    symlinkat, unlinkat,
+};
+use rustix::io::Errno;
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags,
+    fsconfig_create, fsconfig_set_string, fsmount, fsopen, mount_remount, move_mount, open_tree, unmount,
+};
+
+use super::credentials::{AsUser, Credentials};
+use super::sandbox::{PRIVATE, descriptor_path};
+
+/// Maximum number of entries that stay visible in a covered directory. Each takes a mount.
+const ENTRIES_MAX: usize = 20_000;
+const PLACE: OFlags = OFlags::PATH.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+
+/// The file systems in memory in which a sandbox creates mount points.
+#[derive(Debug, Default)]
+pub(super) struct MountPoints {
+    /// Their root directories. The first is that of the sandbox.
+    covers: Vec<OwnedFd>,
+}
+
+/// What a user finds under a name.
+enum Entrance {
+    Open(OwnedFd),
+    Closed(OwnedFd),
+    /// Nothing, a link or a file.
+    Other,
+}
+
+impl MountPoints {
+    /// Returns the directory at `path` below `start`, and makes it if necessary.
+    pub(super) fn make(&mut self, start: &Path, path: &Path, user: Option<&Credentials>) -> io::Result<OwnedFd> {
+        if self.covers.is_empty() {
+            self.covers.push(openat(CWD, "/", PLACE, Mode::empty())?);
+        }
+        let mut at = openat(CWD, start, PLACE, Mode::empty())?;
+        let mut names = path.iter().peekable();
+        while let Some(name) = names.next() {
+            let is_last = names.peek().is_none();
+            at = match enter(&at, name, user)? {
+                Entrance::Open(directory) => directory,
+                Entrance::Closed(directory) if is_last => directory,
+                Entrance::Closed(directory) => self.cover(&directory, "755", |_| Ok(()))?,
+                Entrance::Other => self.add_directory(&at, name, user, !is_last)?,
+            };
+        }
+        Ok(at)
+    }
+
+    /// Forgets the file systems that were unmounted together with a directory above them.
+    pub(super) fn forget_unmounted(&mut self) {
+        // The path of an unmounted file system is that of its own root.
+        let is_mounted =
+            |cover: &OwnedFd| std::fs::read_link(descriptor_path(cover)).is_ok_and(|path| path != Path::new("/"));
+        let mut is_root = true;
+        self.covers.retain(|cover| std::mem::take(&mut is_root) || is_mounted(cover));
+    }
+
+    /// Makes `name` a directory. With `keeps_target`, it shows what a link with this name has led to.
+    fn add_directory(
+        &mut self,
+        parent: &OwnedFd,
+        name: &OsStr,
+        user: Option<&Credentials>,
+        keeps_target: bool,
+    ) -> io::Result<OwnedFd> {
+        let target = {
+            let _acting = AsUser::of(user)?;
+            let (flags, entered) = (OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Path::new(name).join("."));
+            openat2(parent, entered, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS).ok().filter(|_| keeps_target)
+        };
+        let device = fstat(parent)?.st_dev;
+        let own = self.covers.iter().find(|cover| fstat(cover).is_ok_and(|found| found.st_dev == device));
+        let parent = match own {
+            Some(cover) => {
+                set_writable(cover, true)?;
+                let _ = unmount(
+                    Path::new(&descriptor_path(parent)).join(name),
+                    UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
+                );
+                let _ = unlinkat(parent, name, AtFlags::empty());
+                let made = make_directory(parent, name);
+                set_writable(cover, false)?;
+                made?;
+                parent.try_clone()?
+            }
+            None => self.cover_keeping_entries(parent, name, user)?,
+        };
+        let directory = openat(&parent, name, PLACE, Mode::empty())?;
+        target.map_or(Ok(directory.try_clone()?), |target| bind(&target, &directory))
+    }
+
+    /// Covers a directory with one that has the same entries, except that `name` is an empty directory.
+    fn cover_keeping_entries(
+        &mut self,
+        directory: &OwnedFd,
+        name: &OsStr,
+        user: Option<&Credentials>,
+    ) -> io::Result<OwnedFd> {
+        let open = || openat(directory, ".", OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty());
+        let readable = {
+            let _acting = AsUser::of(user)?;
+            open()
+        };
+        // A user who cannot list the directory still reaches its entries by their names.
+        let mode = if readable.is_ok() { "755" } else { "711" };
+        let entries = readable.or_else(|_| open()).and_then(Dir::new).into_iter().flatten().flatten();
+        self.cover(directory, mode, |cover| {
+            for entry in entries.take(ENTRIES_MAX) {
+                let other = OsStr::from_bytes(entry.file_name().to_bytes());
+                if other != name && other != "." && other != ".." {
+                    // The entry may have been deleted, or its file server may not respond.
+                    let _ = show_entry(directory, other, cover, user);
+                }
+            }
+            make_directory(cover, name)
+        })
+    }
+
+    /// Mounts a new file system on a directory, fills it, and returns its root.
+    fn cover(
+        &mut self,
+        directory: &OwnedFd,
+        mode: &str,
+        fill: impl FnOnce(&OwnedFd) -> io::Result<()>,
+    ) -> io::Result<OwnedFd> {
+        let settings = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        fsconfig_set_string(&settings, "mode", mode)?;
+        fsconfig_create(&settings)?;
+        let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+        let cover = fsmount(&settings, FsMountFlags::FSMOUNT_CLOEXEC, attributes)?;
+        attach(&cover, directory)?;
+        let filled = fill(&cover);
+        set_writable(&cover, false)?;
+        self.covers.push(cover.try_clone()?);
+        filled.map(|()| cover)
+    }
+}
+
+fn enter(parent: &OwnedFd, name: &OsStr, user: Option<&Credentials>) -> io::Result<Entrance> {
+    let _acting = AsUser::of(user)?;
+    let Ok(directory) = openat(parent, name, PLACE | OFlags::DIRECTORY, Mode::empty()) else {
+        return Ok(Entrance::Other);
+    };
+    // In a user namespace, `access` is the call that ignores the capabilities of this process.
+    let is_open = rustix::fs::accessat(&directory, ".", rustix::fs::Access::EXEC_OK, AtFlags::empty()).is_ok();
+    Ok(if is_open { Entrance::Open(directory) } else { Entrance::Closed(directory) })
+}
+
+fn show_entry(directory: &OwnedFd, name: &OsStr, cover: &OwnedFd, user: Option<&Credentials>) -> io::Result<()> {
+    let entry = {
+        let _acting = AsUser::of(user)?;
+        openat(directory, name, PLACE, Mode::empty())?
+    };
+    match FileType::from_raw_mode(fstat(&entry)?.st_mode) {
+        FileType::Symlink => return Ok(symlinkat(readlinkat(&entry, "", Vec::new())?, cover, name)?),
+        FileType::Directory => make_directory(cover, name)?,
+        _ => drop(openat(cover, name, OFlags::CREATE | OFlags::CLOEXEC, Mode::empty())?),
+    }
+    bind(&entry, &openat(cover, name, PLACE, Mode::empty())?).map(drop)
+}
+
+fn make_directory(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    let mode = Mode::from_raw_mode(0o755);
+    mkdirat(parent, name, mode)?;
+    Ok(chmodat(parent, name, mode, AtFlags::empty())?)
+}
+
+/// Returns the directory at `path` below the private `/tmp`, and makes it as the job's user.
+pub(super) fn make_in_tmp(tmp: &OwnedFd, path: &Path, user: Option<&Credentials>) -> io::Result<OwnedFd> {
+    let _acting = AsUser::of(user)?;
+    let mut at = tmp.try_clone()?;
+    for name in path {
+        match mkdirat(&at, name, Mode::from_raw_mode(0o755)) {
+            // A directory in a read-only mount may exist already.
+            Ok(()) | Err(Errno::EXIST | Errno::ROFS) => {
+                at = openat(&at, name, PLACE | OFlags::DIRECTORY, Mode::empty())?
+            }
+            Err(errno) => return Err(errno.into()),
+        }
+    }
+    Ok(at)
+}
+
+/// Mounts `source`, with the mounts below it, on `point`. Returns the root of the new mount.
+pub(super) fn bind(source: &OwnedFd, point: &OwnedFd) -> io::Result<OwnedFd> {
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;
+    let mount = open_tree(source, "", flags | OpenTreeFlags::AT_EMPTY_PATH)?;
+    attach(&mount, point)?;
+    Ok(mount)
+}
+
+fn attach(mount: impl AsFd, point: &OwnedFd) -> io::Result<()> {
+    Ok(move_mount(
+        mount,
+        "",
+        point,
+        "",
+        MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH,
+    )?)
+}
+
+/// Changes the mount with this root directory.
+pub(super) fn set_writable(mount: &OwnedFd, is_writable: bool) -> io::Result<()> {
+    let access = if is_writable { MountFlags::empty() } else { MountFlags::RDONLY };
+    Ok(mount_remount(descriptor_path(mount), MountFlags::BIND | PRIVATE | access, c"")?)
+}

@@ -1,0 +1,222 @@
+//! `zg job get` and `--get`: copies results to this machine. A local file is never deleted, and is replaced only if its
+//! content is on the cluster, or with `--force`.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use client::quantity::size_text;
+use client::{ClientError, Connection, Destination, Fetched, ResultDirectories, ResultEntry, directory_of};
+use content::DirectoryHandle;
+use serde_json::json;
+use wire::record::JobRecord;
+use wire::{EntryKind, ErrorCode};
+
+use super::context::CommandResult;
+use super::failure::Failure;
+use super::output::{Output, printable, quoted};
+use super::results::{self, Selection};
+
+#[derive(Args, Clone, Copy, Default)]
+pub struct GetOptions {
+    /// Put the files of all chunks into the directory itself, instead of one directory for each
+    ///
+    /// If two chunks have different files of the same name, nothing is written.
+    #[arg(long)]
+    pub merge: bool,
+    /// Replace local files with results, even if you have changed them
+    #[arg(long)]
+    pub force: bool,
+    /// True if standard output has the output of the job, to which nothing may be added.
+    #[arg(skip)]
+    pub is_after_output: bool,
+}
+
+/// The local directory that results are written to. It is created with the first of them.
+struct LocalResults {
+    path: PathBuf,
+    /// False if the name comes from the job, so that it must not lead through a link.
+    is_chosen: bool,
+    is_forced: bool,
+    /// The permission bits that no result gets.
+    masked: u32,
+    known: Option<Destination>,
+    made: ResultDirectories,
+    fetched: Fetched,
+}
+
+impl LocalResults {
+    /// Writes a page of the results of `job`.
+    fn write(
+        &mut self,
+        connection: &mut Connection,
+        job: &JobRecord,
+        mut page: Vec<ResultEntry>,
+        is_first: bool,
+    ) -> Result<(), Failure> {
+        let failed = |error| ClientError::local(self.path.display(), error);
+        let is_new = !self.path.exists();
+        let root = match self.is_chosen {
+            true => std::fs::create_dir_all(&self.path).and_then(|()| DirectoryHandle::open(&self.path)),
+            false => DirectoryHandle::open(Path::new("."))
+                .and_then(|here| here.entry(self.path.as_os_str().as_bytes())?.create_directory()),
+        };
+        let (root, real) = (root.map_err(failed)?, self.path.canonicalize().map_err(failed)?);
+        let known = self.known.get_or_insert_with(|| Destination::open(&real, self.is_forced));
+        if is_first && !is_new {
+            known.expect(connection, job);
+        }
+        // The directories of chunks and of a graph's jobs are ours too.
+        let is_ours = |result: &&ResultEntry| result.path != result.entry.name && !is_new;
+        let tops = page.iter().filter(is_ours).filter_map(|result| result.path.split(|byte| *byte == b'/').next());
+        let mut new: Vec<PathBuf> = tops.map(|name| real.join(OsStr::from_bytes(name))).collect();
+        new.dedup();
+        new.retain(|path| !path.exists());
+        new.extend(is_new.then_some(real));
+        for result in &mut page {
+            result.entry.mode &= !self.masked;
+        }
+        let written = connection.fetch_results(&page, &root, known, &mut self.fetched);
+        new.iter().for_each(|path| self.made.insert(path));
+        Ok(written?)
+    }
+}
+
+impl Drop for LocalResults {
+    fn drop(&mut self) {
+        self.made.save();
+    }
+}
+
+/// The umask of this process, which can be read only by setting it.
+fn umask() -> u32 {
+    let mask = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+    rustix::process::umask(mask);
+    mask.bits()
+}
+
+pub fn get(
+    connection: &mut Connection,
+    output: &Output,
+    selection: &Selection,
+    directory: Option<PathBuf>,
+    options: GetOptions,
+) -> CommandResult {
+    let found = selection.find(connection)?;
+    let is_own = found.owner == connection.own_account()?;
+    let mut local = LocalResults {
+        is_chosen: directory.is_some(),
+        path: match directory {
+            Some(directory) => directory,
+            // Another account must not decide which directory of this person is written to.
+            None if !is_own => format!("job-{}", found.number).into(),
+            None => OsStr::from_bytes(&directory_of(&found)).into(),
+        },
+        is_forced: options.force,
+        // Another account must not decide who may use this person's files either.
+        masked: if is_own { 0 } else { umask() },
+        known: None,
+        made: ResultDirectories::open(),
+        fetched: Fetched::default(),
+    };
+    connection.catch_signals();
+    let mut progress = output.transfer_progress(connection.clock());
+    let (mut total, mut merged) = (0, MergedResults::default());
+    for (job, below) in results::parts(connection, &found)? {
+        let mut pages = results::pages(&job, &selection.results, selection.remains())?;
+        let mut count = 0;
+        while let Some(mut page) = pages.next(connection)? {
+            let is_first = count == 0;
+            count += page.len();
+            for result in &mut page {
+                result.path = below.iter().chain([&result.path]).map(Vec::as_slice).collect::<Vec<_>>().join(&b'/');
+            }
+            if options.merge {
+                merged.add(page)?;
+            } else if !page.is_empty() {
+                local.write(connection, &job, page, is_first)?;
+            }
+            progress.iter_mut().for_each(|progress| progress(local.fetched.bytes, None));
+        }
+        if count == 0 && below.is_none() {
+            return results::report(output, &job, &pages, count, selection.results.pattern.is_some());
+        }
+        total += count;
+        local.fetched.failed.append(&mut pages.damaged);
+        if count > 0 {
+            results::note_unfinished(output, &job, &pages);
+        } else if pages.unfinished > 0 {
+            output.note(&format!("zg: skipped job {}, which has not finished", job.number));
+        }
+    }
+    if !merged.0.is_empty() {
+        let job = connection.jobs_in(&found)?.remove(0);
+        local.write(connection, &job, merged.finish()?, true)?;
+    }
+    let fetched = &local.fetched;
+    results::report_failures(&fetched.failed);
+    if total == 0 && fetched.failed.is_empty() {
+        return results::report_empty_graph(output, &found);
+    }
+    let path = local.path.to_string_lossy();
+    let value = json!({ "path": path, "files": fetched.files, "length": fetched.bytes, "failed": fetched.failed });
+    let files = if fetched.files == 1 { "1 file" } else { &format!("{} files", fetched.files) };
+    let text = format!("{} ({files}, {})", quoted(&local.path), size_text(fetched.bytes));
+    match options.is_after_output && !output.is_json() {
+        true => output.note(&format!("zg: results: {text}")),
+        false => output.value("results", value, || text),
+    }
+    Ok(u8::from(!fetched.failed.is_empty()))
+}
+
+/// Fetches all results of a job or a graph that has ended.
+pub fn get_all(
+    connection: &mut Connection,
+    output: &Output,
+    number: u64,
+    directory: &Path,
+    options: GetOptions,
+) -> CommandResult {
+    let results = number.to_string().parse().expect("a number selects a job");
+    get(connection, output, &Selection { results, attempt: None }, Some(directory.to_owned()), options)
+}
+
+/// The results of all chunks, by their names within their chunks.
+#[derive(Default)]
+struct MergedResults(BTreeMap<Vec<u8>, ResultEntry>);
+
+impl MergedResults {
+    fn add(&mut self, page: Vec<ResultEntry>) -> Result<(), Failure> {
+        for result in page {
+            let content = |it: &ResultEntry| (it.entry.kind, it.entry.hash, it.entry.target.clone());
+            match self.0.entry(result.entry.name.clone()) {
+                Entry::Vacant(vacant) => drop(vacant.insert(result)),
+                Entry::Occupied(known) if content(known.get()) == content(&result) => {}
+                Entry::Occupied(known) => return Err(conflict(known.get(), &result)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the results with their names as their paths.
+    fn finish(self) -> Result<Vec<ResultEntry>, Failure> {
+        for (name, result) in &self.0 {
+            let above = (0..name.len()).filter(|at| name[*at] == b'/').filter_map(|at| self.0.get(&name[..at]));
+            if let Some(file) = above.into_iter().find(|above| above.entry.kind != EntryKind::Directory) {
+                return Err(conflict(file, result));
+            }
+        }
+        Ok(self.0.into_iter().map(|(path, result)| ResultEntry { path, ..result }).collect())
+    }
+}
+
+fn conflict(one: &ResultEntry, other: &ResultEntry) -> Failure {
+    let message =
+        format!("cannot merge: {} and {} differ; nothing was written", printable(&one.path), printable(&other.path));
+    Failure::new(ErrorCode::ExistsDifferent, message)
+        .exit(1)
+        .hint("Get the results without --merge, or name them after a column")
+}
