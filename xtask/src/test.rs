@@ -84,7 +84,10 @@ pub(crate) fn tools() -> Result {
     }
     let python = setup::python_packages("tools", TOOLS)?;
     build()?;
-    run(&python, &["zg/tests/tools/run.py", &target()?.join("debug").to_string_lossy()])
+    let programs = target()?.join("debug").to_string_lossy().into_owned();
+    run(&python, &["zg/tests/tools/run.py", &programs])?;
+    setup::install(&["make", "gcc", "sqlite3", "parallel", "r-base-core"])?;
+    run("/usr/bin/python3", &["zg/tests/project/run.py", &programs])
 }
 
 /// Writes doc/wire.md. A test of the wire crate checks that it is current.
