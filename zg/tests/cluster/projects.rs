@@ -18,6 +18,7 @@ fn on_one_cluster() {
         the_files_of_chunks_leave_storage_once,
         a_folder_is_read_and_stored_only_where_it_has_changed,
         a_start_that_waits_for_storage_can_be_canceled_and_times_out,
+        every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name,
         the_output_of_python_is_not_held_back,
         without_a_sandbox_the_worker_needs_its_own_software,
         terminal::a_run_shows_a_bar_and_a_summary_at_any_width,
@@ -112,6 +113,14 @@ fn a_start_that_waits_for_storage_can_be_canceled_and_times_out(dev: &Dev) {
     }
     outcome.expect("the runs have ended");
     assert_eq!((&dev.wait(&late)["state"], &dev.chunks(&late)[0]["cause"]), (&"failed".into(), &"timeout".into()));
+}
+
+fn every_chunk_of_a_slot_keeps_a_large_file_of_the_same_name(dev: &Dev) {
+    for path in ["$ZG_OUTPUT_DIR/out", "out"] {
+        let write = format!("test ! -e {path} && head -c 200K /dev/urandom > {path}");
+        let script = format!("echo > in; zg run --input in --array 1-40 --shell '{write}'; zg job ls last | wc -l");
+        assert_eq!(in_folder(dev, "same", &script), "40\n");
+    }
 }
 
 fn the_output_of_python_is_not_held_back(dev: &Dev) {

@@ -116,6 +116,9 @@ impl Shell {
     fn finish_collecting(&mut self, index: SlotIndex, packed: Option<Result<(), String>>) {
         let read_size_max = if self.outputs.outbox_memory < OUTBOX_MEMORY_MAX { READ_SIZE_MAX } else { 0 };
         let slot = self.runs.slots.at(index);
+        // The packer deletes large files below the overlay, and may leave nothing to clean. The same overlay would
+        // still show those files, and the next program would write into them.
+        slot.changes += u64::from(packed.is_some());
         let current = slot.current.take().expect("the slot has a run");
         let run = current.run.id;
         let mut outputs = collect_streams(&slot.path, &current, read_size_max, &self.directory);
