@@ -108,6 +108,11 @@ impl Connection {
         Ok(wire::hex(&certificate.secret.expect("it was just made")))
     }
 
+    /// Records the address at which a gateway serves the REST API. Restricted to gateways and operators.
+    pub fn add_gateway(&mut self, url: &str) -> Result<(), ClientError> {
+        self.change_access(&AccessChange::AddGateway { url: url.into() }).map(drop)
+    }
+
     /// Returns the account that owns a token, with only this token among its keys, or `None` if the token is unknown.
     /// Restricted to gateways and operators.
     pub fn token_owner(&mut self, key: ClientKey) -> Result<Option<AccountRecord>, ClientError> {

@@ -267,6 +267,7 @@ fn access_changes() -> Vec<Vec<u8>> {
             seconds: Some(60),
             note: "n".into(),
         }),
+        AccessChange::AddGateway { url: "https://example.org/zg".into() },
         AccessChange::SetUnixUser { account, user: Some(NamedUser { id: 1001, name: "ann".into() }) },
     ];
     let fixed = ChangeAccess { request: 7, ..ChangeAccess::DEFAULT };

@@ -76,6 +76,18 @@ impl Config {
         Ok(config)
     }
 
+    /// The address at which programs reach a gateway that listens on `bound`. `None` if the settings do not tell.
+    pub fn url(&self, bound: SocketAddr) -> Option<String> {
+        if let Some(proxy) = &self.proxy {
+            return Some(format!("{}{}", proxy.origin, proxy.prefix));
+        }
+        let scheme = if self.certificate.is_some() { "https" } else { "http" };
+        match self.names.first().filter(|_| !bound.ip().is_loopback()) {
+            Some(name) => Some(format!("{scheme}://{name}:{}", bound.port())),
+            None => (!bound.ip().is_unspecified()).then(|| format!("{scheme}://{bound}")),
+        }
+    }
+
     /// The directory for unfinished uploads. Each cluster has its own default, because the same account and idempotency
     /// key may refer to different files in different clusters.
     pub fn upload_dir(&self) -> PathBuf {

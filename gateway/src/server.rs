@@ -16,7 +16,7 @@ use axum::routing::{MethodFilter, MethodRouter, any, get, on};
 use axum_server::Handle;
 use axum_server::accept::Accept;
 use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
-use client::Cluster;
+use client::{Cluster, Connection};
 use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::StreamExt;
@@ -51,6 +51,9 @@ const HEADERS: [(&str, &str); 5] = [
     ("x-accel-buffering", "no"),
 ];
 
+/// Time between attempts to record the address of this gateway.
+const ANNOUNCE_PAUSE: Duration = Duration::from_secs(5);
+
 struct Gateway {
     /// For the gateway's own requests.
     pool: Pool,
@@ -77,7 +80,7 @@ fn check_proxy(proxy: &Proxy) -> Result<(), String> {
 }
 
 async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
-    let pool = Pool::open(cluster);
+    let pool = Pool::open(cluster.clone());
     Importer::start(config, pool.cluster().clone(), tokio::runtime::Handle::current());
     let uploads = UploadDir::new(config.upload_dir(), config.upload_size_max);
     let secret = signer::secret(pool.cluster());
@@ -92,6 +95,9 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
     });
     let listener = std::net::TcpListener::bind(config.listen).map_err(|error| format!("{}: {error}", config.listen))?;
     listener.set_nonblocking(true)?;
+    if let Some(url) = config.url(listener.local_addr()?) {
+        std::thread::spawn(move || announce(&cluster, &url));
+    }
     let scheme = if config.certificate.is_some() { "https" } else { "http" };
     println!("ready: {scheme}://{}", listener.local_addr()?);
     match (&config.certificate, &config.key) {
@@ -115,6 +121,14 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
     Ok(())
 }
 
+/// Records the address of this gateway with the masters, so that `zg token show` can name it.
+fn announce(cluster: &Cluster, url: &str) {
+    while let Err(error) = Connection::open(cluster.clone()).and_then(|mut connection| connection.add_gateway(url)) {
+        tracing::debug!(%error, "cannot record the address of this gateway");
+        std::thread::sleep(ANNOUNCE_PAUSE);
+    }
+}
+
 /// Refuses connections when three quarters of the file descriptors are in use: the rest are needed to serve open
 /// connections.
 #[derive(Clone)]
@@ -126,6 +140,8 @@ impl<S> Accept<TcpStream, S> for Limit {
     type Future = std::future::Ready<std::io::Result<(TcpStream, S)>>;
 
     fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
+        // Otherwise the end of a streamed response waits 40 ms for an acknowledgement.
+        let _ = stream.set_nodelay(true);
         // The kernel assigns the lowest free descriptor, so its number shows how many are in use.
         let has_room = u64::from(stream.as_raw_fd().unsigned_abs()) < file_limit() / 4 * 3;
         std::future::ready(if has_room {

@@ -382,3 +382,15 @@ fn only_the_owner_of_both_jobs_adopts_results() {
         assert!(answer[0].contains("error"), "{answer:?}");
     }
 }
+
+#[test]
+fn an_account_cannot_redirect_programs_to_its_own_gateway() {
+    let mut master = ann_and_bob();
+    let add = |url: &str| change_access(AccessChange::AddGateway { url: url.into() });
+    assert!(master.receives_from(BOB, add("https://bob.example"))[0].contains("operator"));
+    for url in ["https://a.example", "https://b.example", "https://a.example"] {
+        master.receives_from(OPERATOR, add(url));
+    }
+    let status = master.asks_as(ANN, Role::Client, wire::query::GetStatus).expect("everybody may ask");
+    assert_eq!(status.gateways, ["https://a.example", "https://b.example"]);
+}

@@ -146,9 +146,12 @@ pub enum AccessChange {
     /// Sets the Unix user that runs the programs of an account. `None` = the id that the cluster has allocated.
     #[bilrost(tag(6), message)]
     SetUnixUser { account: AccountId, user: Option<NamedUser> },
+    /// Records the address at which a gateway serves the REST API, so that programs find it.
+    #[bilrost(tag(7), message)]
+    AddGateway { url: String },
 }
 
-choice_record!(AccessChange, 1 - 6);
+choice_record!(AccessChange, 1 - 7);
 
 /// An invitation to create.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]

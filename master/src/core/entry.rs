@@ -318,6 +318,8 @@ impl Cancel {
 const USES_MAX: u32 = 10_000;
 /// Maximum size of an access token's note, in bytes.
 const NOTE_SIZE_MAX: usize = 100;
+/// Maximum size of the address of a gateway, in bytes.
+const URL_SIZE_MAX: usize = 512;
 /// Unix users with smaller ids belong to the system.
 const USER_ID_MIN: u32 = 1_000;
 
@@ -338,6 +340,10 @@ fn check_access_change(change: &AccessChange) -> Result<(), String> {
                 return Err(format!("the note has {} bytes, the limit is {NOTE_SIZE_MAX}", token.note.len()));
             }
             token.key
+        }
+        AccessChange::AddGateway { url } => {
+            let is_plain = url.len() <= URL_SIZE_MAX && url.bytes().all(|byte| byte.is_ascii_graphic());
+            return if is_plain && url.starts_with("http") { Ok(()) } else { Err("the address is not a URL".into()) };
         }
         AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
         AccessChange::Remove { account, .. } | AccessChange::SetUnixUser { account, .. } if account.is_operators() => {

@@ -383,6 +383,7 @@ impl State {
                 }
                 self.directory.revoke(key, with_joined)?
             }
+            (AccessChange::AddGateway { url }, _) => self.directory.add_gateway(url),
             (AccessChange::AddToken(token), _) => self.directory.add_token(token, maker, stamp)?,
             (AccessChange::Remove { heir: Some(heir), .. }, _) if !self.directory.has(heir) => {
                 return Err(RequestOutcome::refused(format!("no account {heir}: see zg user list")));

@@ -440,6 +440,9 @@ pub struct StatusRecord {
     /// Workers and storage nodes whose disks have no room for new work or files.
     #[bilrost(tag(18), encoding(packed))]
     pub full: Vec<NodeId>,
+    /// The addresses of the gateways, the one that started last first. Some may have stopped since.
+    #[bilrost(19)]
+    pub gateways: Vec<String>,
 }
 
 /// The chunks of a job in one state.

@@ -94,6 +94,7 @@ impl Core {
             clocks_wrong: self.clocks.wrong(&self.state),
             totals: self.state.totals.clone(),
             full: self.presence.full().collect(),
+            gateways: self.state.directory.gateways.clone(),
         }
     }
 }

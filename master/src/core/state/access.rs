@@ -222,6 +222,8 @@ pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) 
                 }
                 AccessChange::Revoke { key, .. } => state.directory.account_of(*key) == Some(account),
                 AccessChange::AddToken(token) => token.account == account,
+                // Programs send their tokens to this address.
+                AccessChange::AddGateway { .. } => account == gateway_account(),
                 AccessChange::Join { .. } | AccessChange::Remove { .. } | AccessChange::SetUnixUser { .. } => false,
             };
             if is_own { Ok(()) } else { Err(needs_operator(account, "change the access of others")) }

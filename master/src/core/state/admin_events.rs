@@ -92,6 +92,7 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             AccessChange::AddToken(token) => {
                 format!("create an access token ({}) for {}", token.scope, token.account)
             }
+            AccessChange::AddGateway { url } => format!("add the gateway {url}"),
             AccessChange::SetUnixUser { account, user: None } => {
                 format!("remove the Unix user of {account}")
             }

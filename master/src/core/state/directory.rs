@@ -16,6 +16,7 @@ use wire::change::{NamedUser, NewInvitation, NewToken};
 use super::outcome::{Changed, RequestOutcome};
 
 const ACCOUNTS_MAX: u32 = 29_999;
+const GATEWAYS_MAX: usize = 8;
 const KEYS_PER_ACCOUNT_MAX: usize = 100;
 /// Number of a key's origins that its record lists.
 const ORIGINS_MAX: usize = 16;
@@ -109,7 +110,8 @@ struct DirectoryAccount {
     unix_user: Option<NamedUser>,
 }
 
-/// The account of the gateways. Outside the ledger, its only extra right is to look up the owner of a token.
+/// The account of the gateways. Outside the ledger, its only extra rights are to look up the owner of a token, and to
+/// record their addresses.
 pub fn gateway_account() -> AccountId {
     ledger::GATEWAY_ACCOUNT.parse().expect("it is a valid name")
 }
@@ -126,6 +128,9 @@ pub struct AccountDirectory {
     removed: BTreeSet<AccountId>,
     #[bilrost(4)]
     keys: BTreeMap<ClientKey, ListedKey>,
+    /// The addresses of the gateways, the one that started last first.
+    #[bilrost(5)]
+    pub gateways: Vec<String>,
 }
 
 fn refuse<T>(detail: impl Into<String>) -> Changed<T> {
@@ -422,6 +427,15 @@ impl AccountDirectory {
         let has_changed = known.unix_user != unix_user;
         known.unix_user = unix_user;
         Ok(u64::from(has_changed))
+    }
+
+    /// Puts the address of a gateway first. The oldest one is forgotten if there are too many.
+    pub(super) fn add_gateway(&mut self, url: String) -> u64 {
+        let is_new = !self.gateways.contains(&url);
+        self.gateways.retain(|known| *known != url);
+        self.gateways.insert(0, url);
+        self.gateways.truncate(GATEWAYS_MAX);
+        u64::from(is_new)
     }
 
     /// The account that a key belongs or belonged to.
