@@ -96,13 +96,18 @@ impl Connection {
             Err(ClientError::Refused { code: ErrorCode::NotAllowed, .. }) => return Ok(None),
             Err(error) => return Err(error),
         };
+        Ok(Some(self.request_for(&draft)))
+    }
+
+    /// Returns the request that submits a job whose files are stored.
+    pub fn request_for(&mut self, draft: &JobDraft) -> JobRequest {
         let mut numbers: BTreeMap<JobId, String> = BTreeMap::new();
         for other in draft.spec.start.after.iter().map(|after| after.job).chain(draft.spec.inputs.uses.iter().copied())
         {
             let known = self.job_by_id(other).map(|job| job.number.to_string());
             numbers.insert(other, known.unwrap_or_else(|_| other.to_string()));
         }
-        Ok(Some(JobRequest::of(&draft, |job| numbers.get(&job).cloned().unwrap_or_else(|| job.to_string()))))
+        JobRequest::of(draft, |job| numbers.get(&job).cloned().unwrap_or_else(|| job.to_string()))
     }
 
     /// Builds a graph that reruns chunks of `job`. `with_dependents` adds the jobs that were

@@ -7,6 +7,10 @@ use client::{Cluster, Connection};
 use super::failure::Failure;
 use super::output::Output;
 
+/// The variable with an access token for whose account `zg` acts, instead of its own. The Python package sets it, so
+/// that the files which `zg` stores belong to the account that submits the jobs.
+const TOKEN_VARIABLE: &str = "ZG_AS_TOKEN";
+
 /// The exit code of `zg`, or why the command failed.
 pub type CommandResult = Result<u8, Failure>;
 
@@ -20,7 +24,12 @@ impl Context {
     /// Opens a connection to the cluster. Nothing is sent yet.
     pub fn connect(&self) -> Result<Connection, Failure> {
         let dir = Cluster::find(self.cluster.as_deref())?;
-        let mut connection = Connection::open(Cluster::load(&dir)?)?;
+        let mut cluster = Cluster::load(&dir)?;
+        if let Ok(token) = std::env::var(TOKEN_VARIABLE) {
+            let wrong = || Failure::usage(format!("{TOKEN_VARIABLE} is not an access token"));
+            cluster = cluster.with_token(client::key::parse(token.trim()).ok_or_else(wrong)?);
+        }
+        let mut connection = Connection::open(cluster)?;
         connection.on_waiting = self.output.waiting_note("");
         Ok(connection)
     }

@@ -28,6 +28,8 @@ use super::results::{self, PlacedInput};
 use super::table::LocalRows;
 use super::{resume, script};
 
+pub const NO_FOLDER: &str = "zg: this folder was not sent; if the program needs it, add --input .";
+
 /// What a job gets without an option that names it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Defaults {
@@ -378,7 +380,7 @@ impl<'a> DraftBuilder<'a> {
             }
         }
         if lacks_folder && self.prepared.graph.jobs.is_empty() {
-            let line = "zg: this folder was not sent; if the program needs it, add --input .".to_owned();
+            let line = NO_FOLDER.to_owned();
             // A program that finds an empty folder may well succeed, so a person is told at once.
             match progress::is_shown(self.output) {
                 true => self.sent.push(line),

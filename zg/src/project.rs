@@ -149,6 +149,9 @@ pub fn plan(
         is_placed = true;
     }
     let is_placed = is_placed && can_place;
+    if options.has_defaults && can_mount && !is_shared && (extent != Extent::Nothing || software.has_environment()) {
+        software.add_python_path(request);
+    }
 
     let mut folder = FolderFiles::new(here, &chunks, &named, &options);
     folder.add_all(extent, software.has_editables())?;

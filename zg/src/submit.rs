@@ -129,6 +129,10 @@ pub struct SubmitCommand {
     /// Run the job on the workers of an agreement; see `zg market buy`
     #[arg(long, value_name = "ADDRESS", conflicts_with = "file", help_heading = "Payment and verification")]
     agreement: Option<String>,
+    /// Store the job's files and print its definition, for --file or the REST API; submit nothing
+    #[arg(long, conflicts_with_all = ["agreement", "resume", "dry_run", "wait", "follow", "get"])]
+    #[arg(help_heading = "Command and environment")]
+    store_only: bool,
     #[command(flatten)]
     attendance: Attendance,
 }
@@ -159,6 +163,17 @@ impl SubmitCommand {
         self.job.request.hold |= client.is_some();
         let defaults = if client.is_some() { Defaults::Nothing } else { Defaults::Project };
         let prepared = self.job.prepare(&mut connection, defaults, &context.output)?;
+        if self.store_only {
+            let [draft] = &prepared.graph.jobs[..] else {
+                return Err(Failure::usage("--store-only takes a single job, but the file has several"));
+            };
+            let definition = serde_json::Value::from(connection.request_for(draft).to_json());
+            let notes: Vec<&String> = prepared.advice.iter().filter(|line| *line != draft::NO_FOLDER).collect();
+            context
+                .output
+                .object(serde_json::json!({ "spec": definition, "notes": notes }), || format!("{definition:#}\n"));
+            return Ok(0);
+        }
         let submitted = connection.submit_graph(&prepared.graph)?;
         if let Some((client, agreement)) = client.zip(agreement) {
             ledger::attach(&mut connection, &client, agreement, submitted)?;

@@ -8,7 +8,7 @@ use std::fs::{self, Metadata};
 use std::path::{Path, PathBuf};
 
 use client::quantity::size_text;
-use client::{FileSet, LinkRule, WalkRules};
+use client::{FileSet, JobRequest, LinkRule, WalkRules};
 use wire::job::{FilePlace, MountKind, SystemPython, WORK_DIRECTORY, can_be_covered, is_of_system};
 
 use super::folder::{DEFAULT_SIZE_MAX, FolderFiles, add_sources, is_apart, is_cluster};
@@ -30,7 +30,7 @@ pub(super) struct SoftwareSet<'a> {
     whole: BTreeMap<PathBuf, BTreeSet<PathBuf>>,
     /// Those of `--software`, in order.
     prefixes: Vec<PathBuf>,
-    /// The directories from which environments import editable packages.
+    /// The directories from which Python imports: those of editable packages, and of `PYTHONPATH`.
     editables: BTreeSet<PathBuf>,
     /// Directories that are sent like the folder, without what they ignore.
     sources: BTreeMap<PathBuf, FileSet>,
@@ -221,6 +221,19 @@ impl<'a> SoftwareSet<'a> {
         self.whole.values().flatten().any(|directory| path.starts_with(directory))
     }
 
+    pub(super) fn has_environment(&self) -> bool {
+        self.whole.keys().any(|path| is_environment(path))
+    }
+
+    /// Adds the directories of the job's `PYTHONPATH`, like editable packages.
+    pub(super) fn add_python_path(&mut self, request: &JobRequest) {
+        let own = request.env.iter().rfind(|variable| variable.name.0 == b"PYTHONPATH");
+        let value = own.and_then(|variable| variable.value.as_ref()).map(|value| value.as_os_str().to_owned());
+        let value = value.or_else(|| std::env::var_os("PYTHONPATH")).unwrap_or_default();
+        let directories = std::env::split_paths(&value).map(|path| self.here.absolute(&path));
+        self.editables.extend(directories.filter(|path| *path != self.here.path && path.is_dir()));
+    }
+
     pub(super) fn has_editables(&self) -> bool {
         !self.editables.is_empty()
     }
@@ -246,7 +259,7 @@ impl<'a> SoftwareSet<'a> {
                     format!("--software {}", quoted(&directory))
                 };
                 self.notes.push(format!(
-                    "the editable package in {} is not sent; to send it, add {option}",
+                    "the Python modules in {} are not sent; to send them, add {option}",
                     directory.display()
                 ));
             }
@@ -254,8 +267,12 @@ impl<'a> SoftwareSet<'a> {
         Ok(())
     }
 
-    /// Returns false if the directory is too large.
+    /// Returns false if the directory is too large, or has the user's home in it.
     fn add_sources(&mut self, directory: &Path) -> Result<bool, Failure> {
+        let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        if std::env::home_dir().is_some_and(|home| real(&home).starts_with(real(directory))) {
+            return Ok(false);
+        }
         let mut set = FileSet::default();
         if add_sources(&mut set, [Path::new(""), directory], &is_apart, Some(DEFAULT_SIZE_MAX), true)?.is_too_large {
             self.notes.push(format!("{} has more than {}", directory.display(), size_text(DEFAULT_SIZE_MAX)));
