@@ -86,8 +86,8 @@ pub(crate) fn tools() -> Result {
     build()?;
     let programs = target()?.join("debug").to_string_lossy().into_owned();
     run(&python, &["zg/tests/tools/run.py", &programs])?;
-    setup::install(&["make", "gcc", "sqlite3", "parallel", "r-base-core"])?;
-    run("/usr/bin/python3", &["zg/tests/project/run.py", &programs])
+    setup::install(&["make", "gcc", "sqlite3", "parallel", "r-base-core", "libpython3.11-testsuite"])?;
+    run(&python, &["zg/tests/project/run.py", &programs])
 }
 
 /// Writes doc/wire.md. A test of the wire crate checks that it is current.

@@ -3,7 +3,9 @@
 `Executor` runs functions, like `concurrent.futures`. `Client` submits programs and stores files.
 """
 
-from .client import Client, Job, ZigguratError
-from .executor import CallError, CallFuture, Executor
+from .call import CallFuture
+from .client import Client, Job
+from .error import CallError, ZigguratError
+from .executor import Executor
 
 __all__ = ["CallError", "CallFuture", "Client", "Executor", "Job", "ZigguratError"]

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import http.client
 import json
+import logging
 import os
+import re
+import sys
 import tarfile
 import tempfile
 import threading
@@ -15,45 +19,87 @@ from pathlib import Path
 from typing import Any, BinaryIO, Iterator, Optional, Union
 from urllib.parse import quote, urlencode, urlsplit
 
-# Responses after which the same request can succeed a moment later.
-_BUSY = (429, 502, 503, 504)
-_TRIES = 8
+from . import zg as program
+from .error import ZigguratError
+
+log = logging.getLogger("ziggurat")
+
+# The notes about sent files that this process has printed.
+_notes: set[str] = set()
+
+_TRIES = 6
+# Seconds for which a connection may be silent.
+_TIMEOUT = 120
 # Bytes of a file that are sent or received at a time.
 _BLOCK_SIZE = 1 << 20
 
 
-class ZigguratError(Exception):
-    """A request that failed. `status` is the HTTP status, or 0 without a response. `code` is a stable error code."""
+class _Owner:
+    def __init__(self, connection: http.client.HTTPConnection) -> None:
+        self.connection = connection
 
-    def __init__(self, status: int, code: str, message: str, hint: str = "") -> None:
-        super().__init__(f"{message}. {hint}" if hint else message)
-        self.status, self.code = status, code
-
-    @property
-    def is_temporary(self) -> bool:
-        """True if the same request may succeed later."""
-        return self.status == 0 or self.status in _BUSY
+    def __del__(self) -> None:
+        self.connection.close()
 
 
 class Client:
     """A connection to a cluster.
 
-    `url` is the address of its gateway [default: $ZG_URL], and `token` comes from `zg token new` [default: $ZG_TOKEN].
-    Threads can share a client.
+    `url` is the address of its gateway, and `token` comes from `zg token new`. The defaults are $ZG_URL and $ZG_TOKEN,
+    and then those of the cluster that `zg` uses. Threads can share a client.
     """
 
     def __init__(self, url: Optional[str] = None, token: Optional[str] = None) -> None:
         url, token = url or os.environ.get("ZG_URL"), token or os.environ.get("ZG_TOKEN")
+        self._tries, self._timeout, self._connections = _TRIES, _TIMEOUT, threading.local()
+        path = program.find()
+        self._zg = path and program.Zg(path, token)
+        # True if `zg` uses the cluster of `url`; `None` = unknown.
+        self._is_same_cluster = None if url else True
         if not url or not token:
-            missing = "ZG_URL, the address of the gateway" if not url else "ZG_TOKEN. To create one: zg token new"
-            raise ValueError(f"set {missing}")
+            if not path:
+                raise ValueError("cannot find a cluster: put zg in PATH, or set ZG_URL and ZG_TOKEN")
+            found = program.Zg(path).run("token", "show")
+            self._token = token = token or found["token"]
+            url = url or self._choose(found["urls"])
+        self._token = token
+        self._connect(url)
+
+    def _choose(self, urls: list[str]) -> str:
+        """The first gateway that responds. Some may have stopped."""
+        for url in urls if len(urls) > 1 else []:
+            other = self.with_timeout(2)
+            other._connect(url)
+            with contextlib.suppress(ZigguratError):
+                other.request("GET", "/status")
+                return url
+        return urls[0]
+
+    def _connect(self, url: str) -> None:
         parts = urlsplit(url)
         if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ValueError(f"'{url}' is not an address such as http://127.0.0.1:7700")
         self._kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
         self._host, self._prefix = parts.netloc, parts.path.rstrip("/")
-        self._token = token
-        self._connections = threading.local()
+        # Equal for the clients that can read the same files.
+        self.identity = url, self._token
+
+    def with_timeout(self, seconds: float) -> Client:
+        """Returns a client that gives up after about this time."""
+        other = copy.copy(self)
+        other._tries, other._timeout, other._connections = 2, seconds / 2, threading.local()
+        return other
+
+    def zg(self) -> Optional[program.Zg]:
+        """Returns `zg`, if it is installed and uses this cluster."""
+        if self._zg and self._is_same_cluster is None:
+            own = {node["id"] for node in self.request("GET", "/nodes", query={"limit": 1000})}
+            try:
+                nodes = program.Zg(program.find()).run("node", "list")["nodes"]
+            except ZigguratError:
+                nodes = []
+            self._is_same_cluster = any(node["id"] in own for node in nodes)
+        return self._zg if self._zg and self._is_same_cluster else None
 
     def request(
         self,
@@ -73,11 +119,11 @@ class Client:
         elif body is not None:
             headers["Content-Type"] = "application/octet-stream"
         path = f"{self._prefix}/api/v1{path}" + (f"?{urlencode(query)}" if query else "")
-        for attempt in range(_TRIES):
+        for attempt in range(self._tries):
             try:
                 return self._send(method, path, body, headers, to)
             except ZigguratError as error:
-                if not error.is_temporary or attempt + 1 == _TRIES:
+                if not error.is_temporary or attempt + 1 == self._tries:
                     raise
             time.sleep(min(0.05 * 2**attempt, 2))
         raise AssertionError("the loop returns or raises")
@@ -85,7 +131,9 @@ class Client:
     def _send(self, method: str, path: str, body: Any, headers: dict[str, str], to: Optional[BinaryIO]) -> Any:
         connection = getattr(self._connections, "open", None)
         if connection is None:
-            connection = self._kind(self._host, timeout=300, blocksize=_BLOCK_SIZE)
+            connection = self._kind(self._host, timeout=self._timeout, blocksize=_BLOCK_SIZE)
+            # The connection is closed when its thread or this client ends, or another one replaces it.
+            self._connections.owner = _Owner(connection)
         # A connection is used again only after a complete response.
         self._connections.open = None
         if hasattr(body, "seek"):
@@ -123,19 +171,56 @@ class Client:
             yield
         except (OSError, http.client.HTTPException) as error:
             message = f"no response from the gateway at {self._host}: {error}"
-            raise ZigguratError(0, "gateway_unreachable", message, "Check ZG_URL") from None
+            raise ZigguratError(0, "gateway_unreachable", message) from None
 
     def submit(self, command: Optional[list[str]] = None, **flags: Any) -> Job:
         """Submits a job. `flags` have the names of the options of `zg submit`: `array="1-100"`, `time_limit="1h"`.
 
-        Inputs are addresses of stored files: `input=[f"{client.put('data.csv')}:data.csv"]`.
+        The folder and the environment are sent as by `zg submit`. `input` takes local paths too. The job goes on after
+        this program has ended.
         """
         # A repeated request must not submit a second job.
-        flags.setdefault("idempotency_key", str(uuid.uuid4()))
-        if command is not None:
-            flags["command"] = command
-        submitted = self.request("POST", "/jobs", flags)
+        key = flags.pop("idempotency_key", None) or str(uuid.uuid4())
+        definition = self.define(flags if command is None else {**flags, "command": command})
+        return self.submit_definition({**definition, "idempotency_key": key})
+
+    def define(self, request: dict[str, Any], **options: Any) -> dict[str, Any]:
+        """Stores the local files that a job needs, and returns its definition. Without `zg`, those are only its inputs."""
+        zg = self.zg()
+        if zg is not None:
+            definition, notes = zg.store(request, **options)
+        else:
+            inputs = request.get("input") or []
+            inputs = [inputs] if isinstance(inputs, (str, os.PathLike)) else inputs
+            definition = {**request, "input": [self._stored(os.fspath(word)) for word in inputs]}
+            why = "does not use this cluster; see zg login" if self._zg else "is not in PATH"
+            notes = [f"ziggurat: the folder and the environment are not sent, because zg {why}"]
+        for line in notes:
+            # The sizes change with each file that is written.
+            if (kind := re.sub(r"\(.*?\)", "", line)) not in _notes:
+                _notes.add(kind)
+                print(line, file=sys.stderr)
+        return definition
+
+    def _stored(self, word: str) -> str:
+        """Replaces the local file of an input by its address."""
+        path, _, to = (word, "", "") if os.path.exists(word) else word.rpartition(":")
+        if os.path.isdir(path):
+            raise ValueError(f"the input '{path}' is a directory, which only zg can send: put zg in PATH")
+        is_inside = not os.path.isabs(path) and ".." not in Path(path).parts
+        name = to or (os.path.normpath(path) if is_inside else os.path.basename(path))
+        return f"{self.put(path, name='')}:{name}" if os.path.isfile(path) else word
+
+    def submit_definition(self, definition: dict[str, Any]) -> Job:
+        """Submits a job whose files are stored."""
+        submitted = self.request("POST", "/jobs", definition)
         return Job(self, submitted["id"], submitted["number"])
+
+    def count_slots(self, cpus: float = 1) -> int:
+        """The number of processes with so many CPUs that the workers can run at a time, and at least 1."""
+        query: dict[str, Any] = {"limit": 1000}
+        workers = [node for node in self.request("GET", "/nodes", query=query) if node["role"] == "worker"]
+        return max(1, sum(int(node["cpus"] / cpus) for node in workers if node["state"] == "up"))
 
     def job(self, job: Union[int, str]) -> Job:
         """Finds a job by its number, its UUID, or as `last`."""
@@ -215,8 +300,9 @@ class Job:
             yield from page
             query["after"] = page[-1]["chunk"]
 
-    def log(self, chunk: int = 0, stream: str = "stdout") -> str:
-        """Returns what a chunk has written to `stdout` or `stderr`."""
+    def log(self, chunk: Optional[int] = None, stream: str = "stdout") -> str:
+        """Returns what a chunk has written to `stdout` or `stderr`. The default is the first chunk."""
+        chunk = next(self.chunks())["chunk"] if chunk is None else chunk
         path = f"/jobs/{self.id}/chunks/{chunk}/logs"
         return self.client.request("GET", path, query={"stream": stream}).decode(errors="replace")
 

@@ -1,378 +1,199 @@
 """Functions on a cluster, with the interface of `concurrent.futures`.
 
-Calls are packed into the chunks of array jobs: a chunk for each call would cost more than a short call itself. A thread submits
-the jobs, watches them, and completes the futures.
+`call.py` pickles the calls, `batch.py` decides which share a process, `dispatcher.py` submits and watches their jobs, and
+`runner.py` runs them. This file has the interface, and ends the work when the program ends.
 """
 
 from __future__ import annotations
 
+import atexit
 import concurrent.futures
-import io
-import itertools
-import pickle
-import queue
+import datetime
+import os
+import re
+import signal
 import sys
 import threading
 import time
-import zipfile
-from dataclasses import dataclass, field
-from pathlib import Path
+import weakref
 from typing import Any, Callable, Iterable, Iterator, Optional, Union
 
-import cloudpickle
+from . import progress as progress_bar
+from . import script
+from .batch import Batcher
+from .call import Call, CallFuture, Kind, Pickled, kind_of, pickled
+from .client import Client
+from .dispatcher import Dispatcher
+from .project import Project
+from .wave import ProcessSettings
 
-from .client import Client, Job, ZigguratError
-from .runner import WRONG_VERSION
+# The options of `zg submit` that an executor sets itself, or that have no meaning for calls.
+_RESERVED = """array command shell program program_file noop entries param table each_line each_file each_row replace jobs
+    output keep stdout stderr max_fails retry_on retry_wait signal idempotency_key redundancy""".split()
+_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
-# Seconds of work that a chunk should have.
-_CHUNK_SECONDS = 1.0
-# Number of calls of a new function that run first, to measure how long a call takes.
-_PROBES = 8
-# Seconds to wait for further calls before a job is submitted, and for the first results of new ones.
-_GATHER_SECONDS = 0.01
-_PROBE_SECONDS = 1.0
-# Seconds between polls of the running jobs.
-_PAUSE_MIN, _PAUSE_MAX = 0.02, 0.5
-_CHUNKS_MAX = 10_000
-_PAGE_LENGTH = 100
-# A chunk has ended if its state in `Job.states` is at least this number.
-_FINISHED = 2
-# Causes of failure that a single call can bring about for its whole process.
-_FATAL = ("exit", "signal", "oom", "timeout")
-
-
-class CallError(Exception):
-    """A call whose program ended without a result, for example because it took too much memory."""
-
-
-class _RemoteTraceback(Exception):
-    """The traceback of an exception on a worker, shown as its cause."""
-
-    def __str__(self) -> str:
-        return f'\n"""\n{self.args[0]}"""'
-
-
-class CallFuture(concurrent.futures.Future):
-    """The result of a call. `job` is its job, and `log` is what it has printed, once it has ended."""
-
-    job: Optional[Job] = None
-    log: str = ""
-
-
-@dataclass
-class _Call:
-    future: CallFuture
-    arguments: bytes
-
-
-@dataclass
-class _Function:
-    """A function, and how long its calls take."""
-
-    content: bytes
-    waiting: list[_Call] = field(default_factory=list)
-    chunksize: Optional[int] = None
-    seconds: Optional[float] = None
-    num_ended: int = 0
-    probed_at: Optional[float] = None
-
-
-@dataclass
-class _Running:
-    job: Job
-    function: _Function
-    chunks: list[list[_Call]]
-    states: bytearray
+# The dispatchers that may have work.
+_dispatchers: weakref.WeakSet[Dispatcher] = weakref.WeakSet()
 
 
 class Executor(concurrent.futures.Executor):
-    """Runs functions on a cluster.
+    """Runs functions on a cluster, in place of `ProcessPoolExecutor`. The folder and the environment travel along.
 
-    `client` connects to the cluster [default: from $ZG_URL and $ZG_TOKEN]. `python` is the interpreter on the workers.
-    It must have the same version as the local interpreter, and the modules that the functions import. Further options
-    are those of `zg submit`, and apply to each chunk: `cpus=2`, `mem="4GiB"`, `time_limit="10m"`, `env={"A": "1"}`.
+    `max_workers` limits the processes at a time [default: the cluster's CPUs], and `max_tasks_per_child` the calls in
+    each. `initializer(*initargs)` runs at the start of each process. `mp_context` is ignored.
+
+    A call that raises an exception or ends its process runs again up to `retries` times. One that takes longer than
+    `time_limit`, in seconds or as in `"10m"`, fails with `CallError`.
+
+    `python` names an interpreter on the workers, to use instead of this one. Further options are those of `zg submit`,
+    and apply to each process: `cpus=2`, `mem="4GiB"`, `input=["data.csv"]`, `env={"A": "1"}`, `image="box.tar"`.
     """
 
-    def __init__(self, client: Optional[Client] = None, *, python: Optional[str] = None, **flags: Any) -> None:
+    def __init__(
+        self,
+        max_workers: Optional[int] = None,
+        mp_context: Any = None,
+        initializer: Optional[Callable] = None,
+        initargs: Iterable = (),
+        *,
+        max_tasks_per_child: Optional[int] = None,
+        retries: int = 0,
+        time_limit: Union[float, str, datetime.timedelta, None] = None,
+        client: Optional[Client] = None,
+        python: Optional[str] = None,
+        **flags: Any,
+    ) -> None:
+        for name, value in [("max_workers", max_workers), ("max_tasks_per_child", max_tasks_per_child)]:
+            if value is not None and value <= 0:
+                raise ValueError(f"{name} must be greater than 0")
+        if not isinstance(retries, int) or retries < 0:
+            raise ValueError(f"retries must be 0 or more, not {retries!r}")
+        if initializer is not None and not callable(initializer):
+            raise TypeError("initializer must be a callable")
+        for name in filter(flags.__contains__, _RESERVED):
+            raise TypeError(f"an executor does not take the option {name}; use Client.submit")
         self.client = client or Client()
-        self._python, self._flags = python or sys.executable, flags
-        self._new: queue.SimpleQueue[Optional[tuple[bytes, Optional[int], list[_Call]]]] = queue.SimpleQueue()
-        self._lock, self._is_shut, self._cancels = threading.Lock(), False, False
-        self._thread = threading.Thread(target=_Manager(self).run, name="ziggurat")
-        self._thread.start()
+        self._max_workers = max_workers
+        self._imports_script = script.is_importable()
+        start = None if initializer is None else pickled((initializer, tuple(initargs)), self._imports_script)
+        settings = ProcessSettings(self._imports_script, start, _seconds(time_limit))
+        project, batcher = Project(self.client, python, flags), Batcher(max_workers, max_tasks_per_child)
+        self._dispatcher = Dispatcher(project, batcher, settings, retries)
+        # The last function, so that the calls of a loop share one copy.
+        self._function: Optional[Pickled] = None
+        _dispatchers.add(self._dispatcher)
+        weakref.finalize(self, self._dispatcher.close).atexit = False
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            if threading.current_thread() is threading.main_thread() and signal.getsignal(number) == signal.SIG_DFL:
+                signal.signal(number, _on_terminate)
 
     def submit(self, fn: Callable, /, *args: Any, **kwargs: Any) -> CallFuture:
-        """Calls a function. Calls that are submitted soon after each other become one job."""
-        return self._submit(fn, [(args, kwargs)], None)[0]
+        """Calls a function. Calls that are submitted soon after each other are batched like those of `map`."""
+        return self._submit(fn, kind_of(fn), [(args, kwargs)])[0]
 
     def map(  # type: ignore[override]
-        self,
-        fn: Callable,
-        *iterables: Iterable,
-        timeout: Optional[float] = None,
-        chunksize: Union[int, str] = "auto",
-        progress: bool = False,
+        self, fn: Callable, *iterables: Iterable, timeout: Optional[float] = None, chunksize: int = 1, progress: bool = False
     ) -> Iterator[Any]:
         """Calls a function for each item, and returns the results in order.
 
-        `chunksize` is the number of calls that run one after the other in the same process. With `auto`, this is about a
-        second of work. `progress` shows a line on standard error.
+        `chunksize` has no effect, because batches size themselves. `progress` shows a bar.
         """
-        if chunksize != "auto" and (not isinstance(chunksize, int) or chunksize < 1):
-            raise ValueError(f"chunksize must be 'auto' or at least 1, not {chunksize!r}")
+        if isinstance(chunksize, int) and chunksize < 1:
+            raise ValueError("chunksize must be >= 1.")
         end = None if timeout is None else time.monotonic() + timeout
-        calls = [(arguments, {}) for arguments in zip(*iterables)]
-        futures = self._submit(fn, calls, None if chunksize == "auto" else int(chunksize))
-        if progress:
-            _show_progress(futures)
+        futures = self._submit(fn, kind_of(fn), ((arguments, {}) for arguments in zip(*iterables)))
+        if progress and futures:
+            progress_bar.show(futures)
         return _results(futures, end)
 
-    def _submit(self, fn: Callable, arguments: list[tuple[tuple, dict]], chunksize: Optional[int]) -> list[CallFuture]:
-        if not arguments:
-            return []
-        function = cloudpickle.dumps(fn)
-        calls = [_Call(CallFuture(), cloudpickle.dumps(packed)) for packed in arguments]
-        with self._lock:
-            if self._is_shut:
-                raise RuntimeError("cannot schedule new futures after shutdown")
-            self._new.put((function, chunksize, calls))
-        return [call.future for call in calls]
-
-    def count_cpus(self) -> int:
-        """The number of CPUs that the workers have."""
-        nodes = self.client.request("GET", "/nodes", query={"limit": 1000})
-        return max(1, int(sum(node["cpus"] for node in nodes if node["role"] == "worker" and node["state"] == "up")))
+    def _submit(self, fn: Callable, kind: Kind, arguments: Iterable[tuple[tuple, dict]]) -> list[CallFuture]:
+        if self._dispatcher.pid != os.getpid():
+            raise RuntimeError("this executor belongs to another process; create one in this process")
+        futures, calls, function = [], [], None
+        for packed in arguments:
+            futures.append(CallFuture())
+            try:
+                if function is None:
+                    function = pickled(fn, self._imports_script)
+                    function = self._function = self._function if function == self._function else function
+                calls.append(Call(futures[-1], kind, function, pickled(packed, self._imports_script)))
+            except Exception as error:
+                futures[-1]._begin()
+                futures[-1].set_exception(error)
+        self._dispatcher.add(calls)
+        return futures
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls. With `cancel_futures`, cancels those that have not ended, and their jobs."""
-        with self._lock:
-            self._is_shut, self._cancels = True, cancel_futures
-            self._new.put(None)
+        """Takes no more calls. `cancel_futures` cancels those that are not running. Ctrl-C while waiting cancels all."""
+        self._dispatcher.close(cancel_futures)
         if wait:
-            self._thread.join()
+            _wait(self._dispatcher)
+
+    def terminate_workers(self) -> None:
+        """Cancels all calls and their jobs at once, and takes no more calls."""
+        self._dispatcher.stop()
+
+    kill_workers = terminate_workers
+
+    def __exit__(self, kind: Any, error: Any, traceback: Any) -> bool:
+        if kind is None:
+            self.shutdown()
+        else:
+            self.terminate_workers()
+        return False
 
 
-class _Manager:
-    """Submits and watches the jobs of an executor, in a thread of its own."""
-
-    def __init__(self, executor: Executor) -> None:
-        self.executor, self.client = executor, executor.client
-        self.functions: dict[tuple[bytes, Optional[int]], _Function] = {}
-        self.running: list[_Running] = []
-        self.is_closing = False
-        self.num_cpus = 0
-        # Inputs of all jobs.
-        self.programs: list[str] = []
-
-    def run(self) -> None:
-        try:
-            pause = _PAUSE_MIN
-            while not self.is_closing or self.running or any(it.waiting for it in self.functions.values()):
-                self.take_new(pause)
-                if self.executor._cancels:
-                    return self.cancel()
-                for function in list(self.functions.values()):
-                    self.start(function)
-                has_ended = [self.look(running) for running in self.running]
-                self.running = [running for running in self.running if 0 in running.states or 1 in running.states]
-                pause = _PAUSE_MIN if any(has_ended) else min(pause * 1.3, _PAUSE_MAX)
-        except BaseException as error:
-            self.fail_all(error)
-            raise
-
-    def take_new(self, pause: float) -> None:
-        """Collects new calls. While other calls are pending, waits at most `pause` seconds for the first new call."""
-        is_idle = not self.running and not any(function.waiting for function in self.functions.values())
-        # Nobody can shut down an executor once the main thread has ended.
-        self.is_closing |= not threading.main_thread().is_alive()
-        if is_idle and self.is_closing:
-            return
-        try:
-            new = self.executor._new.get(timeout=_PAUSE_MAX if is_idle else pause)
-            while True:
-                if new is None:
-                    self.is_closing = True
-                else:
-                    content, chunksize, calls = new
-                    function = self.functions.setdefault((content, chunksize), _Function(content, chunksize=chunksize))
-                    function.waiting += calls
-                new = self.executor._new.get(timeout=_GATHER_SECONDS)
-        except queue.Empty:
-            pass
-
-    def start(self, function: _Function) -> None:
-        """Submits the waiting calls. For a new function, submits only a few at first, to measure how long they take."""
-        function.waiting = [call for call in function.waiting if not call.future.cancelled()]
-        if not function.waiting:
-            return
-        count, size = len(function.waiting), function.chunksize
-        if size is None and function.seconds is None and count > _PROBES:
-            if function.probed_at is None:
-                function.probed_at = time.monotonic()
-                count, size = _PROBES, 1
-            elif time.monotonic() - function.probed_at < _PROBE_SECONDS:
-                return
-        if size is None:
-            # At least two chunks for each CPU, so that none is idle at the end.
-            self.num_cpus = self.num_cpus or self.executor.count_cpus()
-            fair = -(-count // (2 * self.num_cpus))
-            wanted = _CHUNK_SECONDS / max(function.seconds or _CHUNK_SECONDS, 1e-6)
-            size = max(1, min(fair, int(wanted)))
-        calls, function.waiting = function.waiting[:count], function.waiting[count:]
-        chunks = [calls[at : at + size] for at in range(0, len(calls), size)]
-        for at in range(0, len(chunks), _CHUNKS_MAX):
-            self.submit(function, chunks[at : at + _CHUNKS_MAX])
-
-    def submit(self, function: _Function, chunks: list[list[_Call]]) -> None:
-        content, entries = io.BytesIO(), []
-        content.write(function.content)
-        for chunk in chunks:
-            packed, offset = pickle.dumps([call.arguments for call in chunk]), content.tell()
-            content.write(packed)
-            entries.append(f"{len(function.content)} {offset} {len(packed)}")
-        flags = dict(self.executor._flags)
-        version = ".".join(map(str, sys.version_info[:2]))
-        flags["env"] = {"PYTHONUNBUFFERED": "1", **flags.get("env", {}), "ZIGGURAT_PYTHON": version}
-        flags.setdefault("name", "python")
-        try:
-            if not self.programs:
-                runner = Path(__file__).with_name("runner.py")
-                self.programs = [f"{self.client.put(_zipped_cloudpickle())}:cloudpickle.zip", f"{self.client.put(runner)}:runner.py"]
-            flags["input"] = [*flags.get("input", []), *self.programs, f"{self.client.put(content.getvalue())}:calls"]
-            job = self.client.submit([self.executor._python, "runner.py"], entries=entries, **flags)
-        except (ZigguratError, OSError) as error:
-            for call in itertools.chain.from_iterable(chunks):
-                if call.future.set_running_or_notify_cancel():
-                    call.future.set_exception(error)
-            return
-        for call in itertools.chain.from_iterable(chunks):
-            call.future.job = job
-        self.running.append(_Running(job, function, chunks, bytearray(len(chunks))))
-
-    def look(self, running: _Running) -> bool:
-        """Completes the calls of chunks that have ended. Returns whether there were any."""
-        if all(call.future.cancelled() for chunk in running.chunks for call in chunk):
-            running.job.cancel()
-            running.states = bytearray(b"\4" * len(running.chunks))
-            return True
-        states = running.job.states()
-        ended = [at for at, state in enumerate(states) if state >= _FINISHED > running.states[at]]
-        for at, state in enumerate(states):
-            if state == 1 and running.states[at] == 0:
-                for call in running.chunks[at]:
-                    _begin(call.future)
-        running.states[:] = states
-        rows: dict[int, dict[str, Any]] = {}
-        for at in ended:
-            # The chunks of a job with entries count from 1.
-            number = at + 1
-            if number not in rows:
-                query = {"limit": _PAGE_LENGTH, **({"after": at} if at > 0 else {})}
-                page = self.client.request("GET", f"/jobs/{running.job.id}/chunks", query=query)
-                rows = {row["chunk"]: row for row in page}
-            self.complete(running, at, rows[number])
-        return bool(ended)
-
-    def complete(self, running: _Running, at: int, row: dict[str, Any]) -> None:
-        calls, function = running.chunks[at], running.function
-        if row["state"] != "finished":
-            if len(calls) > 1 and row["cause"] in _FATAL and row["exit_code"] != WRONG_VERSION:
-                # One call has killed the process. Run the calls again in smaller chunks, so that only that call fails.
-                return self.start(_Function(function.content, calls, chunksize=-(-len(calls) // 4)))
-            error = CallError(self.describe(running.job, row))
-            for call in calls:
-                if _begin(call.future):
-                    call.future.set_exception(error)
-            return
-        address = next(output["file"] for output in row["outputs"] if output["name"] == "results")
-        results = pickle.loads(self.client.get(address))
-        for call, (is_ok, content, log, seconds) in zip(calls, results):
-            known = function.seconds or seconds
-            function.seconds = known + (seconds - known) / min(function.num_ended + 1, 100)
-            function.num_ended += 1
-            call.future.log = log
-            if not _begin(call.future):
-                continue
-            try:
-                value = pickle.loads(content)
-            except Exception as error:
-                call.future.set_exception(error)
-                continue
-            if is_ok:
-                call.future.set_result(value)
-            else:
-                error, text = value
-                error.__cause__ = _RemoteTraceback(text)
-                call.future.set_exception(error)
-
-    def describe(self, job: Job, row: dict[str, Any]) -> str:
-        why = {"oom": "took too much memory", "timeout": "took too long", "worker_lost": "lost its worker"}
-        if row["state"] != "failed":
-            return f"job {job.number} was {row['state']}"
-        log = job.log(row["chunk"], "stderr").strip()
-        if row["cause"] == "exit" and log:
-            return log.splitlines()[-1]
-        end = f"signal {row['signal']}" if row["signal"] else f"exit code {row['exit_code']}"
-        text = why.get(row["cause"], f"ended with {end}")
-        return f"the process of this call {text}. See: zg job logs {job.number}.{row['chunk']} --stderr"
-
-    def cancel(self) -> None:
-        for running in self.running:
-            running.job.cancel()
-        self.fail_all(None)
-
-    def fail_all(self, error: Optional[BaseException]) -> None:
-        """Ends all calls: with an error, or as canceled."""
-        waiting = [function.waiting for function in self.functions.values()]
-        chunks = [chunk for running in self.running for chunk in running.chunks]
-        for call in itertools.chain.from_iterable(waiting + chunks):
-            if call.future.done():
-                continue
-            if error is not None:
-                if _begin(call.future):
-                    call.future.set_exception(error)
-            elif not call.future.cancel():
-                call.future.set_exception(concurrent.futures.CancelledError())
-
-
-def _begin(future: CallFuture) -> bool:
-    """Marks a call as running. Returns false if it was canceled."""
-    if future.running():
-        return True
-    return not future.done() and future.set_running_or_notify_cancel()
+def _seconds(limit: Union[float, str, datetime.timedelta, None]) -> Optional[float]:
+    seconds = limit.total_seconds() if isinstance(limit, datetime.timedelta) else limit
+    part = r"(\d+(?:\.\d+)?)(ms|s|m|h|d)"
+    if isinstance(limit, str):
+        parts = re.findall(part, limit) if re.fullmatch(f"(?:{part})+", limit) else []
+        seconds = sum(float(number) * _UNITS[unit] for number, unit in parts)
+    if seconds is not None and not seconds > 0:
+        raise ValueError(f"time_limit must be a positive time such as 90, '90s' or '1h30m', not {limit!r}")
+    return seconds
 
 
 def _results(futures: list[CallFuture], end: Optional[float]) -> Iterator[Any]:
     try:
         futures.reverse()
         while futures:
+            futures[-1].exception(None if end is None else end - time.monotonic())
             # Results are not kept after they were returned.
-            yield futures.pop().result(None if end is None else end - time.monotonic())
+            yield futures.pop().result()
     finally:
         for future in futures:
             future.cancel()
 
 
-def _show_progress(futures: list[CallFuture]) -> None:
-    total, counter, lock = len(futures), itertools.count(1), threading.Lock()
-    shown = [0.0]
-
-    def show(_: concurrent.futures.Future) -> None:
-        with lock:
-            done, now = next(counter), time.monotonic()
-            if now - shown[0] > 0.1 or done == total:
-                shown[0] = now
-                print(f"\r{done:,} of {total:,} calls", end="\n" if done == total else "", file=sys.stderr, flush=True)
-
-    for future in futures:
-        future.add_done_callback(show)
+def _wait(dispatcher: Dispatcher) -> None:
+    try:
+        dispatcher.wait()
+    except BaseException:
+        dispatcher.stop()
+        raise
 
 
-def _zipped_cloudpickle() -> bytes:
-    """Returns cloudpickle as a zip archive, because workers may lack it or have another version."""
-    folder, content = Path(cloudpickle.__file__).parent, io.BytesIO()
-    with zipfile.ZipFile(content, "w") as archive:
-        for path in sorted(folder.glob("*.py")):
-            # The same bytes each time, so that the file is stored once.
-            archive.writestr(zipfile.ZipInfo(f"cloudpickle/{path.name}"), path.read_bytes())
-    return content.getvalue()
+def _own_dispatchers() -> list[Dispatcher]:
+    """Without those that a forked process has inherited."""
+    return [dispatcher for dispatcher in _dispatchers if dispatcher.pid == os.getpid()]
+
+
+def _on_terminate(number: int, frame: Any) -> None:
+    signal.signal(number, signal.SIG_DFL)
+    for dispatcher in _own_dispatchers():
+        dispatcher.cancel_jobs()
+    os.kill(os.getpid(), number)
+
+
+@atexit.register
+def _on_exit() -> None:
+    """Waits for the calls, as a local pool does, unless an exception has ended the program."""
+    dispatchers = _own_dispatchers()
+    try:
+        for dispatcher in [] if hasattr(sys, "last_value") else dispatchers:
+            dispatcher.close()
+            dispatcher.wait()
+    finally:
+        for dispatcher in dispatchers:
+            dispatcher.stop()

@@ -12,7 +12,9 @@ from typing import Any, Callable, Optional
 
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase, register_parallel_backend
 
-from .executor import CallFuture, Executor
+from .call import CallFuture, kind_of
+from .client import Client
+from .executor import Executor
 
 
 class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
@@ -27,20 +29,25 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
 
     def __init__(self, nesting_level: Optional[int] = None, inner_max_num_threads: Optional[int] = None, **options: Any):
         super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
-        self._options, self._executor = options, None
+        self._options, self._executor, self._n_jobs = options, None, None
 
     def effective_n_jobs(self, n_jobs: Optional[int]) -> int:
         """The number of calls at a time. -1 = as many as the cluster has CPUs."""
         if n_jobs == 0:
             raise ValueError("n_jobs is 0, but at least one call has to run")
-        return n_jobs if n_jobs is not None and n_jobs > 0 else self._open().count_cpus()
+        if n_jobs is not None and n_jobs > 0:
+            return n_jobs
+        # With 1, joblib would run the calls on this machine.
+        return max(2, self._client().count_slots(float(self._options.get("cpus", 1))))
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
-        self.parallel = parallel
+        self.parallel, self._n_jobs = parallel, n_jobs if n_jobs is not None and n_jobs > 0 else None
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Callable, callback: Optional[Callable] = None) -> CallFuture:
-        future = self._open().submit(func)
+        # `func` is a batch, whose job is named after its first function.
+        items = getattr(func, "items", None)
+        future = self._open()._submit(func, kind_of(items[0][0] if items else func), [((), {})])[0]
         if callback is not None:
             future.add_done_callback(callback)
         return future
@@ -59,13 +66,18 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         if self._executor is not None:
-            self._executor.shutdown(wait=False, cancel_futures=True)
+            self._executor.terminate_workers()
             self._executor = None
 
     def _open(self) -> Executor:
         if self._executor is None:
-            self._executor = Executor(**self._options)
+            self._executor = Executor(**{"max_workers": self._n_jobs, **self._options, "client": self._client()})
         return self._executor
+
+    def _client(self) -> Client:
+        if self._options.get("client") is None:
+            self._options["client"] = Client()
+        return self._options["client"]
 
 
 register_parallel_backend("ziggurat", ZigguratBackend)

@@ -1,8 +1,9 @@
-"""Judges `zg run` by the same command run locally, and tables by GNU parallel.
+"""Judges `zg run` by the same command run locally, tables by GNU parallel, and the Python package by a local pool.
 
 usage: run.py DIRECTORY
 
-DIRECTORY contains the `zg*` executables. Needs root, because the user's files are in a mount namespace that the workers
+DIRECTORY contains the `zg*` executables. This Python needs the packages of `../tools/requirements.txt`.
+Needs root, because the user's files are in a mount namespace that the workers
 do not see. The variable CASE selects the cases whose names contain its value, and SETUP the setups.
 """
 
@@ -15,14 +16,32 @@ import tempfile
 import time
 import traceback
 from pathlib import Path
+from typing import NamedTuple
 
+import executors
 import projects
 import tables
 from person import Person
 
 NOBODY = 65534
-# The user id of the cluster and of its user, further options of `zg dev`, and whether the projects are below /tmp.
-SETUPS = {"root": (0, ["--no-borrow"], False), "user": (NOBODY, ["--no-fuse"], True)}
+TWO_WORKERS = ["--workers", "2", "--cpus", "2", "--no-gateway"]
+COMMANDS = [*projects.CASES, *tables.CASES]
+
+
+class Setup(NamedTuple):
+    # The user id of the cluster and of its user.
+    user: int
+    # Options of `zg dev`.
+    options: list
+    is_below_tmp: bool
+    cases: list
+
+
+SETUPS = {
+    "root": Setup(0, [*TWO_WORKERS, "--no-borrow"], False, COMMANDS),
+    "user": Setup(NOBODY, [*TWO_WORKERS, "--no-fuse"], True, COMMANDS),
+    "python": Setup(0, ["--workers", "5", "--cpus", "1"], False, executors.CASES),
+}
 
 
 def main(programs):
@@ -32,7 +51,7 @@ def main(programs):
 
 
 def has_passed(setup, programs):
-    user, options, _ = SETUPS[setup]
+    user, options, _, _ = SETUPS[setup]
     folder = Path(tempfile.mkdtemp(prefix="zg-project-", dir="/tmp"))
     (folder / "bin").mkdir()
     (folder / "private").mkdir()
@@ -40,7 +59,7 @@ def has_passed(setup, programs):
     folder.chmod(0o755)
     os.chown(folder, user, user)
     with open(folder / "dev.log", "w") as log:
-        command = [folder / "bin/zg", "dev", "--workers", "2", "--cpus", "2", "--no-gateway", "--dir", folder / "cluster"]
+        command = [folder / "bin/zg", "dev", "--dir", folder / "cluster"]
         variables = {"PATH": "/usr/bin:/bin", "XDG_RUNTIME_DIR": str(folder), "HOME": "/tmp"}
         dev = subprocess.Popen([*command, *options], stdout=log, stderr=log, env=variables, cwd=folder, user=user, group=user, extra_groups=[])
     try:
@@ -57,11 +76,11 @@ def has_passed(setup, programs):
 
 
 def run_cases(setup, folder):
-    user, _, is_below_tmp = SETUPS[setup]
+    user, _, is_below_tmp, cases = SETUPS[setup]
     private = folder / "private" if is_below_tmp else Path("/mnt")
     subprocess.run(["mount", "-t", "tmpfs", "-o", f"mode=755,uid={user}", "zg", private], check=True)
     failed = []
-    for case in [case for case in [*projects.CASES, *tables.CASES] if os.environ.get("CASE", "") in case.__name__]:
+    for case in [case for case in cases if os.environ.get("CASE", "") in case.__name__]:
         begin = time.monotonic()
         try:
             case(Person(private / case.__name__[:24] / "ann", user, folder))

@@ -20,24 +20,6 @@ def square(number):
     return number * number
 
 
-def executor():
-    from ziggurat import CallError, Executor
-
-    def fails(number):
-        print("number", number)
-        if number == 3:
-            os._exit(7)
-        return 1 / (number - 5)
-
-    # The interpreter may be below /tmp, which is private otherwise.
-    with Executor(host_tmp=True) as tool:
-        futures = [tool.submit(fails, number) for number in range(10)]
-        errors = {number: type(future.exception()) for number, future in enumerate(futures) if future.exception()}
-        assert errors == {3: CallError, 5: ZeroDivisionError}, errors
-        assert futures[4].log == "number 4\n", futures[4].log
-        return sum(tool.map(square, range(10), chunksize=5))
-
-
 def client():
     from ziggurat import Client, ZigguratError
 
@@ -50,19 +32,6 @@ def client():
     except ZigguratError as error:
         assert error.status == 400, error
         return int(copy.read_text())
-
-
-def scikit_learn():
-    import joblib
-    import ziggurat.joblib
-    from sklearn.datasets import load_iris
-    from sklearn.model_selection import cross_val_score
-    from sklearn.svm import SVC
-
-    with joblib.parallel_config("ziggurat", host_tmp=True):
-        scores = cross_val_score(SVC(), *load_iris(return_X_y=True), cv=3)
-        assert len(scores) == 3 and min(scores) > 0.9, scores
-        return sum(joblib.Parallel()(joblib.delayed(square)(number) for number in range(10)))
 
 
 def submitit():
@@ -149,7 +118,7 @@ def snakemake_plugin():
     shutil.copytree(HERE / "workflow", "workflow")
     os.chdir("workflow")
     Path("../offset.txt").write_text("0")
-    command = ["snakemake", "--executor", "ziggurat", "--ziggurat-options", '{"host_tmp": true}', "--jobs", "unlimited"]
+    command = ["snakemake", "--executor", "ziggurat", "--jobs", "unlimited"]
     said = subprocess.run([*command, "--keep-going"], capture_output=True, text=True)
     print(said.stderr)
     assert said.returncode == 1 and "failed. See: zg job logs" in said.stderr
@@ -162,9 +131,7 @@ def snakemake_plugin():
 
 
 CASES = [
-    executor,
     client,
-    scikit_learn,
     submitit,
     submitit_checkpoint,
     job_in_a_job,

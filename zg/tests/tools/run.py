@@ -43,7 +43,7 @@ def main(programs):
         for path in [home, *home.iterdir()]:
             os.chown(path, USER_ID, USER_ID)
         links = home / "slurm"
-        person = {"HOME": str(home), "USER": USER, "LANG": "C.UTF-8", "PATH": f"{links}:{Path(sys.executable).parent}:/usr/bin:/bin"}
+        person = {"HOME": str(home), "USER": USER, "LANG": "C.UTF-8", "PATH": f"{links}:{folder}:{Path(sys.executable).parent}:/usr/bin:/bin"}
         options = {"env": person, "cwd": home, "user": USER_ID, "group": USER_ID, "extra_groups": []}
         subprocess.run([zg, "login", "ann.invitation"], check=True, **options)
         subprocess.run([zg, "slurm", links], check=True, **options)

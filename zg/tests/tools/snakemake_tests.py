@@ -11,8 +11,7 @@ class TestWorkflows(tests.TestWorkflowsLocalStorageBase):
         return "ziggurat"
 
     def get_executor_settings(self):
-        # The interpreter may be below /tmp, which is private otherwise.
-        return ExecutorSettings(options='{"host_tmp": true}')
+        return ExecutorSettings()
 
     def get_assume_shared_fs(self):
         return False

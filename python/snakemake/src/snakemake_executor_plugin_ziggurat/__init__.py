@@ -4,7 +4,6 @@ import json
 import math
 import os
 import shlex
-import subprocess
 import sys
 from dataclasses import dataclass, field
 from typing import Any, AsyncGenerator, Optional
@@ -33,7 +32,7 @@ _CAUSES = {"oom": "took more memory than mem_mb", "timeout": "took longer than i
 class ExecutorSettings(ExecutorSettingsBase):
     python: Optional[str] = field(
         default=None,
-        metadata={"help": "The Python with Snakemake on the workers. Default: the path of this one."},
+        metadata={"help": "A Python with Snakemake on the workers. Default: this one is sent."},
     )
     options: Optional[str] = field(
         default=None,
@@ -61,7 +60,9 @@ class Executor(RemoteExecutor):
         self.options = _parse_options(self.settings.options)
         try:
             self.client = Client()
-        except ValueError as error:
+            if self.client.zg() is None:
+                raise ValueError("the plugin needs zg in PATH, logged in to the same cluster")
+        except (ValueError, ZigguratError) as error:
             raise WorkflowError(f"Cannot connect to Ziggurat: {error}") from None
         self.transfer: Optional[Transfer] = None
         self.next_seconds_between_status_checks = _PAUSE
@@ -87,19 +88,19 @@ class Executor(RemoteExecutor):
             self.submit(array)
 
     def submit(self, jobs: list[JobExecutorInterface]) -> None:
-        flags = {"name": jobs[0].name[:60], "cpus": str(max(1, jobs[0].threads)), **self.options}
-        flags["env"] = {**self.envvars(), **self.options.get("env", {})}
+        flags = {"name": jobs[0].name[:60], "cpus": str(max(1, jobs[0].threads))}
+        flags = {name: value for name, value in flags.items() if name not in self.options} | {"env": self.envvars()}
         if memory := max(_resource(job, "mem_mb") for job in jobs):
             flags["mem"] = f"{memory + _OWN_MEMORY_MIB}MiB"
         if minutes := max(_resource(job, "runtime") for job in jobs):
             flags["time_limit"] = f"{minutes}m"
         waiting = iter(jobs)
         try:
-            self.transfer = self.transfer or Transfer(self.client, [*self.dag.get_sources(), *_tracked(self.snakefile)])
-            steps = [Step(self.format_job_exec(job), _inputs(job), _products(job)) for job in jobs]
-            for array, count in self.transfer.submit(self.settings.python or sys.executable, steps, flags):
+            if self.transfer is None:
+                self.transfer = Transfer(self.client, self.settings.python, self.options, self.dag.get_sources())
+            for array, count in self.transfer.submit([Step(self.format_job_exec(job), _inputs(job)) for job in jobs], flags):
                 self.logger.info(f"Submitted {count} job(s) of {jobs[0].name} as Ziggurat job {array.number}.")
-                for chunk, job in zip(range(count), waiting):
+                for chunk, job in zip(range(1, count + 1), waiting):
                     info = SubmittedJobInfo(job, f"{array.number}.{chunk}", {"array": array, "chunk": chunk})
                     self.report_job_submission(info)
         except (ZigguratError, OSError) as error:
@@ -114,7 +115,7 @@ class Executor(RemoteExecutor):
             try:
                 if is_reachable and array not in states:
                     states[array] = array.states()
-                if is_reachable and states[array][chunk] >= _FINISHED:
+                if is_reachable and states[array][chunk - 1] >= _FINISHED:
                     self.complete(info, array, chunk)
                     continue
             except (ZigguratError, OSError) as error:
@@ -141,7 +142,7 @@ class Executor(RemoteExecutor):
         unneeded = set(self.dag.get_unneeded_temp_files(info.job))
         missing = [path for path in _local(info.job.output) if path not in unneeded and not os.path.lexists(path)]
         if missing:
-            message = f"{missing[0]} was written on a worker, outside of the working directory: use a relative path. "
+            message = f"{missing[0]} was written on a worker, outside of the working directory: use a path in it. "
             return self.report_job_error(info, msg=message)
         self.report_job_success(info)
 
@@ -165,13 +166,6 @@ def _parse_options(text: Optional[str]) -> dict[str, Any]:
     if not isinstance(options, dict):
         raise WorkflowError(f"--ziggurat-options: {text} is not a JSON object such as {{\"priority\": -1}}")
     return options
-
-
-def _tracked(snakefile: str) -> list[str]:
-    """The files that git tracks beside the Snakefile. Snakemake lists only those in the working directory."""
-    folder = os.path.dirname(snakefile) or "."
-    listed = subprocess.run(["git", "ls-files", "-z"], cwd=folder, capture_output=True).stdout
-    return [os.path.join(folder, os.fsdecode(name)) for name in listed.split(b"\0") if name]
 
 
 def _resource(job: JobExecutorInterface, name: str) -> int:

@@ -1,8 +1,7 @@
-"""Sends the files of jobs to the cluster, and fetches the files that they make.
+"""Submits the jobs of a workflow with their files, and fetches the files that they make.
 
-On a worker, the local file /a/b appears as a/b in the chunk's directory, so that paths with `..` still work.
-Large files are inputs of the array, which workers read on demand. Small ones travel together in a zip archive, from which
-`runner.py` extracts those of its chunk.
+`zg` sends the folder and the environment, as for `ziggurat.Executor`. The command that it sees names the sources and the
+inputs, so these are sent even if they are ignored or the folder is too large.
 """
 
 import json
@@ -10,138 +9,135 @@ import os
 import shutil
 import tarfile
 import tempfile
+import threading
 import time
-import zipfile
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
-from typing import Any, Iterable, Iterator
+from typing import Any, Iterable, Iterator, Optional
 
-from ziggurat import Client, Job
+from ziggurat import Client, Job, ZigguratError
+from ziggurat.project import Project
 
-# Files of at least this many bytes are sent as separate inputs instead of in the archive.
+# An output with at least this many bytes is not uploaded again when a later job reads it.
 _LARGE = 1 << 20
-# A job may have 10,000 inputs, and each chunk reads the whole index of its archive.
-_LARGE_FILES_MAX = 5_000
-_SMALL_FILES_MAX = 20_000
-# Seconds for which an uploaded file is reused instead of uploaded again. The cluster deletes an unused file after a
-# day.
-_ADDRESS_SECONDS = 3_600
-# The directory of our own files in the directory of a chunk.
-_OWN = ".ziggurat"
+# A job may have 10,000 inputs, and its command 1 MiB.
+_REUSED_MAX = 5_000
+_NAMES_SIZE_MAX = 400_000
+# Seconds for which a fetched output is assumed to be on the cluster.
+_REUSE_SECONDS = 3_600
+# Snakemake deletes and renames files while `zg` reads the folder.
+_TRIES = 3
+# Caches go into TMPDIR, because the home directory may be read-only. Snakemake makes relative links from its shadow
+# directories, and these break if TMPDIR contains a link.
+_SCRIPT = """export TMPDIR=$(realpath "$TMPDIR"); export XDG_CACHE_HOME=$TMPDIR PATH=$(dirname "$0"):$PATH
+(eval "$ZG_PARAM_command"); code=$?; rm -rf .snakemake; exit $code"""
 
 
 @dataclass
 class Step:
-    """A shell command, with the paths that it reads and writes."""
+    """A shell command, with the paths that it reads."""
 
     command: str
     inputs: list[str]
-    products: list[str]
 
 
 def is_sent(path: str) -> bool:
     """True for relative paths, and for absolute ones that a Snakefile may have built from the working directory."""
-    return not os.path.isabs(path) or Path(path).is_relative_to(os.getcwd())
+    return not os.path.isabs(path) or _is_inside(path)
 
 
 class Transfer:
     """The transfers of one run of a workflow. `sources` are the files that all of its jobs get."""
 
-    def __init__(self, client: Client, sources: Iterable[str]) -> None:
-        self.client = client
+    def __init__(self, client: Client, python: Optional[str], options: dict[str, Any], sources: Iterable[str]) -> None:
+        self.client, self.project = client, Project(client, python, options)
         self.arrays: list[Job] = []
-        self.sources = _walk(sources)
-        # Maps (path, length, modification time) to the address and time of the upload.
-        self.stored: dict[tuple[str, int, int], tuple[str, float]] = {}
+        self.sources = {os.path.abspath(path) for path in sources}
+        # The version, address and time of each large output that was fetched, by its relative path.
+        self.fetched: dict[str, tuple[tuple[int, int], str, float]] = {}
+        # Held while the folder is read or written.
+        self.lock = threading.Lock()
 
-    def submit(self, python: str, steps: list[Step], flags: dict[str, Any]) -> Iterator[tuple[Job, int]]:
+    def submit(self, steps: list[Step], flags: dict[str, Any]) -> Iterator[tuple[Job, int]]:
         """Submits the steps in order, in as few arrays as the limits allow. Yields each array with its length."""
-        self.sources = set(filter(os.path.exists, self.sources))
-        batch, files = [], set(self.sources)
-        large = {path for path in files if _is_large(path)}
+        batch, size = [], 0
         for step in steps:
-            own = _walk(step.inputs)
-            own_large = {path for path in own if _is_large(path)}
-            if batch and (len(large | own_large) > _LARGE_FILES_MAX or len(files) + len(own) + len(batch) > _SMALL_FILES_MAX):
-                yield self._submit(python, batch, files, flags), len(batch)
-                batch, files = [], set(self.sources)
-                large &= files
-            batch.append((step, own))
-            files |= own
-            large |= own_large
-        yield self._submit(python, batch, files, flags), len(batch)
+            own = sum(len(path) + 3 for path in step.inputs)
+            if batch and size + own > _NAMES_SIZE_MAX:
+                yield self._submit(batch, flags), len(batch)
+                batch, size = [], 0
+            batch.append(step)
+            size += own
+        yield self._submit(batch, flags), len(batch)
 
-    def _submit(self, python: str, batch: list[tuple[Step, set[str]]], files: set[str], flags: dict[str, Any]) -> Job:
-        large = sorted(filter(_is_large, files), key=os.path.getsize, reverse=True)[:_LARGE_FILES_MAX]
-        inputs = [f"{self._store(path)}:{_remote(path)}" for path in large]
-        small = files.difference(large)
-        with tempfile.NamedTemporaryFile(dir=".snakemake") as packed:
-            with zipfile.ZipFile(packed, "w", strict_timestamps=False) as archive:
-                for path in sorted(small):
-                    archive.write(path, _remote(path))
-                archive.writestr(f"{_OWN}/sources", json.dumps([_remote(path) for path in self.sources & small]))
-                for chunk, (step, own) in enumerate(batch):
-                    plan = {
-                        "command": step.command,
-                        "directory": _remote("."),
-                        "files": [_remote(path) for path in own & small],
-                        "products": [_remote(path) for path in step.products],
-                    }
-                    archive.writestr(f"{_OWN}/{chunk}", json.dumps(plan))
-            packed.flush()
-            inputs.append(f"{self.client.put(packed.name, name='')}:{_OWN}/files.zip")
-        inputs.append(f"{self._store(str(Path(__file__).with_name('runner.py')))}:{_OWN}/runner.py")
-        flags = {**flags, "input": [*flags.get("input", []), *inputs], "array": f"0-{len(batch) - 1}"}
-        self.arrays.append(self.client.submit([python, f"{_OWN}/runner.py"], **flags))
+    def _submit(self, steps: list[Step], flags: dict[str, Any]) -> Job:
+        for tries_left in reversed(range(_TRIES)):
+            try:
+                with self.lock:
+                    definition = self._define(steps, flags)
+                break
+            except ZigguratError:
+                if tries_left == 0:
+                    raise
+        command = ["bash", "-c", _SCRIPT, self.project.python]
+        key = os.urandom(16).hex()
+        self.arrays.append(self.client.submit_definition({**definition, "command": command, "idempotency_key": key}))
         return self.arrays[-1]
 
-    def _store(self, path: str) -> str:
-        key = _identity(path)
-        if key not in self.stored or time.monotonic() - self.stored[key][1] > _ADDRESS_SECONDS:
-            self.stored[key] = self.client.put(path, name=""), time.monotonic()
-        return self.stored[key][0]
+    def _define(self, steps: list[Step], flags: dict[str, Any]) -> dict[str, Any]:
+        paths = self.sources.union(os.path.abspath(path) for step in steps for path in step.inputs)
+        names = sorted(f"./{os.path.relpath(path)}" for path in paths if _is_inside(path))
+        # A file outside the folder gets its own path only as the input of a single chunk, so each needs a column.
+        shared = {path for path in self.sources if not _is_inside(path) and not path.startswith(self.project.libraries())}
+        shared = set(filter(os.path.exists, shared))
+        outside = [sorted(shared.union(os.path.abspath(path) for path in step.inputs if not _is_inside(path))) for step in steps]
+        longest = max(outside, key=len)
+        columns = [f"input{position}" for position in range(len(longest))]
+        with tempfile.NamedTemporaryFile("w", suffix=".jsonl") as table:
+            for step, own in zip(steps, outside):
+                print(json.dumps({"command": step.command, **dict(zip(columns, own + longest[len(own) :]))}), file=table)
+            table.flush()
+            inputs = [*(f"{{{column}}}" for column in columns), *self._reused(names)]
+            return self.project.define(names, **flags, each_row=table.name, input=inputs)
+
+    def _reused(self, names: list[str]) -> list[str]:
+        """The inputs for the fetched outputs that have not changed. Those that the array reads come first."""
+        def is_current(path: str) -> bool:
+            version, _, fetched_at = self.fetched[path]
+            return os.path.isfile(path) and _version(path) == version and time.monotonic() - fetched_at < _REUSE_SECONDS
+
+        self.fetched = {path: known for path, known in self.fetched.items() if is_current(path)}
+        needed = {name[2:] for name in names}
+        paths = sorted(self.fetched, key=lambda path: path not in needed)[:_REUSED_MAX]
+        return [f"{self.fetched[path][1]}:{path}" for path in paths]
 
     def fetch(self, array: Job, row: dict[str, Any], paths: list[str]) -> None:
         """Replaces each of `paths` with the version that the chunk in `row` produced, if there is one."""
-        with tempfile.TemporaryDirectory(dir=".snakemake") as folder:
+        paths = [os.path.relpath(path) for path in paths if _is_inside(path)]
+        with self.lock, tempfile.TemporaryDirectory(dir=".snakemake") as folder:
             with tempfile.TemporaryFile(dir=folder) as packed:
                 array.download(packed, row["chunk"])
                 packed.seek(0)
-                _extract(packed, {_remote(path) for path in paths}, Path(folder))
+                _extract(packed, set(paths), Path(folder))
             # Replace them in dependency order, so that Snakemake finds each file newer than its inputs.
             for path in paths:
-                if os.path.lexists(new := Path(folder, _remote(path))):
+                if os.path.lexists(new := Path(folder, path)):
                     _replace(Path(path), new)
-        for output in row["outputs"] or []:
-            path = "/" + output["name"]
-            is_fetched = any(PurePosixPath(output["name"]).is_relative_to(_remote(known)) for known in paths)
-            if output["length"] >= _LARGE and output["file"] and is_fetched and os.path.isfile(path):
-                self.stored[_identity(path)] = output["file"], time.monotonic()
+            for output in row["outputs"] or []:
+                path = output["name"]
+                # A stored file would lose its execute permission.
+                is_plain = path in paths and os.path.isfile(path) and not os.stat(path).st_mode & 0o111
+                if is_plain and output["length"] >= _LARGE and output["file"]:
+                    self.fetched[path] = _version(path), output["file"], time.monotonic()
 
 
-def _remote(path: str) -> str:
-    """The path of a file below the directory of a chunk."""
-    return os.path.abspath(path).lstrip("/")
+def _is_inside(path: str) -> bool:
+    return Path(os.path.abspath(path)).is_relative_to(os.getcwd())
 
 
-def _is_large(path: str) -> bool:
-    # Executables go into the archive, because a separate input would lose its execute permission.
-    return os.path.isfile(path) and os.path.getsize(path) >= _LARGE and not os.access(path, os.X_OK)
-
-
-def _identity(path: str) -> tuple[str, int, int]:
+def _version(path: str) -> tuple[int, int]:
     status = os.stat(path)
-    return os.path.abspath(path), status.st_size, status.st_mtime_ns
-
-
-def _walk(paths: Iterable[str]) -> set[str]:
-    """The absolute paths of these files, and of these directories with all that they contain. Links are followed."""
-    found = set()
-    for path in map(os.path.abspath, paths):
-        found.add(path)
-        for directory, directories, files in os.walk(path, followlinks=True):
-            found.update(filter(os.path.exists, (os.path.join(directory, name) for name in directories + files)))
-    return found
+    return status.st_size, status.st_mtime_ns
 
 
 def _extract(packed: Any, wanted: set[str], folder: Path) -> None:
