@@ -16,6 +16,7 @@ mod files;
 mod images;
 mod jobs;
 mod ledger;
+mod listener;
 mod mesos;
 mod metrics;
 mod openapi;

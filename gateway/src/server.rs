@@ -1,7 +1,6 @@
 //! The HTTP server: accepts connections, checks tokens, and passes requests to the handlers of their routes.
 
 use std::collections::BTreeMap;
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,11 +12,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, any, get, on};
-use axum_server::Handle;
-use axum_server::accept::Accept;
 use axum_server::tls_rustls::{RustlsAcceptor, RustlsConfig};
+use axum_server::{Handle, Server};
 use client::{Cluster, Connection};
-use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::IntervalStream;
@@ -28,6 +25,7 @@ use crate::call::{BodyKind, Call, Handler, Route, parse_query};
 use crate::config::{Config, Error};
 use crate::field::{FieldType, JsonBody, ObjectType};
 use crate::images::Importer;
+use crate::listener::{LimitedAddress, LimitedListener};
 use crate::pool::{Pool, TokenPools};
 use crate::problem::Problem;
 use crate::proxy::Proxy;
@@ -93,30 +91,25 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
         tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
         stopping.graceful_shutdown(Some(GRACE));
     });
-    let listener = std::net::TcpListener::bind(config.listen).map_err(|error| format!("{}: {error}", config.listen))?;
-    listener.set_nonblocking(true)?;
-    if let Some(url) = config.url(listener.local_addr()?) {
+    let listener = LimitedListener::bind(config.listen).await.map_err(|error| format!("{}: {error}", config.listen))?;
+    let address = listener.address()?;
+    if let Some(url) = config.url(address) {
         std::thread::spawn(move || announce(&cluster, &url));
     }
     let scheme = if config.certificate.is_some() { "https" } else { "http" };
-    println!("ready: {scheme}://{}", listener.local_addr()?);
+    println!("ready: {scheme}://{address}");
+    let mut server = Server::<LimitedAddress>::from_listener(listener).handle(handle);
+    server.http_builder().http1().timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
     match (&config.certificate, &config.key) {
         (Some(certificate), Some(key)) => {
             let tls = RustlsConfig::from_pem_file(certificate, key).await?;
-            // HTTP/2 is disabled: the time limit below only exists for HTTP/1.
+            // HTTP/2 is disabled: the time limit above only exists for HTTP/1.
             let mut http1_only = (*tls.get_inner()).clone();
             http1_only.alpn_protocols = vec![b"http/1.1".to_vec()];
             tls.reload_from_config(Arc::new(http1_only));
-            let acceptor = RustlsAcceptor::new(tls).acceptor(Limit);
-            let mut server = axum_server::from_tcp(listener)?.acceptor(acceptor).handle(handle);
-            server.http_builder().http1().timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-            server.serve(app).await?;
+            server.acceptor(RustlsAcceptor::new(tls)).serve(app).await?;
         }
-        _ => {
-            let mut server = axum_server::from_tcp(listener)?.acceptor(Limit).handle(handle);
-            server.http_builder().http1().timer(hyper_util::rt::TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-            server.serve(app).await?;
-        }
+        _ => server.serve(app).await?,
     }
     Ok(())
 }
@@ -127,34 +120,6 @@ fn announce(cluster: &Cluster, url: &str) {
         tracing::debug!(%error, "cannot record the address of this gateway");
         std::thread::sleep(ANNOUNCE_PAUSE);
     }
-}
-
-/// Refuses connections when three quarters of the file descriptors are in use: the rest are needed to serve open
-/// connections.
-#[derive(Clone)]
-struct Limit;
-
-impl<S> Accept<TcpStream, S> for Limit {
-    type Stream = TcpStream;
-    type Service = S;
-    type Future = std::future::Ready<std::io::Result<(TcpStream, S)>>;
-
-    fn accept(&self, stream: TcpStream, service: S) -> Self::Future {
-        // Otherwise the end of a streamed response waits 40 ms for an acknowledgement.
-        let _ = stream.set_nodelay(true);
-        // The kernel assigns the lowest free descriptor, so its number shows how many are in use.
-        let has_room = u64::from(stream.as_raw_fd().unsigned_abs()) < file_limit() / 4 * 3;
-        std::future::ready(if has_room {
-            Ok((stream, service))
-        } else {
-            Err(std::io::ErrorKind::ConnectionRefused.into())
-        })
-    }
-}
-
-/// The maximum number of open file descriptors.
-fn file_limit() -> u64 {
-    rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
 fn app(gateway: Arc<Gateway>) -> Router {
