@@ -145,7 +145,7 @@ impl Dev {
     }
 
     pub fn zg(&self, arguments: &[&str]) -> CommandOutput {
-        run(&mut self.command(arguments))
+        run_explaining(&mut self.command(arguments), || self.logs())
     }
 
     /// Runs a command with `--json` and parses its output.
@@ -306,6 +306,11 @@ pub fn zg(arguments: &[&str]) -> Command {
 
 /// Runs a command to completion. Kills it and panics if it takes longer than three times `SOON`.
 pub fn run(command: &mut Command) -> CommandOutput {
+    run_explaining(command, String::new)
+}
+
+/// Like `run`, and adds the text from `explain` to the panic.
+fn run_explaining(command: &mut Command, explain: impl Fn() -> String) -> CommandOutput {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name);
     let file = |name: &str| File::create(path(name)).expect("a file");
@@ -315,7 +320,7 @@ pub fn run(command: &mut Command) -> CommandOutput {
     let Some(status) = status else {
         child.kill().expect("it runs");
         child.wait().expect("it is ours");
-        panic!("{command:?} does not end: {stderr}");
+        panic!("{command:?} does not end: {stderr}\n{}", explain());
     };
     CommandOutput { code: status.code(), stdout: fs::read(path("out")).expect("it was written"), stderr }
 }

@@ -156,8 +156,12 @@ fn with_small_worker(disk: &SmallDisk, arguments: &[&str]) -> Dev {
     let arguments = [&["--no-borrow"], arguments].concat();
     let folder = Dev::start_in(short_folder(), 1, &arguments).stop();
     let before = folder.path().join("cluster/worker1");
-    node::remove::remove_tree(&before).expect("removed");
     fs::create_dir(disk.path("w")).expect("made");
+    // The masters may still have the record of the first boot, so the next one must be newer.
+    for name in ["NODE", "BOOT"] {
+        fs::copy(before.join(name), disk.path("w").join(name)).expect("copied");
+    }
+    node::remove::remove_tree(&before).expect("removed");
     symlink(disk.path("w"), before).expect("linked");
     Dev::start_in(folder, 1, &arguments)
 }
