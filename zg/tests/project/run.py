@@ -45,6 +45,8 @@ SETUPS = {
 
 
 def main(programs):
+    # A shell starts background commands with SIGINT ignored. The cases that press Ctrl-C would inherit that.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     failed = [name for name in SETUPS if os.environ.get("SETUP", "") in name and not has_passed(name, programs)]
     if failed:
         sys.exit(f"failed as: {', '.join(failed)}")
