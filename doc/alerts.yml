@@ -29,6 +29,11 @@ groups:
         for: 5m
         annotations:
           summary: More than half of the chunks fail. `zg job explain` groups failures by cause.
+      - alert: ZigguratWorkerSuspect
+        expr: max(ziggurat_master_workers_suspect) > 0
+        for: 5m
+        annotations:
+          summary: "{{ $value }} workers fail jobs that succeed elsewhere. See `zg node list`."
       - alert: ZigguratFilesShortOfCopies
         expr: max(ziggurat_master_files_short) > 0
         for: 1h

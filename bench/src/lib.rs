@@ -6,10 +6,15 @@
 #![allow(clippy::disallowed_methods)]
 
 mod cluster;
+pub mod reference;
+mod stand_in;
+pub mod virtual_cluster;
+pub mod workload;
 
 use std::time::{Duration, Instant};
 
 pub use cluster::{BenchCluster, binaries};
+pub use stand_in::StandIn;
 
 /// Number of rounds of each side. Odd, so that the median is one of them.
 const ROUNDS: usize = 7;

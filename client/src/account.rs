@@ -10,6 +10,7 @@ use node::settings::file::masters_line;
 use node::{Certificate, Invitation};
 use wire::change::{AccessChange, NamedUser, NewInvitation, NewToken, Sharing};
 use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents};
+use wire::quota::QuotaChange;
 use wire::record::{AccountRecord, EventRecord};
 use wire::{
     AccountId, Audience, ChangeAccess, ClientKey, Duration, FixedPart, JobId, MasterAddress, NodeId, Record, Role,
@@ -123,6 +124,11 @@ impl Connection {
     /// own user ID.
     pub fn set_unix_user(&mut self, account: AccountId, user: Option<NamedUser>) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::SetUnixUser { account, user })
+    }
+
+    /// Changes limits of accounts and pools of the cluster, all or none. Returns false if nothing was new.
+    pub fn set_quotas(&mut self, changes: Vec<QuotaChange>) -> Result<bool, ClientError> {
+        self.change_access(&AccessChange::SetQuotas { changes })
     }
 
     /// Grants or revokes read access to a job's command, logs and files.

@@ -123,6 +123,7 @@ mod tests {
     fn chunks(range: ChunkRange) -> Vec<ChunkRecord> {
         let record = |chunk| ChunkRecord {
             chunk,
+            load: None,
             state: ChunkState::Canceled,
             attempt: 1,
             failures: 0,

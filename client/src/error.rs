@@ -3,17 +3,9 @@
 use std::path::PathBuf;
 
 use content::PutError;
+use node::quantity::ParseError;
 use wire::job::SpecError;
 use wire::{ArraySpecError, DecodeError, Duration, ErrorCode, FileAddress};
-
-/// A text that is not a valid value.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{value}' is not {what}; examples: {examples}")]
-pub struct ParseError {
-    pub value: String,
-    pub what: &'static str,
-    pub examples: &'static str,
-}
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {

@@ -1,7 +1,10 @@
 //! Submits and cancels jobs.
 
+use std::collections::BTreeMap;
+use wire::Duration;
 use wire::change::JobStep;
 use wire::job::{JobBody, JobSpec};
+use wire::job::{JobDemand, JobShape, WAIT_HINT};
 use wire::query::{DefinitionPlace, GetDefinition};
 use wire::record::JobRecord;
 use wire::{
@@ -132,12 +135,20 @@ impl Connection {
 
     /// Fails if no connected worker can run a chunk of one of these jobs. The masters check this again.
     pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<(), ClientError> {
-        let nodes = self.nodes()?;
+        let (nodes, owner, now) = (self.nodes()?, self.own_account()?, self.clock.wall());
         let workers = nodes.iter().filter(|node| node.role == Role::Worker && node.state != NodeState::Lost);
-        match drafts.iter().find_map(|draft| draft.spec.limits.misfit(workers.clone())) {
-            Some(detail) => Err(ClientError::Refused { code: ErrorCode::Impossible, detail }),
-            None => Ok(()),
+        let workers: Vec<_> = workers.map(|node| (node, node.kind())).collect();
+        let uses_pools = drafts.iter().any(|draft| !draft.spec.requirements.named.is_empty());
+        let pools = if uses_pools { self.status()?.pools } else { BTreeMap::new() };
+        let pools = &pools.into_iter().map(|(name, (size, _))| (name, size)).collect();
+        for JobDraft { spec, .. } in drafts.iter().filter(|draft| !draft.spec.start.waits_for_workers) {
+            let time_limit = spec.limits.time_limit_ms.map(Duration::from_millis);
+            let demand = JobDemand { shape: &JobShape::of(spec), owner, time_limit, pools };
+            if let Some(why) = demand.refusal(workers.iter().map(|(node, kind)| node.facts(kind, now))) {
+                return Err(ClientError::Refused { code: ErrorCode::Impossible, detail: format!("{why}{WAIT_HINT}") });
+            }
         }
+        Ok(())
     }
 
     /// Submits a job. Returns when a majority of the masters has stored it. The job's files must already be stored.

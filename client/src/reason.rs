@@ -1,21 +1,53 @@
 //! Why the chunks of a job wait, and why they failed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use wire::query::{ListJobs, Paging};
+use wire::explanation::{Explanation, Obstacle, PausedWorker};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord, StatusRecord};
-use wire::{Cause, ChunkState, DependencyKind, JobState, NodeState, OutputStream, Role};
+use wire::{
+    Cause, ChunkState, DependencyKind, Duration, ExplainJob, FixedPart, JobId, JobState, NodeId, NodeState,
+    OutputStream, Record, Role, ToClient,
+};
 
-use crate::quantity::{cpus_text, size_text};
+use crate::quantity::age_text;
 use crate::{ClientError, Connection};
 
 /// Why no more chunks of a job can start now.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitReason {
-    /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`, `resources`, `priority`,
-    /// `retry` or `unknown`.
+    /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`, `resources`, `limit`, `pool`,
+    /// `priority`, `reserved`, `paused`, `retry` or `unknown`.
     pub code: &'static str,
     pub text: String,
+    /// The answer of the primary load balancer, if it was asked.
+    pub queue: Option<Explanation>,
+}
+
+impl WaitReason {
+    fn new(code: &'static str, text: impl Into<String>) -> Self {
+        Self { code, text: text.into(), queue: None }
+    }
+
+    /// Sentences on the job's place in line, its earliest start, and the workers on which it fails.
+    pub fn details(&self) -> Vec<String> {
+        let Some(queue) = &self.queue else { return Vec::new() };
+        let mut lines = Vec::new();
+        if matches!(self.code, "priority" | "reserved") {
+            let (share, weight) = (queue.share as f64 / 1e7, wire::resources::thousandths_text(queue.weight));
+            lines.push(match (queue.accounts_ahead, queue.jobs_ahead) {
+                (0, 0) => "place in line: first".into(),
+                (accounts, jobs) => format!("place in line: behind {accounts} other accounts and {jobs} of your jobs"),
+            });
+            lines.push(format!("share: the account holds {share:.1} % of the cluster, with weight {weight}"));
+        }
+        lines.extend(queue.kept_worker.as_ref().map(|name| format!("worker kept for it: {name}")));
+        lines.extend(queue.room_in_ms.map(|ms| format!("room: in {} at the latest, by time limits", age_text(ms))));
+        lines.extend(queue.paused_workers.iter().map(|PausedWorker { name, failures, is_suspect }| {
+            let suspect = if *is_suspect { "; it is suspect, because other jobs fail there too" } else { "" };
+            format!("worker {name} has failed {failures} chunks and finished none, so it gets one at a time{suspect}")
+        }));
+        lines
+    }
 }
 
 /// Failed chunks with the same cause.
@@ -26,6 +58,8 @@ pub struct FailureGroup {
     pub count: u64,
     /// The number of one of these chunks in the job's array, and the last line of its standard error.
     pub example: (u64, String),
+    /// The name of the worker on which all of them ran, if several did and other workers have finished chunks.
+    pub only_worker: Option<String>,
 }
 
 /// Number of bytes at the end of a stream that are searched for each of its last lines.
@@ -34,6 +68,10 @@ const LAST_LINE_SIZE_MAX: u64 = 1024;
 const EXAMPLES_MAX: usize = 10;
 /// If more chunks than this are waiting, they are not checked for pending retries.
 const RETRIES_SHOWN_MAX: u64 = 1_000;
+
+/// Time after which the question to the primary is repeated, and after which it is given up.
+const EXPLAIN_INTERVAL: Duration = Duration::from_secs(1);
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Connection {
     /// Returns why chunks of the job are waiting. `None` if all of them are running or have ended normally.
@@ -44,17 +82,29 @@ impl Connection {
         if job.state.is_terminal() || job.counts.waiting == job.blocked {
             return Ok(None);
         }
-        let status = self.status()?;
-        let nodes = self.nodes()?;
-        let live =
-            self.ask(&ListJobs { of_all_users: true, page: Paging::new(0, 1_000), ..ListJobs::default() })?.items;
-        let reason = reason_of_workers(job, &nodes, &live, &status);
-        if reason.code == "priority"
-            && let Some(retry) = self.retry_reason(job)?
-        {
-            return Ok(Some(retry));
+        let (status, nodes) = (self.status()?, self.nodes()?);
+        if let Some(reason) = reason_of_nodes(job, &nodes, &status) {
+            return Ok(Some(reason));
         }
-        Ok(Some(reason))
+        let Some(queue) = self.ask_primary(job.job)? else {
+            return Ok(Some(WaitReason::new("unknown", "the primary load balancer does not answer. See: zg status")));
+        };
+        let retry = if queue.obstacle == Obstacle::None { self.retry_reason(job)? } else { None };
+        let reason = retry.unwrap_or_else(|| reason_of_obstacle(job, &queue.obstacle));
+        Ok(Some(WaitReason { queue: Some(queue), ..reason }))
+    }
+
+    /// Asks the primary load balancer why a job waits. `None` if it does not answer in time.
+    fn ask_primary(&mut self, job: JobId) -> Result<Option<Explanation>, ClientError> {
+        let (sender, end, timeout) = (self.cluster.node, self.clock.now() + EXPLAIN_TIMEOUT, self.query_timeout);
+        let frame = self.request_until(Some(end), EXPLAIN_INTERVAL, timeout, |request| {
+            ExplainJob { request, job_uuid: job, ..ExplainJob::DEFAULT }.frame(sender, b"")
+        })?;
+        match frame.as_deref().map(ToClient::decode).transpose()? {
+            None => Ok(None),
+            Some(ToClient::JobExplained(_, body)) => Ok(Some(Explanation::from_record(body)?)),
+            Some(_) => Err(ClientError::Protocol("unexpected message in answer to explain_job".into())),
+        }
     }
 
     /// Returns a reason if all waiting chunks have failed before and are waiting for a retry.
@@ -70,27 +120,35 @@ impl Connection {
         let (count, number) = (chunks.len(), job.array.number(first.chunk));
         let logs = format!("zg job logs {}.{number} --attempt {}", job.number, first.attempt - 1);
         let text = format!("{count} chunks have failed and are waiting to be retried. See: {logs}");
-        Ok(Some(WaitReason { code: "retry", text }))
+        Ok(Some(WaitReason::new("retry", text)))
     }
 
     /// The failed chunks by cause, the most frequent one first.
     pub fn failures(&mut self, job: &JobRecord) -> Result<Vec<FailureGroup>, ClientError> {
-        let mut groups = BTreeMap::<String, (u64, ChunkRecord)>::new();
-        if job.counts.failed > 0 {
-            for chunk in self.chunks(job.job)?.into_iter().filter(|chunk| chunk.state == ChunkState::Failed) {
-                groups.entry(cause_text(&chunk)).or_insert((0, chunk)).0 += 1;
-            }
+        let chunks = if job.counts.failed > 0 { self.chunks(job.job)? } else { Vec::new() };
+        let mut groups = BTreeMap::<String, Vec<&ChunkRecord>>::new();
+        for chunk in chunks.iter().filter(|chunk| chunk.state == ChunkState::Failed) {
+            groups.entry(cause_text(chunk)).or_default().push(chunk);
         }
-        let mut groups: Vec<(String, (u64, ChunkRecord))> = groups.into_iter().collect();
-        groups.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
+        let mut groups: Vec<(String, Vec<&ChunkRecord>)> = groups.into_iter().collect();
+        groups.sort_by_key(|(_, failed)| std::cmp::Reverse(failed.len()));
+        let finished_on: BTreeSet<NodeId> =
+            chunks.iter().filter(|chunk| chunk.state == ChunkState::Finished).filter_map(|chunk| chunk.node).collect();
         let mut failures = Vec::new();
-        for (position, (cause, (count, chunk))) in groups.into_iter().enumerate() {
+        for (position, (cause, failed)) in groups.into_iter().enumerate() {
+            let (chunk, count) = (failed[0], failed.len() as u64);
+            let is_alone =
+                |node: &NodeId| !finished_on.contains(node) && failed.iter().all(|it| it.node == Some(*node));
+            let only_worker = match chunk.node.filter(|node| count > 1 && !finished_on.is_empty() && is_alone(node)) {
+                Some(id) => self.nodes()?.into_iter().find(|node| node.node == id).map(|node| node.name),
+                None => None,
+            };
             let line = if position < EXAMPLES_MAX {
-                self.last_lines(&chunk, OutputStream::Error, 1).concat()
+                self.last_lines(chunk, OutputStream::Error, 1).concat()
             } else {
                 String::new()
             };
-            failures.push(FailureGroup { cause, count, example: (job.array.number(chunk.chunk), line) });
+            failures.push(FailureGroup { cause, count, example: (job.array.number(chunk.chunk), line), only_worker });
         }
         Ok(failures)
     }
@@ -122,7 +180,7 @@ pub fn cause_text(chunk: &ChunkRecord) -> String {
 
 /// Returns why a job is waiting or was aborted, if the job's own record shows the reason.
 pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
-    let reason = |code, text| Some(WaitReason { code, text });
+    let reason = |code, text: String| Some(WaitReason::new(code, text));
     let JobRecord { number, counts, control, .. } = job;
     if let Some(unmet) = job.unmet.filter(|_| job.state.is_terminal()) {
         let needs_success = job
@@ -180,60 +238,57 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     None
 }
 
-/// Infers why a job is waiting from the state of the nodes and of the other jobs.
-fn reason_of_workers(job: &JobRecord, nodes: &[NodeRecord], live: &[JobRecord], status: &StatusRecord) -> WaitReason {
-    let primary = status.primary;
-    let workers: Vec<&NodeRecord> = nodes.iter().filter(|node| node.role == Role::Worker).collect();
-    let serves = |node: &&&NodeRecord| node.serves(job.owner);
-    let up: Vec<&&NodeRecord> = workers.iter().filter(|node| node.state == NodeState::Up).filter(serves).collect();
-    let names = |nodes: &[&&NodeRecord]| nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>().join(", ");
+/// Returns why nothing can start, if the state of the nodes shows it.
+fn reason_of_nodes(job: &JobRecord, nodes: &[NodeRecord], status: &StatusRecord) -> Option<WaitReason> {
+    let workers = || nodes.iter().filter(|node| node.role == Role::Worker);
+    let in_state = |state| workers().filter(move |node| node.state == state);
+    let names = |nodes: &[&NodeRecord]| nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>().join(", ");
     let is_lost = |node: &NodeRecord| node.state == NodeState::Lost;
-    if primary.is_none() || nodes.iter().any(|node| Some(node.node) == primary && is_lost(node)) {
-        let text = "no load balancer is primary; another one takes over within seconds".to_owned();
-        return WaitReason { code: "unknown", text };
+    if status.primary.is_none() || nodes.iter().any(|node| Some(node.node) == status.primary && is_lost(node)) {
+        return Some(WaitReason::new("unknown", "no load balancer is primary; another one takes over within seconds"));
     }
-    if up.is_empty() {
-        let draining: Vec<&&NodeRecord> = workers.iter().filter(|node| node.state == NodeState::Draining).collect();
+    if in_state(NodeState::Up).next().is_none() {
+        let draining: Vec<&NodeRecord> = in_state(NodeState::Draining).collect();
         let text = match draining.is_empty() {
-            true if workers.iter().any(|node| node.state == NodeState::Up) => {
-                "no connected worker serves this account. See: zg node list".to_owned()
-            }
             true => "no worker is connected. See: zg node list".to_owned(),
             false => format!("all workers are draining ({}); to use one again: zg node undrain NAME", names(&draining)),
         };
-        return WaitReason { code: "no_worker", text };
+        return Some(WaitReason::new("no_worker", text));
     }
-    let memory = job.control.memory.unwrap_or(0);
-    let fits = |node: &&&NodeRecord| node.cpus_milli >= job.cpus_milli && node.memory >= memory;
-    if !up.iter().any(fits) {
-        let asked = format!("{} CPUs and {}", cpus_text(job.cpus_milli), size_text(memory));
-        let has = |node: &&&NodeRecord| {
-            format!("{}: {} CPUs, {}", node.name, cpus_text(node.cpus_milli), size_text(node.memory))
-        };
-        let all = up.iter().map(has).collect::<Vec<_>>().join("; ");
-        return WaitReason {
-            code: "resources",
-            text: format!("a chunk needs {asked}, but no worker is that large ({all})"),
-        };
+    let up: Vec<&NodeRecord> = in_state(NodeState::Up).filter(|node| node.serves(job.owner)).collect();
+    if up.is_empty() {
+        return Some(WaitReason::new("no_worker", "no connected worker serves this account. See: zg node list"));
     }
-    let full: Vec<&&NodeRecord> = up.iter().filter(|node| status.full.contains(&node.node)).copied().collect();
-    if full.len() == up.len() {
-        return WaitReason { code: "resources", text: format!("the disks of all workers are full: {}", names(&full)) };
+    if up.iter().all(|node| status.full.contains(&node.node)) {
+        return Some(WaitReason::new("resources", format!("the disks of all workers are full: {}", names(&up))));
     }
     let mut storage = nodes.iter().filter(|node| node.role == Role::Storage).peekable();
-    if storage.peek().is_some() && storage.all(is_lost) {
-        let text = "no storage node responds, so inputs cannot be read. See: zg node list".to_owned();
-        return WaitReason { code: "resources", text };
+    let text = "no storage node responds, so inputs cannot be read. See: zg node list";
+    (storage.peek().is_some() && storage.all(is_lost)).then(|| WaitReason::new("resources", text))
+}
+
+/// Puts the answer of the primary load balancer into words.
+fn reason_of_obstacle(job: &JobRecord, obstacle: &Obstacle) -> WaitReason {
+    let reason = |code, text: String| WaitReason::new(code, text);
+    match obstacle {
+        Obstacle::None => reason("priority", "it will start in a moment".into()),
+        Obstacle::TakeOver => reason("unknown", "a load balancer is taking over, which takes some seconds".into()),
+        Obstacle::NoWorker { why } => reason("resources", format!("{why}. See: zg node list")),
+        Obstacle::RunningMax => reason("cap", "as many chunks are running as the job's limit allows".into()),
+        Obstacle::Limit { kind, held, limit } => {
+            let (owner, held, limit) = (job.owner, kind.text(*held), kind.text(*limit));
+            reason("limit", format!("the limit '{kind}' of {owner} is {limit}, and its chunks hold {held}"))
+        }
+        Obstacle::Pool { name, held, size } => {
+            reason("pool", format!("chunks hold {held} of the {size} in the pool '{name}'"))
+        }
+        Obstacle::Scarce { resource } => reason("priority", format!("the workers are busy; they lack free {resource}")),
+        Obstacle::Kept { worker } => reason(
+            "reserved",
+            format!("{worker} has room, but is kept for an earlier job; a short --time-limit may fit"),
+        ),
+        Obstacle::Paused => reason("paused", "the workers with room have only failed its chunks".into()),
     }
-    let is_ahead = |other: &&JobRecord| other.job != job.job && other.num_jobs.is_none() && other.counts.running > 0;
-    let ahead: Vec<String> = live.iter().filter(is_ahead).map(|other| other.number.to_string()).collect();
-    let text = match (ahead.len(), job.counts.running) {
-        (0, 0) => "it will start in a moment".to_owned(),
-        (0, running) => format!("all workers are busy with {running} of its chunks"),
-        (1, _) => format!("the workers are busy with job {}", ahead[0]),
-        (count, _) => format!("the workers are busy with {count} jobs: {}", ahead[..count.min(10)].join(", ")),
-    };
-    WaitReason { code: "priority", text }
 }
 
 /// Why a chunk failed, if it did.
@@ -281,11 +336,11 @@ mod tests {
     fn the_most_specific_reason_is_given() {
         let waiting = a_job(7, ChunkCounts { waiting: 4, ..ChunkCounts::default() });
         let control = |control| JobRecord { control, ..waiting.clone() };
-        let busy = a_job(3, ChunkCounts { running: 2, ..ChunkCounts::default() });
+
         let running = ChunkCounts { waiting: 2, running: 2, ..ChunkCounts::default() };
-        let (up, small) = (a_worker("w1", NodeState::Up, 4_000), a_worker("w2", NodeState::Up, 1_000));
+        let up = a_worker("w1", NodeState::Up, 4_000);
         let draining = a_worker("w3", NodeState::Draining, 4_000);
-        let cases: [(JobRecord, &[NodeRecord], &str, &str); 10] = [
+        let cases: [(JobRecord, &[NodeRecord], &str, &str); 8] = [
             (JobRecord { copies: vec![7, 8], ..waiting.clone() }, &[], "copies", "jobs 7, 8"),
             (JobRecord { covered: Some(0), payer: "ann".parse().ok(), ..waiting.clone() }, &[], "fund", "ann"),
             (control(JobControl { is_held: true, ..JobControl::default() }), &[], "held", "zg job release 7"),
@@ -299,20 +354,15 @@ mod tests {
             ),
             (waiting.clone(), &[], "no_worker", "zg node list"),
             (waiting.clone(), std::slice::from_ref(&draining), "no_worker", "w3"),
-            (waiting.clone(), std::slice::from_ref(&small), "resources", "2 CPUs and 1.0 GiB"),
-            (waiting.clone(), std::slice::from_ref(&up), "priority", "job 3"),
         ];
-        // A graph runs nothing itself.
-        let graph = JobRecord { num_jobs: Some(1), ..a_job(2, busy.counts) };
         for (job, nodes, code, part) in cases {
-            let live = [graph.clone(), busy.clone(), job.clone()];
-            let workers = || reason_of_workers(&job, nodes, &live, &with_primary());
-            let reason = logged_reason(&job).unwrap_or_else(workers);
+            let reason =
+                logged_reason(&job).or_else(|| reason_of_nodes(&job, nodes, &with_primary())).expect("a reason");
             assert!(reason.code == code && reason.text.contains(part), "{reason:?}");
         }
         let ended = JobRecord { state: JobState::Aborted, unmet: Some(3), ..waiting };
         assert_eq!(logged_reason(&ended).map(|reason| reason.code), Some("dependency"));
-        assert_eq!(reason_of_workers(&ended, &[], &[], &StatusRecord::default()).code, "unknown");
+        assert_eq!(reason_of_nodes(&ended, &[], &StatusRecord::default()).map(|reason| reason.code), Some("unknown"));
     }
 
     fn with_primary() -> StatusRecord {
@@ -329,10 +379,10 @@ mod tests {
             (other(9, Role::LoadBalancer, NodeState::Lost), with_primary(), "unknown", "load balancer"),
             (other(8, Role::Storage, NodeState::Lost), with_primary(), "resources", "storage"),
             (other(8, Role::Storage, NodeState::Up), full, "resources", "disks of all workers are full: w1"),
-            (other(8, Role::Storage, NodeState::Up), with_primary(), "priority", "in a moment"),
         ] {
-            let reason = reason_of_workers(&job, &[worker.clone(), node], &[], &status);
+            let reason = reason_of_nodes(&job, &[worker.clone(), node], &status).expect("a reason");
             assert!(reason.code == code && reason.text.contains(part), "{reason:?}");
         }
+        assert_eq!(reason_of_nodes(&job, &[worker], &with_primary()), None);
     }
 }

@@ -25,8 +25,8 @@ use clap::builder::NonEmptyStringValueParser;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::job::{
-    ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, JobTable, Project, RetryPolicy,
-    StartRules, TemplateNames,
+    ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, JobTable, Project, Requirements,
+    RetryPolicy, StartRules, TemplateNames,
 };
 use wire::{ArraySpec, JobId};
 
@@ -36,8 +36,8 @@ pub use lookup::{ParentJob, Referents};
 pub use project::ProjectRequest;
 pub use table::{TableSource, TableSources, split_column};
 pub use value::{
-    AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, Interval, JobPriority, Kept, MemoryLimit,
-    OutputPattern, ProgramBytes, Signal, Text, Variable,
+    AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, GpuAmount, Interval, JobPriority, Kept, MemoryLimit,
+    OutputPattern, PoolAmount, ProgramBytes, Signal, Text, Variable,
 };
 
 use crate::{ClientError, JobDraft};
@@ -47,6 +47,7 @@ const COMMON: &str = "Common options";
 const COMMAND: &str = "Command and environment";
 const FAILURES: &str = "Failures";
 const START: &str = "When to start";
+const WHERE: &str = "Where to run";
 const MACHINE: &str = "Files of the worker's machine";
 const PAYMENT: &str = "Payment and verification";
 
@@ -118,6 +119,12 @@ pub struct JobRequest {
     /// Memory that each chunk needs, e.g. 4GiB
     #[arg(long, value_name = "SIZE", help_heading = COMMON)]
     pub mem: Option<MemoryLimit>,
+    /// GPUs that each chunk needs, e.g. 2, or 0.25 for a part of one
+    ///
+    /// $CUDA_VISIBLE_DEVICES names them, and the chunk sees no others. Chunks that share a GPU belong to one account,
+    /// and nothing limits their use of it.
+    #[arg(long, value_name = "N", help_heading = COMMON)]
+    pub gpus: Option<GpuAmount>,
     /// Maximum run time of a chunk, e.g. 90s, 1h30m or HH:MM:SS
     #[arg(short, long, value_name = "TIME", help_heading = COMMON)]
     pub time_limit: Option<Interval>,
@@ -247,12 +254,41 @@ pub struct JobRequest {
     /// A time with a zone, such as 2027-01-31T08:00:00Z, is the same on every machine.
     #[arg(long, value_name = "TIME", help_heading = START)]
     pub begin: Option<Begin>,
-    /// Priority of the job; higher numbers run first [default: 0]
+    /// Priority among your own jobs; higher numbers run first [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true, help_heading = START)]
     pub priority: Option<JobPriority>,
+    /// Start before the jobs of all accounts; only for operators
+    #[arg(long, help_heading = START)]
+    pub urgent: bool,
+    /// Accept the job even if no present worker can run it
+    #[arg(long, help_heading = START)]
+    pub wait_for_workers: bool,
     /// Key that makes submitting safe to repeat: the same key does not create a second job
     #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new(), help_heading = START)]
     pub idempotency_key: Option<String>,
+
+    /// Amount that each chunk holds of a pool of its worker or of the cluster, e.g. matlab=1; can be repeated
+    #[arg(long, value_name = "NAME=N", value_delimiter = ',', help_heading = WHERE)]
+    #[serde(deserialize_with = "value::pair_list")]
+    pub resource: Vec<PoolAmount>,
+    /// Run only on workers with this label; can be repeated
+    ///
+    /// A single word matches the key or the value of a label. Alternatives are separated by |, e.g. 'site=a|site=b'.
+    /// `zg node info` shows the labels of a worker.
+    #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',', help_heading = WHERE)]
+    #[serde(deserialize_with = "value::pair_list")]
+    pub require: Vec<String>,
+    /// Run only on the workers with these names
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = WHERE)]
+    #[serde(deserialize_with = "value::list")]
+    pub node: Vec<String>,
+    /// Do not run on the workers with these names
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', help_heading = WHERE)]
+    #[serde(deserialize_with = "value::list")]
+    pub exclude_node: Vec<String>,
+    /// Give each chunk all CPUs of its worker
+    #[arg(long, help_heading = WHERE)]
+    pub exclusive: bool,
 
     /// Directory on the worker's machine to run in [default: a new one for each chunk]
     ///
@@ -331,6 +367,14 @@ impl JobRequest {
             hold,
             begin,
             priority,
+            urgent,
+            wait_for_workers,
+            gpus,
+            resource,
+            require,
+            node,
+            exclude_node,
+            exclusive,
             idempotency_key: _,
             cwd,
             stdout,
@@ -398,6 +442,16 @@ impl JobRequest {
                 after: referents.dependencies(&after)?,
                 is_held: hold,
                 begin_at: begin.map(|begin| begin.time(referents.now)).transpose()?,
+                is_urgent: urgent,
+                waits_for_workers: wait_for_workers,
+            },
+            requirements: Requirements {
+                gpus_milli: gpus.map_or(0, |gpus| gpus.0),
+                named: resource.into_iter().map(|PoolAmount { name, amount }| (name, amount)).collect(),
+                labels: require.into_iter().collect(),
+                nodes: node.into_iter().collect(),
+                excluded_nodes: exclude_node.into_iter().collect(),
+                is_exclusive: exclusive,
             },
             payment: payment(researcher, protocol, referents),
             redundancy: redundancy.map(|count| count.0),
@@ -428,7 +482,9 @@ impl JobRequest {
             redundancy,
             table,
             project,
+            requirements,
         } = draft.spec.clone();
+        let Requirements { gpus_milli, named, labels, nodes, excluded_nodes, is_exclusive } = requirements;
         let Invocation { mut arguments, environment, chunk_environment, replace, submit_dir, is_noop, is_shell } =
             command;
         let shell = is_shell.then(|| std::mem::take(&mut arguments).pop()).flatten().map(Text);
@@ -437,7 +493,7 @@ impl JobRequest {
         let HostAccess { cwd, stdout, stderr, no_sandbox, host_tmp } = host;
         let ChunkLimits { cpus_milli, memory, time_limit_ms, signal, grace_ms } = limits;
         let RetryPolicy { count, on, wait_ms, crash_limit, max_fails } = retry;
-        let StartRules { priority, after, is_held, begin_at } = start;
+        let StartRules { priority, after, is_held, begin_at, is_urgent, waits_for_workers } = start;
         let standard = JobSpec::default();
         Self {
             command: arguments.into_iter().map(Text).collect(),
@@ -480,6 +536,14 @@ impl JobRequest {
             hold: is_held,
             begin: begin_at.map(Begin::At),
             priority: unless(priority, 0).map(JobPriority),
+            urgent: is_urgent,
+            wait_for_workers: waits_for_workers,
+            gpus: unless(gpus_milli, 0).map(GpuAmount),
+            resource: named.into_iter().map(|(name, amount)| PoolAmount { name, amount }).collect(),
+            require: labels.into_iter().collect(),
+            node: nodes.into_iter().collect(),
+            exclude_node: excluded_nodes.into_iter().collect(),
+            exclusive: is_exclusive,
             idempotency_key: None,
             cwd: cwd.map(Text),
             stdout: stdout.map(Text),

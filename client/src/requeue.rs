@@ -28,9 +28,7 @@ impl Connection {
             current.retain(|it| !it.state.is_terminal() && open.binary_search_by_key(&it.chunk, |it| it.chunk).is_ok());
             open = current;
         }
-        // Masters track only a limited number of running ranges, so a running chunk may be listed as waiting. If only
-        // one chunk is left, try to requeue it anyway.
-        let running = open.iter().filter(|chunk| chunk.state == ChunkState::Running || open.len() == 1);
+        let running = open.iter().filter(|chunk| chunk.state == ChunkState::Running);
         running.map(|chunk| self.requeue_attempt(job, chunk).map(usize::from)).sum()
     }
 

@@ -6,7 +6,10 @@ use crate::quantity::size_text;
 use crate::reason::{FailureGroup, WaitReason, cause, logged_reason};
 use crate::{ResultEntry, array_text};
 use serde_json::{Value, json};
+use wire::SandboxLevel;
+use wire::explanation::{Explanation, Obstacle};
 use wire::job::Input;
+use wire::record::RunLoad;
 use wire::record::{ChunkRecord, FileRecord, InputCounts, JobRecord, NodeRecord, StatusRecord};
 use wire::result::OutputEntry;
 use wire::tree::Tree;
@@ -59,6 +62,9 @@ pub fn job(job: &JobRecord) -> JobJson {
         running_max: job.control.running_max,
         begin_at: job.control.begin_at.and_then(time),
         cpus: f64::from(job.cpus_milli) / 1000.0,
+        gpus: whole(job.requirements.gpus_milli),
+        is_urgent: job.control.is_urgent,
+        load: job.load.map(load),
         memory_bytes: job.control.memory.unwrap_or(0),
         time_limit_s: job.control.time_limit_ms.map(|limit| limit as f64 / 1000.0),
         after: job.after.iter().map(|(kind, number)| format!("{kind}:{number}")).collect(),
@@ -73,7 +79,13 @@ pub fn job(job: &JobRecord) -> JobJson {
 pub fn explanation(job: &JobRecord, reason: Option<&WaitReason>, failures: &[FailureGroup]) -> ExplanationJson {
     let failed = failures.iter().map(|group| {
         let (chunk, line) = &group.example;
-        FailureGroupJson { cause: group.cause.clone(), count: group.count, chunk: *chunk, stderr_line: line.clone() }
+        FailureGroupJson {
+            cause: group.cause.clone(),
+            count: group.count,
+            chunk: *chunk,
+            stderr_line: line.clone(),
+            only_worker: group.only_worker.clone(),
+        }
     });
     ExplanationJson {
         number: job.number,
@@ -81,7 +93,30 @@ pub fn explanation(job: &JobRecord, reason: Option<&WaitReason>, failures: &[Fai
         reason: reason.map(|reason| reason.code),
         detail: reason.map(|reason| reason.text.clone()),
         failures: failed.collect(),
+        queue: reason.and_then(|reason| reason.queue.as_ref()).map(queue),
     }
+}
+
+fn queue(queue: &Explanation) -> QueueJson {
+    QueueJson {
+        accounts_ahead: queue.accounts_ahead,
+        jobs_ahead: queue.jobs_ahead,
+        share: queue.share as f64 / 1e9,
+        weight: whole(queue.weight),
+        scarce: if let Obstacle::Scarce { resource } = &queue.obstacle { Some(resource.clone()) } else { None },
+        kept_worker: queue.kept_worker.clone(),
+        room_in_s: queue.room_in_ms.map(whole),
+        paused_workers: queue.paused_workers.iter().map(|worker| worker.name.clone()).collect(),
+    }
+}
+
+fn load(load: RunLoad) -> LoadJson {
+    LoadJson { cpus: whole(load.cpus_milli), memory_bytes: load.memory }
+}
+
+/// Turns thousandths into units.
+pub fn whole(thousandths: u64) -> f64 {
+    thousandths as f64 / 1000.0
 }
 
 /// A chunk. `outputs` are its output files, or `None` if they cannot be listed.
@@ -106,6 +141,7 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
         sandbox: result.filter(|result| result.executor == Executor::Process).map(|result| result.sandbox.word()),
         cpu_us: result.map(|result| result.cpu_us),
         max_rss_bytes: result.map(|result| result.max_rss_kib.saturating_mul(1024)),
+        load: chunk.load.map(load),
         started_at: chunk.started_at.and_then(time),
         finished_at: chunk.finished_at.and_then(time),
         stdout: address(bundle.and_then(|bundle| bundle.stdout())),
@@ -183,6 +219,7 @@ pub fn tree_text<B: AsRef<[u8]>>(tree: &Tree<B>) -> String {
 }
 
 pub fn node(node: &NodeRecord) -> NodeJson {
+    let held = &node.health.held;
     NodeJson {
         id: node.node.to_string(),
         role: node.role.word(),
@@ -200,7 +237,33 @@ pub fn node(node: &NodeRecord) -> NodeJson {
         chunks_running: node.health.chunks_running,
         account: served_account(node),
         sandbox: (node.role == Role::Worker).then(|| node.sandbox.word()),
+        gpus: node.offer.gpus,
+        resources: node.offer.pools.clone(),
+        labels: node.offer.labels.clone(),
+        ends_at: node.offer.ends_at.and_then(time),
+        held: HeldJson { cpus: whole(held.cpus_milli), memory_bytes: held.memory, gpus: whole(held.gpus_milli) },
+        load: node.health.load.map(load),
+        is_suspect: node.health.is_suspect,
+        not_enforced: not_enforced(node),
     }
+}
+
+/// What a worker cannot enforce, because it lacks control groups or a sandbox.
+pub fn not_enforced(node: &NodeRecord) -> Vec<&'static str> {
+    let has_no_sandbox = node.sandbox == SandboxLevel::None;
+    let gaps = [
+        (!node.offer.limits_cpus, "CPUs: a program that changes its affinity can use all (no control groups)"),
+        (
+            !node.offer.limits_memory,
+            "memory: --mem limits each process, and chunks without it can use all (no control groups)",
+        ),
+        (
+            has_no_sandbox && node.offer.gpus > 0,
+            "GPUs: a program that ignores CUDA_VISIBLE_DEVICES can use all (no sandbox)",
+        ),
+        (has_no_sandbox, "isolation: programs see the machine and each other (no sandbox)"),
+    ];
+    gaps.into_iter().filter(|(applies, _)| *applies && node.role == Role::Worker).map(|(_, text)| text).collect()
 }
 
 /// The only account whose jobs a worker runs, or `operator`. `None` = all accounts.
@@ -239,6 +302,12 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
             .collect(),
         nodes_lost: names(NodeState::Lost),
         nodes_draining: names(NodeState::Draining),
+        nodes_suspect: nodes.iter().filter(|node| node.health.is_suspect).map(|node| node.name.clone()).collect(),
+        pools: status
+            .pools
+            .iter()
+            .map(|(name, (size, held))| (name.clone(), PoolJson { size: *size, held: *held }))
+            .collect(),
         entries_behind_max: up.map(|node| node.health.entries_behind).max().unwrap_or(0),
         log_first_index: status.log_first_index,
         snapshot_index: status.snapshot_index,
@@ -317,6 +386,7 @@ mod tests {
         let node = NodeId([2; 16]);
         let record = ChunkRecord {
             chunk: 1,
+            load: None,
             state: ChunkState::Finished,
             attempt: 1,
             failures: 0,
@@ -337,8 +407,8 @@ mod tests {
         };
         let outputs = [output(b"a", 3), output(b"empty", 0), output(b"b", 4)];
         let value = json!(chunk(&ArraySpec::parse("5-6").unwrap(), &record, Some(&outputs)));
-        let documented = "chunk state cause attempt exit_code signal node executor sandbox cpu_us max_rss_bytes started_at \
-                          finished_at stdout stderr outputs";
+        let documented = "chunk state cause attempt exit_code signal node executor sandbox cpu_us max_rss_bytes load \
+                          started_at finished_at stdout stderr outputs";
         assert_eq!(keys(&value).join(" "), documented);
         assert_eq!((&value["chunk"], &value["max_rss_bytes"]), (&json!(6), &json!(3072)));
         assert_eq!(value["sandbox"], "user");
@@ -354,6 +424,7 @@ mod tests {
     fn a_chunk_without_a_result_has_null_fields() {
         let record = ChunkRecord {
             chunk: 0,
+            load: None,
             state: ChunkState::Waiting,
             attempt: 1,
             failures: 0,

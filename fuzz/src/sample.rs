@@ -3,13 +3,16 @@
 //! They share a small set of nodes, jobs and numbers, so that one message often refers to the subject of another.
 
 use wire::change::*;
+use wire::credit::{Credit, CreditReport, JobCredit, WorkerRoom};
 use wire::event::{JobOwner, LogEvent};
+use wire::explanation::Explanation;
 use wire::job::{
     ChunkLimits, Dependency, Input, Invocation, JobAdditions, JobBody, JobControl, JobInputs, JobOutputs, JobSpec,
     RetryOn, RetryPolicy, Service, StartRules,
 };
 use wire::query::*;
-use wire::record::{ChunkItem, NodeList, NodeRecord, RunningItem, StoredFile, holding, records_bytes};
+use wire::quota::{LimitKind, LimitSetting, QuotaChange, Quotas};
+use wire::record::{ChunkItem, NodeList, NodeRecord, RunLoad, StoredFile, holding, records_bytes};
 use wire::result::{Bundle, ChunkResult};
 use wire::run::Run;
 use wire::running::encode_running;
@@ -221,6 +224,7 @@ pub fn requests() -> Vec<Vec<u8>> {
             JobStep::BeginAt(Some(WallTime(5))),
             JobStep::SetTimeLimit(Some(5)),
             JobStep::SetMemory(5),
+            JobStep::SetUrgent(true),
         ] {
             frames.push(ChangeJob { request: 9, job_uuid: job, ..ChangeJob::DEFAULT }.frame(CLIENT, &step.to_record()));
         }
@@ -268,21 +272,56 @@ fn access_changes() -> Vec<Vec<u8>> {
             note: "n".into(),
         }),
         AccessChange::AddGateway { url: "https://example.org/zg".into() },
+        AccessChange::SetQuotas { changes: quota_changes() },
         AccessChange::SetUnixUser { account, user: Some(NamedUser { id: 1001, name: "ann".into() }) },
     ];
     let fixed = ChangeAccess { request: 7, ..ChangeAccess::DEFAULT };
     changes.iter().map(|change| fixed.frame(CLIENT, &change.to_record())).collect()
 }
 
+fn quota_changes() -> Vec<QuotaChange> {
+    let setting = Some(LimitSetting { amount: Some(3_000) });
+    vec![
+        QuotaChange::Limit { account: None, kind: LimitKind::Cpus, setting },
+        QuotaChange::Pool { name: "licence".into(), amount: Some(2) },
+    ]
+}
+
+/// A body that starts with the credit of a worker on which `holding` short chunks run, and the length of the credit.
+fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u32) {
+    let total = Resources { cpus_milli: 2_000, memory: 4 << 30, gpus_milli: 1_000, ..Resources::default() };
+    let held = Resources { cpus_milli: u64::from(holding) * 1_000, ..Resources::default() };
+    let mut room = WorkerRoom::unused(&total, 8);
+    room.free.subtract(&held, 1);
+    let job = JobCredit {
+        job: JOBS[0],
+        holding,
+        held,
+        ends_at: vec![Instant(2_000_000)],
+        prefetched: 1,
+        queued_at: Some(Instant(5)),
+        chunk_time_us: Some(20_000),
+        failures: 3,
+        has_succeeded: false,
+    };
+    let credit = Credit { room, chunks: 5, jobs: Vec::from_iter((holding > 0).then_some(job)), ends_at: None };
+    CreditReport { number, clock: Instant(1_000), record: &credit.to_record() }.before(rest)
+}
+
 fn worker_statuses() -> Vec<Vec<u8>> {
     let mut frames = Vec::new();
-    let status = WorkerStatus { boot: BOOT, epoch: EPOCH, seen_sequence: 1, credit: 4, ..WorkerStatus::DEFAULT };
+    let status = WorkerStatus { boot: BOOT, epoch: EPOCH, seen_sequence: 1, ..WorkerStatus::DEFAULT };
     for worker in [WORKER, OTHER_WORKER] {
         frames.push(status.frame(worker, b""));
         frames.push(status.seed_frame(worker, b""));
         let items = &items(JOBS[0])[..2];
-        let body = encode_running(items, [7, 900, 5].map(Duration::from_micros));
-        frames.push(WorkerStatus { num_items: 2, ..status }.frame(worker, &body));
+        let load = Some(RunLoad { cpus_milli: 900, memory: 1 << 20 });
+        let running = encode_running(items, [7, 900, 5].map(|age| (Duration::from_micros(age), load)));
+        frames.push(WorkerStatus { num_items: 2, ..status }.frame(worker, &running));
+        for (number, holding) in [(2, 2), (5, 1), (6, 0)] {
+            let (body, credit_length) = with_credit(number, holding, &running);
+            frames.push(WorkerStatus { num_items: 2, credit_length, ..status }.frame(worker, &body));
+        }
         for state in [StatusState::Accepted, StatusState::Fetching, StatusState::Running, StatusState::Killed] {
             let status = WorkerStatus { job_uuid: JOBS[0], state: state as u8, count: 3, ..status };
             frames.push(status.frame(worker, b""));
@@ -297,17 +336,16 @@ fn worker_inventories() -> Vec<Vec<u8>> {
     for worker in [WORKER, OTHER_WORKER] {
         for job in JOBS {
             let items = items(job);
+            let (body, credit_length) = with_credit(3, 2, records_bytes(&items));
             let inventory = Inventory {
                 boot: BOOT,
                 epoch: EPOCH,
                 seen_sequence: 1,
-                credit: 5,
-                cpus_milli: 2_000,
-                memory: 1 << 30,
+                credit_length,
                 num_items: items.len() as u32,
                 ..Inventory::DEFAULT
             };
-            frames.push(inventory.frame(worker, records_bytes(&items)));
+            frames.push(inventory.frame(worker, &body));
             let answer = RetractAnswer {
                 job_uuid: job,
                 count: CHUNKS,
@@ -315,12 +353,12 @@ fn worker_inventories() -> Vec<Vec<u8>> {
                 epoch: EPOCH,
                 sequence: 1,
                 seen_sequence: 1,
-                credit: 3,
+                credit_length,
                 ..RetractAnswer::DEFAULT
             };
-            frames.push(answer.frame(worker, records_bytes(&items)));
+            frames.push(answer.frame(worker, &body));
         }
-        frames.push(Killed { request: 1, boot: BOOT, credit: 2, ..Killed::DEFAULT }.frame(worker, b""));
+        frames.push(Killed { request: 1, boot: BOOT, ..Killed::DEFAULT }.frame(worker, b""));
     }
     frames
 }
@@ -345,7 +383,8 @@ fn balancer_messages() -> Vec<Vec<u8>> {
         let body = JobBody::encode(b"", &inputs, &spec);
         frames.extend([request.frame(BALANCER, &body), request.seed_frame(BALANCER, &body)]);
         for (first, sequence) in [(4, 2), (8, 3), (12, 4)] {
-            let known = WorkerRequest { num_input_files: 0, first, sequence, is_known: true, ..request };
+            let behind = first % 8;
+            let known = WorkerRequest { num_input_files: 0, first, sequence, behind, is_known: true, ..request };
             frames.push(known.frame(BALANCER, b""));
         }
         let retract =
@@ -353,9 +392,10 @@ fn balancer_messages() -> Vec<Vec<u8>> {
         frames.push(retract.frame(BALANCER, b""));
         let kill = Kill { request: 1, job_uuid: job, count: 4, epoch: EPOCH, index: 9, ..Kill::DEFAULT };
         frames.push(kill.frame(BALANCER, b""));
-        let item = RunningItem { job_uuid: job.0, first: 0, count: 2, attempt: 1, worker_uuid: WORKER.0 };
-        frames.push(balancer_heartbeat(BOOT, EPOCH, &[item]));
+        frames.push(balancer_heartbeat(BOOT, EPOCH, &[WORKER]));
     }
+    let explained = JobExplained { request: 1, ..JobExplained::DEFAULT };
+    frames.push(explained.frame(BALANCER, &Explanation::default().to_record()));
     frames
 }
 
@@ -363,6 +403,8 @@ fn balancer_messages() -> Vec<Vec<u8>> {
 pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
     let [first, second] = JOBS;
     let ranges = vec![ChunkRange::new(0, 2), ChunkRange::new(5, 1)];
+    let mut quotas = Quotas::default();
+    quota_changes().into_iter().for_each(|change| quotas.apply(change));
     vec![
         LogEvent::NodeRegistered { node: node(WORKER, Role::Worker) },
         LogEvent::EpochGranted { load_balancer: BALANCER, boot: BOOT, epoch: EPOCH },
@@ -389,6 +431,7 @@ pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
         LogEvent::ChunksReleased { job: second, ranges: vec![ChunkRange::new(0, 1)] },
         LogEvent::JobChanged { job: second, control: JobControl { is_held: true, ..JobControl::default() } },
         LogEvent::JobEnded { job: second, state: JobState::Failed, at: WallTime(WALL) },
+        LogEvent::QuotasChanged { quotas },
     ]
 }
 
@@ -412,6 +455,7 @@ fn master_messages() -> Vec<Vec<u8>> {
         RequeueChunk { request: 1, job_uuid: JOBS[0], attempt: 1, ..RequeueChunk::DEFAULT }.frame(MASTER, b""),
         ChunkRequeued { request: 1, was_running: true, ..ChunkRequeued::DEFAULT }.frame(MASTER, b""),
         session(MASTER),
+        ExplainJob { request: 1, job_uuid: JOBS[0], ..ExplainJob::DEFAULT }.frame(MASTER, b""),
         SessionReply { request: 1, is_found: true, ..SessionReply::DEFAULT }.frame(MASTER, b"line"),
         Committed { request: 1, term: 1, index: 5, changed: 1, ..Committed::DEFAULT }.frame(MASTER, b""),
         JobAccepted { request: 1, job_uuid: JOBS[0], number: 1, index: 5, ..JobAccepted::DEFAULT }.frame(MASTER, b""),
@@ -502,6 +546,7 @@ fn queries() -> Vec<Vec<u8>> {
     frames.push(ReadOutput { job_uuid: JOBS[0], attempt: 1, stream: 1, ..ReadOutput::DEFAULT }.frame(CLIENT, b""));
     frames.push(RequeueChunk { job_uuid: JOBS[0], attempt: 1, ..RequeueChunk::DEFAULT }.frame(CLIENT, b""));
     frames.push(session(CLIENT));
+    frames.push(ExplainJob { job_uuid: JOBS[0], ..ExplainJob::DEFAULT }.frame(CLIENT, b""));
     for is_fresh in [false, true] {
         let watch = Watch { request: 7, is_fresh, ..Watch::DEFAULT };
         frames.push(watch.frame(BALANCER, b""));
@@ -608,9 +653,9 @@ pub fn balancer_opening() -> Vec<Vec<u8>> {
     events.push(LogEvent::JobPlaced { job: JOBS[1], nodes: vec![OTHER_WORKER], is_exclusive: false });
     let mut frames = of_kinds(master_messages(), &[Kind::NodeWelcome]);
     frames.push(batch(&events, true));
-    let idle =
-        Inventory { boot: BOOT, epoch: EPOCH, credit: 3, cpus_milli: 2_000, memory: 1 << 30, ..Inventory::DEFAULT };
-    frames.extend([WORKER, OTHER_WORKER].map(|worker| idle.frame(worker, b"")));
+    let (body, credit_length) = with_credit(1, 0, b"");
+    let idle = Inventory { boot: BOOT, epoch: EPOCH, credit_length, ..Inventory::DEFAULT };
+    frames.extend([WORKER, OTHER_WORKER].map(|worker| idle.frame(worker, &body)));
     frames.push(batch(
         &[accepted(2), LogEvent::JobPlaced { job: RESERVED, nodes: vec![WORKER], is_exclusive: false }],
         false,

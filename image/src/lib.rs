@@ -6,6 +6,7 @@
 //! link.
 
 mod archive;
+pub mod cdi;
 mod compression;
 pub mod engine;
 mod entry;

@@ -1,13 +1,15 @@
 //! The configuration of a container: `config.json` for an OCI runtime, or the request to a Docker Engine.
 //!
-//! It is stricter than Docker's default: only a loopback network, no devices, no new privileges. There is no user
+//! It is stricter than Docker's default: only a loopback network, no devices but its GPUs, no new privileges. There is no user
 //! namespace, so root in the container is root of the machine, confined only by the capabilities and system calls that
 //! are denied here.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Value, json};
 
+use crate::cdi::{ContainerEdits, DeviceMount, DeviceNode};
 use crate::user::User;
 
 /// The `PATH` for images that set none.
@@ -35,6 +37,8 @@ pub struct Container<'a> {
     pub directory: &'a str,
     pub user: &'a User,
     pub mounts: &'a [BindMount],
+    /// What it needs for its devices.
+    pub edits: &'a ContainerEdits,
 }
 
 /// The capabilities of root in a container: Docker's defaults without those for devices, raw sockets, the audit log and
@@ -94,8 +98,17 @@ const CLONE_NEWUSER: u64 = 0x1000_0000;
 
 impl Container<'_> {
     /// The request that creates the container in a Docker Engine. `memory` is in bytes, 0 for no limit; `processes`
-    /// limits the number of simultaneous processes; without `has_input`, standard input is empty.
-    pub fn request(&self, image: &str, memory: u64, processes: u32, has_input: bool) -> Vec<u8> {
+    /// limits the number of simultaneous processes; without `has_input`, standard input is empty. The engine runs no
+    /// hooks for devices.
+    pub fn request(&self, image: &str, memory: u64, cpus_milli: u32, processes: u32, has_input: bool) -> Vec<u8> {
+        let of_driver = |mount: &DeviceMount| BindMount {
+            source: mount.host_path.clone(),
+            path: mount.container_path.clone(),
+            is_writable: mount.options.iter().any(|option| option == "rw"),
+        };
+        let mounts: Vec<BindMount> =
+            self.mounts.iter().cloned().chain(self.edits.mounts.iter().map(of_driver)).collect();
+        let device = |node: &DeviceNode| json!({ "PathOnHost": node.host_path(), "PathInContainer": node.path, "CgroupPermissions": "rw" });
         let User { uid, gid, groups, home: _ } = self.user;
         let groups: Vec<String> = groups.iter().map(u32::to_string).collect();
         let mount = |mount: &BindMount| json!({ "Type": "bind", "Source": mount.source, "Target": mount.path, "ReadOnly": !mount.is_writable });
@@ -103,7 +116,7 @@ impl Container<'_> {
             "Image": image,
             "Hostname": self.name,
             "Entrypoint": self.arguments,
-            "Env": self.environment,
+            "Env": self.variables(),
             "WorkingDir": self.directory,
             "User": format!("{uid}:{gid}"),
             "NetworkDisabled": true,
@@ -111,7 +124,10 @@ impl Container<'_> {
             "StdinOnce": has_input,
             "HostConfig": {
                 "NetworkMode": "none",
-                "Mounts": self.mounts.iter().map(mount).collect::<Vec<_>>(),
+                "Devices": self.edits.device_nodes.iter().map(device).collect::<Vec<_>>(),
+                "CpuPeriod": 100_000,
+                "CpuQuota": u64::from(cpus_milli.max(10)) * 100,
+                "Mounts": mounts.iter().map(mount).collect::<Vec<_>>(),
                 "Memory": memory,
                 "MemorySwap": memory,
                 "PidsLimit": processes,
@@ -136,7 +152,7 @@ impl Container<'_> {
                 "terminal": false,
                 "user": { "uid": uid, "gid": gid, "additionalGids": groups },
                 "args": self.arguments,
-                "env": self.environment,
+                "env": self.variables(),
                 "cwd": self.directory,
                 "capabilities": {
                     "bounding": capabilities, "effective": capabilities, "permitted": capabilities,
@@ -146,6 +162,7 @@ impl Container<'_> {
             "root": { "path": root.to_string_lossy(), "readonly": false },
             "hostname": self.name,
             "mounts": self.mounts(),
+            "hooks": self.hooks(),
             "linux": {
                 "namespaces": [
                     { "type": "pid" }, { "type": "network" }, { "type": "ipc" }, { "type": "uts" }, { "type": "mount" },
@@ -160,6 +177,24 @@ impl Container<'_> {
             },
         });
         config.to_string().into_bytes()
+    }
+
+    /// The variables of the devices, and the container's own, which win.
+    fn variables(&self) -> Vec<&String> {
+        let name = |variable: &String| variable.split('=').next().map(str::to_owned);
+        let is_new = |variable: &&String| self.environment.iter().all(|own| name(own) != name(variable));
+        self.edits.env.iter().filter(is_new).chain(self.environment).collect()
+    }
+
+    fn hooks(&self) -> BTreeMap<&str, Vec<Value>> {
+        let mut hooks = BTreeMap::<&str, Vec<Value>>::new();
+        for hook in &self.edits.hooks {
+            hooks
+                .entry(&hook.hook_name)
+                .or_default()
+                .push(json!({ "path": hook.path, "args": hook.args, "env": hook.env }));
+        }
+        hooks
     }
 
     fn mounts(&self) -> Vec<Value> {
@@ -177,6 +212,14 @@ impl Container<'_> {
             let options = ["rbind", access, "nosuid", "nodev"];
             json!({ "destination": mount.path, "type": "bind", "source": mount.source, "options": options })
         }));
+        let bind = |source: &str, at: &str, options: Vec<&str>| json!({ "destination": at, "type": "bind", "source": source, "options": options });
+        for node in &self.edits.device_nodes {
+            mounts.push(bind(node.host_path(), &node.path, vec!["bind", "rw", "nosuid", "noexec"]));
+        }
+        for mount in &self.edits.mounts {
+            let options = mount.options.iter().map(String::as_str).chain(["bind"]).collect();
+            mounts.push(bind(&mount.host_path, &mount.container_path, options));
+        }
         mounts
     }
 }

@@ -18,6 +18,7 @@
 //! # heartbeat_interval_ms = 200            # time between heartbeats to the masters
 //! # grace_ms = 5000                        # a worker that has been silent for this long counts as lost
 //! # resend_wait_ms = 200                   # time until an unanswered command to a worker is sent again
+//! # pause_max_ms = 32000                   # longest pause between the chunks of a job that only fails on a worker
 //! ```
 //!
 //! Relative paths are resolved against the directory of the settings file.
@@ -62,6 +63,9 @@ pub struct Timings {
     /// Time until an unanswered command is sent again. It doubles each time.
     #[serde(rename = "resend_wait_ms", deserialize_with = "node::settings::milliseconds")]
     pub resend_wait: Duration,
+    /// Longest pause between the chunks of a job that only fails on a worker.
+    #[serde(rename = "pause_max_ms", deserialize_with = "node::settings::milliseconds")]
+    pub pause_max: Duration,
 }
 
 impl Default for Timings {
@@ -70,7 +74,15 @@ impl Default for Timings {
             heartbeat_interval: Duration::from_millis(200),
             grace: Duration::from_secs(5),
             resend_wait: Duration::from_millis(200),
+            pause_max: Duration::from_secs(32),
         }
+    }
+}
+
+impl Timings {
+    /// A worker that has been silent for this long gets no new chunks.
+    pub fn quiet_after(&self) -> Duration {
+        self.grace * 3 / 5
     }
 }
 
@@ -112,11 +124,11 @@ mod tests {
     #[test]
     fn the_documented_timings_are_the_defaults() {
         let given = example().replace("# [timings]", "[timings]").replace(" # heartbeat", " heartbeat");
-        let given = given.replace(" # grace", " grace").replace(" # resend", " resend");
+        let given = given.replace(" # grace", " grace").replace(" # resend", " resend").replace(" # pause", " pause");
         let (given, defaults) = (load(&given).expect("the example is valid").timings, Timings::default());
         assert_eq!(
-            (given.heartbeat_interval, given.grace, given.resend_wait),
-            (defaults.heartbeat_interval, defaults.grace, defaults.resend_wait)
+            (given.heartbeat_interval, given.grace, given.resend_wait, given.pause_max),
+            (defaults.heartbeat_interval, defaults.grace, defaults.resend_wait, defaults.pause_max)
         );
     }
 }

@@ -2,9 +2,10 @@
 
 use crate::scenario::*;
 use loadbalancer::core::Event;
+use wire::credit::JobCredit;
 use wire::event::LogEvent;
 use wire::job::{ChunkLimits, Dependency, Input, JobControl, JobInputs, JobSpec, Service, StartRules};
-use wire::{ArraySpec, ChunkState, DependencyKind, JobState, WallTime};
+use wire::{ArraySpec, ChunkState, DependencyKind, Instant, JobState, Resources, WallTime};
 
 #[test]
 fn the_jobs_body_is_sent_only_with_the_first_assignment() {
@@ -29,31 +30,50 @@ fn assignments_never_exceed_the_credit() {
 }
 
 #[test]
-fn workers_get_equal_shares_of_a_job() {
+fn the_worker_with_the_least_room_that_fits_goes_first() {
     let mut balancer = a_load_balancer();
     let (mut one, mut two) = (Worker::number(1), Worker::number(2));
-    (one.credit, two.credit) = (100, 100);
+    two.credit = 2;
     balancer.join(&mut one);
     balancer.join(&mut two);
     assert_eq!(
-        balancer.submit(j(1), 20),
-        ["w1: assign #1 j1 0+10 attempt 1 with body", "w2: assign #1 j1 10+10 attempt 1 with body"]
+        balancer.submit(j(1), 3),
+        ["w2: assign #1 j1 0+2 attempt 1 with body", "w1: assign #1 j1 2+1 attempt 1 with body"]
     );
 }
 
-#[test]
-fn millions_of_chunks_are_assigned_as_one_range() {
+/// A worker whose four CPUs run chunks of job 1 that take 10 ms each.
+fn running_short_chunks() -> (Scenario, Worker) {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
-    one.credit = 4_000_000;
     balancer.join(&mut one);
-    assert_eq!(balancer.submit(j(1), 4_000_000), ["w1: assign #1 j1 0+4000000 attempt 1 with body"]);
-    balancer.end(j(1), r(5, 1_000_000), ChunkState::Finished);
-    assert_eq!(balancer.held(&one, j(1)), [r(0, 5), r(1_000_005, 2_999_995)]);
+    balancer.submit(j(1), 1_000);
+    let held = Resources { cpus_milli: 4_000, ..Resources::default() };
+    one.jobs = vec![JobCredit { job: j(1), holding: 4, held, ..JobCredit::default() }];
+    assert_eq!(balancer.accept(&mut one, 1, 0, j(1), r(0, 4)), [""; 0], "no chunk has been measured");
+    (one.jobs[0].chunk_time_us, one.jobs[0].has_succeeded) = (Some(10_000), true);
+    (balancer, one)
 }
 
 #[test]
-fn the_highest_priority_goes_first_and_equal_jobs_take_turns() {
+fn a_tenth_of_a_second_of_short_chunks_is_prefetched_and_taken_back_after_a_second() {
+    let (mut balancer, mut one) = running_short_chunks();
+    assert_eq!(balancer.heartbeat(&one), ["w1: assign #2 j1 4+40 attempt 1 behind 4"]);
+    one.jobs[0] = JobCredit { prefetched: 40, queued_at: Some(Instant(0)), chunk_time_us: None, ..one.jobs[0].clone() };
+    assert_eq!(balancer.accept(&mut one, 2, 0, j(1), r(4, 40)), [""; 0]);
+    assert_eq!(balancer.wait(ms(990)), [""; 0]);
+    assert_eq!(balancer.wait(ms(20)), ["w1: retract #3 j1 0+44"]);
+}
+
+#[test]
+fn nothing_is_prefetched_while_an_earlier_job_waits() {
+    let (mut balancer, one) = running_short_chunks();
+    assert_eq!(balancer.submit(j(2), 1), [""; 0]);
+    assert_eq!(balancer.heartbeat(&one), [""; 0]);
+}
+
+#[test]
+fn the_highest_priority_goes_first_and_then_jobs_that_hold_nothing() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     one.credit = 0;
@@ -73,32 +93,16 @@ fn the_highest_priority_goes_first_and_equal_jobs_take_turns() {
         balancer.heartbeat(&one),
         ["w1: assign #1 j3 0+1 attempt 1 with body", "w1: assign #2 j1 0+1 attempt 1 with body"]
     );
+    one.jobs = vec![JobCredit { job: j(1), holding: 1, ..JobCredit::default() }];
     (one.seen, one.credit) = (2, 1);
     assert_eq!(balancer.heartbeat(&one), ["w1: assign #3 j2 0+1 attempt 1 with body"]);
-}
-
-#[test]
-fn the_priority_of_a_waiting_job_rises() {
-    let mut balancer = a_load_balancer();
-    let mut one = Worker::number(1);
-    one.credit = 0;
-    balancer.join(&mut one);
-    balancer.submit(j(1), 1);
-    balancer.wait_with(ms(65_000), &[&one]);
-    balancer.submit_with(
-        j(2),
-        1,
-        &JobSpec { start: StartRules { priority: 1, ..StartRules::default() }, ..JobSpec::default() },
-    );
-    one.credit = 1;
-    assert_eq!(balancer.heartbeat(&one), ["w1: assign #1 j1 0+1 attempt 1 with body"]);
 }
 
 #[test]
 fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
     let mut balancer = a_load_balancer();
     let (mut small, mut large) = (Worker::number(1), Worker::number(2));
-    large.cpus_milli = 8_000;
+    (small.cpus_milli, small.credit) = (2_000, 2);
     balancer.join(&mut small);
     assert_eq!(
         balancer.submit_with(
@@ -123,50 +127,21 @@ fn a_chunk_is_assigned_only_to_workers_with_enough_cpus_and_memory() {
 }
 
 #[test]
-fn a_job_in_an_image_waits_for_workers_that_run_containers_if_there_are_any() {
-    let in_image = JobSpec {
-        inputs: JobInputs { image: Some(0), files: vec![Input::default()], ..JobInputs::default() },
-        ..JobSpec::default()
-    };
+fn a_job_in_an_image_waits_for_a_worker_that_runs_containers() {
+    let inputs = JobInputs { image: Some(0), files: vec![Input::default()], ..JobInputs::default() };
     let (mut plain, mut able) = (Worker::number(1), Worker::number(2));
     plain.lacks_containers = true;
     let mut balancer = a_load_balancer();
     balancer.join(&mut plain);
-    // No worker runs containers, so the chunk is assigned anyway: it fails with a reason instead of waiting forever.
-    assert_eq!(balancer.submit_with(j(1), 1, &in_image), ["w1: assign #1 j1 0+1 attempt 1 with body"]);
-    balancer.join(&mut able);
-    able.credit = 0;
-    assert_eq!(balancer.heartbeat(&able), [""; 0]);
-    // The worker that runs containers has no room yet.
-    assert_eq!(balancer.submit_with(j(2), 1, &in_image), [""; 0]);
-    able.credit = 1;
-    assert_eq!(balancer.heartbeat(&able), ["w2: assign #1 j2 0+1 attempt 1 with body"]);
-}
-
-#[test]
-fn a_job_waits_an_hour_for_a_missing_worker_that_runs_containers() {
-    let in_image = JobSpec {
-        inputs: JobInputs { image: Some(0), files: vec![Input::default()], ..JobInputs::default() },
-        ..JobSpec::default()
-    };
-    let (mut plain, mut able) = (Worker::number(1), Worker::number(2));
-    plain.lacks_containers = true;
-    let mut balancer = a_load_balancer();
-    balancer.join(&mut plain);
-    balancer.join(&mut able);
-    assert_eq!(balancer.wait_with(ms(60_000), &[&plain]), [""; 0]);
-    assert_eq!(balancer.submit_with(j(1), 1, &in_image), [""; 0]);
-    assert_eq!(balancer.wait_with(ms(3_500_000), &[&plain]), [""; 0]);
-    // The assignment is repeated, because the worker does not accept it.
-    let mut lines = balancer.wait_with(ms(100_000), &[&plain]);
-    lines.dedup();
-    assert_eq!(lines, ["w1: assign #1 j1 0+1 attempt 1 with body"]);
+    assert_eq!(balancer.submit_with(j(1), 1, &JobSpec { inputs, ..JobSpec::default() }), [""; 0]);
+    assert_eq!(balancer.join(&mut able), ["w2: request inventory epoch 1", "w2: assign #1 j1 0+1 attempt 1 with body"]);
 }
 
 #[test]
 fn the_limit_of_running_chunks_applies_to_all_workers_together() {
     let mut balancer = a_load_balancer();
     let (mut one, mut two) = (Worker::number(1), Worker::number(2));
+    one.credit = 2;
     balancer.join(&mut one);
     balancer.join(&mut two);
     let array = ArraySpec::parse("0-9%3").expect("an array");
@@ -193,39 +168,6 @@ fn silent_disconnected_and_draining_workers_get_no_new_chunks() {
     assert_eq!(balancer.submit(j(2), 1), ["w1: assign #2 j2 0+1 attempt 1 with body"]);
     balancer.log(&[one.draining()]);
     assert_eq!(balancer.submit(j(3), 1), [""; 0]);
-}
-
-#[test]
-fn the_tail_of_a_queue_is_retracted_for_an_idle_worker() {
-    let mut balancer = a_load_balancer();
-    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
-    one.credit = 10;
-    balancer.join(&mut one);
-    assert_eq!(balancer.submit(j(1), 10), ["w1: assign #1 j1 0+10 attempt 1 with body"]);
-    balancer.accept(&mut one, 1, 0, j(1), r(0, 10));
-    // The first worker has eight more chunks than slots; the second has room for four.
-    assert_eq!(balancer.join(&mut two), ["w2: request inventory epoch 1", "w1: retract #2 j1 6+4"]);
-    (one.seen, one.credit) = (2, 4);
-    let answer = one.retract_answer(2, j(1), r(6, 4), &[]);
-    assert_eq!(balancer.receives(one.peer, &answer), ["w2: assign #1 j1 6+4 attempt 1 with body"]);
-}
-
-#[test]
-fn half_of_a_long_queue_is_retracted_for_a_starved_job() {
-    let mut balancer = a_load_balancer();
-    let mut one = Worker::number(1);
-    one.credit = 1_000;
-    balancer.join(&mut one);
-    balancer.submit(j(1), 1_000);
-    balancer.accept(&mut one, 1, 0, j(1), r(0, 1_000));
-    assert_eq!(balancer.submit(j(2), 1), [""; 0]);
-    assert_eq!(balancer.wait_with(ms(200), &[&one]), [""; 0], "too early");
-    assert_eq!(balancer.wait_with(ms(150), &[&one]), ["w1: retract #2 j1 500+500"]);
-    (one.seen, one.credit) = (2, 10);
-    assert_eq!(
-        balancer.receives(one.peer, &one.retract_answer(2, j(1), r(500, 500), &[])),
-        ["w1: assign #3 j2 0+1 attempt 1 with body", "w1: assign #4 j1 500+9 attempt 1"]
-    );
 }
 
 #[test]
@@ -272,7 +214,7 @@ fn a_changed_time_limit_reaches_the_workers_that_hold_chunks() {
 }
 
 #[test]
-fn chunks_that_fill_only_the_slots_are_not_retracted() {
+fn chunks_that_hold_resources_are_not_retracted() {
     let mut balancer = a_load_balancer();
     let (mut one, mut two) = (Worker::number(1), Worker::number(2));
     balancer.join(&mut one);
@@ -368,7 +310,10 @@ fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
     assert_eq!(balancer.log(&[LogEvent::JobPlaced { job: j(1), nodes: vec![w(2)], is_exclusive: false }]), [""; 0]);
     assert_eq!(balancer.submit(j(2), 4), [""; 0]);
     (one.credit, two.credit) = (8, 8);
-    assert_eq!(balancer.heartbeat(&one), ["w1: assign #1 j2 0+4 attempt 1 with body"]);
+    assert_eq!(
+        balancer.heartbeat(&one),
+        ["w1: assign #1 j2 0+1 attempt 1 with body", "w1: assign #2 j2 1+3 attempt 1"]
+    );
     assert_eq!(balancer.heartbeat(&two), ["w2: assign #1 j1 0+4 attempt 1 with body"]);
 }
 
@@ -382,13 +327,13 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
     assert_eq!(balancer.submit(j(2), 1), [""; 0]);
     // The other job's unstarted chunks are retracted.
     let placed = || LogEvent::JobPlaced { job: j(2), nodes: vec![w(1)], is_exclusive: true };
-    assert_eq!(balancer.log(&[placed()]), ["w1: retract #3 j1 0+4"]);
+    assert_eq!(balancer.log(&[placed()]), ["w1: retract #3 j1 0+8"]);
     // A newly started load balancer gets the exclusive placement from a snapshot.
     let (first, second) = (submit(j(1), 8, &JobSpec::default()), submit(j(2), 1, &JobSpec::default()));
     let mut balancer = a_load_balancer();
     balancer.join(&mut one);
     let snapshot = [one.registered(), job_snapshot(&first), job_snapshot(&second), placed()];
-    assert_eq!(balancer.snapshot(&snapshot), ["w1: assign #2 j2 0+1 attempt 1 with body"]);
+    assert!(balancer.snapshot(&snapshot).contains(&"w1: assign #2 j2 0+1 attempt 1 with body".into()));
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
     assert_eq!(balancer.accept(&mut one, 2, 4, j(2), r(0, 1)), [""; 0]);
     assert_eq!(balancer.wait_with(ms(2_000), &[&one]), [""; 0]);
@@ -401,6 +346,7 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
 fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
+    (one.cpus_milli, one.credit) = (2_000, 2);
     let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(9), volumes: Vec::new() };
     let reserved =
         JobSpec { limits: ChunkLimits { cpus_milli: 1_500, ..ChunkLimits::default() }, ..JobSpec::default() };
@@ -418,12 +364,9 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
     );
     balancer.log(&[LogEvent::ChunksWaiting { job: j(1), attempt: 2, wait_ms: 1_000, ranges: vec![r(0, 1)] }]);
     // The worker has just started, and its container waits after a failure.
-    assert_eq!(balancer.join(&mut one), ["w1: request inventory epoch 1"]);
-    // Job 2 does not fit beside the container.
-    assert_eq!(
-        balancer.wait_with(ms(1_100), &[&one]),
-        ["w1: assign #1 j1 0+1 attempt 2 with body", "w1: assign #2 j3 0+2 attempt 1 with body"]
-    );
-    let ended = LogEvent::JobEnded { job: j(1), state: JobState::Canceled, at: WallTime(1) };
-    assert_eq!(balancer.log(&[ended]), ["w1: kill j1 0+1 index 8", "w1: assign #3 j2 0+1 attempt 1 with body"]);
+    // Only one chunk of job 3 fits beside the container.
+    assert_eq!(balancer.join(&mut one), ["w1: request inventory epoch 1", "w1: assign #1 j3 0+1 attempt 1 with body"]);
+    let mut lines = balancer.wait_with(ms(1_100), &[&one]);
+    lines.retain(|line| !line.contains("#1"));
+    assert_eq!(lines, ["w1: assign #2 j1 0+1 attempt 2 with body"]);
 }

@@ -11,7 +11,7 @@ const NEW_MASTER: PeerId = PeerId(7);
 fn a_load_balancer_registers_and_requests_a_snapshot() {
     let mut balancer = an_unstarted_load_balancer();
     balancer.shows_routine = true;
-    let heartbeat = "master: heartbeat epoch 0 index 0 workers 0 running 0";
+    let heartbeat = "master: heartbeat epoch 0 index 0 workers 0";
     assert_eq!(balancer.tick(), [heartbeat, "master: watch after 0 fresh", "master: hello l1 boot 7"]);
     let welcome = NodeWelcome { request: balancer.hello_request, index: 3, ..NodeWelcome::DEFAULT };
     assert_eq!(balancer.receives(MASTER, &welcome.frame(NODE_OF_MASTER, &[])), [""; 0]);
@@ -30,19 +30,6 @@ fn the_watch_and_hello_go_to_a_new_leader_at_once_and_heartbeats_to_all_masters(
     let leads = leads.frame(NODE_OF_MASTER, &[]);
     assert_eq!(balancer.receives(MASTER, &leads), ["master: watch after 0 fresh", "master: hello l1 boot 7"]);
     assert_eq!(balancer.receives(MASTER, &leads), [""; 0]);
-    let heartbeat = |to| format!("{to}: heartbeat epoch 0 index 0 workers 0 running 0");
+    let heartbeat = |to| format!("{to}: heartbeat epoch 0 index 0 workers 0");
     assert_eq!(balancer.wait(ms(201)), ["master: hello l1 boot 7", &heartbeat("master"), &heartbeat("peer 7")]);
-}
-
-#[test]
-fn heartbeats_list_running_chunks_that_are_still_held() {
-    let mut balancer = a_load_balancer();
-    let mut one = Worker::number(1);
-    balancer.join(&mut one);
-    balancer.submit(j(1), 4);
-    balancer.accept(&mut one, 1, 0, j(1), r(0, 4));
-    balancer.receives(one.peer, &one.heartbeat_running(&[running(j(1), r(0, 2), 1)]));
-    balancer.end(j(1), r(0, 1), ChunkState::Finished);
-    balancer.shows_routine = true;
-    assert_eq!(balancer.wait(ms(201)), ["master: heartbeat epoch 1 index 4 workers 1 running 1"]);
 }

@@ -98,8 +98,8 @@ fn a_clean_restart_of_a_worker_is_not_reported_as_a_crash() {
     balancer.submit(j(1), 2);
     balancer.accept(&mut one, 1, 0, j(1), r(0, 2));
     // The inventory of the restarted process overtakes the final inventory of the stopped one.
-    let new = Inventory { boot: BootNonce(2), epoch: balancer.epoch, ..Inventory::DEFAULT };
-    balancer.receives(one.peer, &new.frame(w(1), &[]));
+    (one.boot, one.seen) = (BootNonce(2), 0);
+    balancer.inventory(&one, &[]);
     let stopped = Inventory { boot: BootNonce(1), has_stopped: true, ..Inventory::DEFAULT };
     balancer.receives(one.peer, &stopped.frame(w(1), &[]));
     assert_eq!(balancer.wait(ms(1_100)), ["master: lost w1 boot 1 stopped restarted, j1 0+2 attempt 1"; 2]);
@@ -110,7 +110,8 @@ fn a_worker_gets_and_holds_only_chunks_of_accounts_that_it_serves() {
     let mut balancer = a_load_balancer();
     balancer.submit(j(1), 2);
     // One worker has not registered, and the other serves another account.
-    let (mut one, mut two) = (Worker::number(1), Worker { account: "ann".parse().ok(), ..Worker::number(2) });
+    let (mut one, mut two) = (Worker::number(1), Worker::number(2));
+    two.account = "ann".parse().ok();
     (one.epoch, one.credit) = (balancer.epoch, 2);
     two.credit = 2;
     assert_eq!(balancer.inventory(&one, &[running(j(1), r(0, 1), 1)]), ["w1: kill j1 0+1 index 2"]);
@@ -211,7 +212,7 @@ fn a_snapshot_in_our_epoch_unblocks_only_workers_that_registered_since_the_last_
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
     let grant = LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch: 1 };
     let snapshot = [one.registered(), two.registered(), three.registered(), grant, job_snapshot(&frame)];
-    assert_eq!(balancer.snapshot(&snapshot), [""; 0]);
+    assert_eq!(balancer.snapshot(&snapshot), ["w1: request inventory epoch 1"]);
     assert_eq!(balancer.inventory(&one, &[]), [""; 0]);
     // Worker 2 may hold chunks from an earlier epoch.
     assert_eq!(balancer.wait_with(ms(2_000), &[&one]), [""; 0]);
@@ -246,22 +247,23 @@ fn a_kill_beyond_the_limit_is_sent_after_the_next_inventory() {
     /// As in `core/worker_view.rs`.
     const KILLS_MAX: u32 = 4096;
     let chunk_count = 2 * KILLS_MAX + 1;
-    let (mut balancer, mut one, _) = two_workers(chunk_count);
+    let (mut balancer, mut one, _) = two_workers(0);
     balancer.submit(j(1), chunk_count);
-    balancer.accept(&mut one, 1, 0, j(1), r(0, chunk_count));
+    balancer.inventory(&one, &[queued(j(1), r(0, chunk_count), 1)]);
     balancer.wait_with(ms(1_000), &[&one]);
     // Every other chunk is canceled, so each needs its own kill, and there is one too many.
     let ranges: Vec<_> = (0..=KILLS_MAX).map(|chunk| r(2 * chunk, 1)).collect();
     let mut kills: Vec<_> = ranges.iter().map(|range| format!("w1: kill j1 {}+1 index 5", range.first)).collect();
     let last_kill = kills.pop().expect("a kill");
-    assert_eq!(balancer.log(&[LogEvent::ChunksEnded { job: j(1), state: ChunkState::Canceled, ranges }]), kills);
-    assert_eq!(balancer.wait(ms(110)), ["w1: request inventory epoch 1"]);
+    let request = ["w1: request inventory epoch 1".to_owned()];
+    let canceled = LogEvent::ChunksEnded { job: j(1), state: ChunkState::Canceled, ranges };
+    assert_eq!(balancer.log(&[canceled]), [&kills[..], &request].concat());
     let listed = [running(j(1), r(1, 1), 1), running(j(1), r(2 * KILLS_MAX, 1), 1)];
     one.confirmed_index = balancer.index();
     // The limit is still reached, so another inventory is requested after the unanswered kills are repeated.
     assert_eq!(balancer.inventory(&one, &listed), [""; 0]);
     assert_eq!(balancer.receives(one.peer, &one.killed(balancer.kill_requests[0])), [""; 0]);
-    assert_eq!(balancer.wait(ms(1_000)), [&kills[1..], &["w1: request inventory epoch 1".into()]].concat());
+    assert_eq!(balancer.wait(ms(1_000)), [&request, &kills[1..]].concat());
     assert_eq!(balancer.inventory(&one, &listed), [last_kill]);
     assert_eq!(balancer.wait_with(ms(2_500), &[&one]).iter().find(|line| !line.starts_with("w1: kill")), None);
 }

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use node::certificate::z85;
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
+use wire::credit::{Credit, CreditReport, WorkerRoom};
 use wire::event::{JobOwner, LogEvent};
 use wire::job::{JobBody, JobSpec};
 use wire::record::NodeRecord;
@@ -110,7 +111,7 @@ fn record_of(worker: &Certificate, boot: BootNonce) -> NodeRecord {
         boot,
         public_key: worker.public,
         pid: 1,
-        cpus_milli: 2_000,
+        cpus_milli: 3_000,
         memory: 1 << 30,
         name: "w1".into(),
         ..NodeRecord::new(worker.node().expect("a node"), Role::Worker)
@@ -175,9 +176,11 @@ fn a_job_in_the_log_is_assigned_to_a_worker_and_a_restart_registers_a_new_boot()
     let (from, frame) = workers.next(Kind::InventoryRequest);
     let Ok(Message::InventoryRequest(request, _)) = Message::decode(&frame) else { panic!("an inventory_request") };
     assert_eq!((from, request.epoch), (to, 1));
-    let (epoch, credit, cpus_milli) = (1, 3, 2_000);
-    let inventory = Inventory { boot: worker_boot, epoch, credit, cpus_milli, ..Inventory::DEFAULT };
-    workers.send(to, inventory.frame(workers.node, &[]));
+    let room = WorkerRoom::unused(&Resources { cpus_milli: 3_000, ..Resources::default() }, 8);
+    let record = Credit { room, chunks: 8, ..Credit::default() }.to_record();
+    let (credit, credit_length) = CreditReport { number: 1, clock: Instant(0), record: &record }.before(b"");
+    let inventory = Inventory { boot: worker_boot, epoch: 1, credit_length, ..Inventory::DEFAULT };
+    workers.send(to, inventory.frame(workers.node, &credit));
     let (_, frame) = workers.next(Kind::WorkerRequest);
     let Ok(Message::WorkerRequest(request, received)) = Message::decode(&frame) else { panic!("a worker_request") };
     assert_eq!((request.job_uuid, request.first, request.count), (JOB, 0, 3));

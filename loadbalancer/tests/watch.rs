@@ -104,9 +104,11 @@ fn after_a_snapshot_in_our_epoch_unfinished_chunks_stay_held_until_the_next_inve
         control: JobControl::default(),
     };
     let grant = LogEvent::EpochGranted { load_balancer: US, boot: OUR_BOOT, epoch: 1 };
-    assert_eq!(balancer.snapshot(&[job, one.registered(), grant]), ["w1: kill j1 0+2 index 4"]);
+    assert_eq!(
+        balancer.snapshot(&[job, one.registered(), grant]),
+        ["w1: kill j1 0+2 index 4", "w1: request inventory epoch 1"]
+    );
     assert_eq!(balancer.held(&one, j(1)), [r(2, 2)]);
-    assert_eq!(balancer.wait(ms(101)), ["w1: request inventory epoch 1"]);
     // The inventory shows that the worker has discarded chunk 2, so its second attempt can be assigned.
     one.credit = 1;
     assert_eq!(balancer.inventory(&one, &[running(j(1), r(3, 1), 1)]), ["w1: assign #2 j1 2+1 attempt 2"]);

@@ -166,7 +166,7 @@ fn only_operators_change_nodes_accounts_and_payers() {
         JobSpec { host: HostAccess { host_tmp: true, ..a_spec(1).host }, ..a_spec(1) },
         JobSpec { host: HostAccess { cwd: Some(b"/root".to_vec()), ..a_spec(1).host }, ..a_spec(1) },
         JobSpec { host: HostAccess { stdout: Some(b"/root/x".to_vec()), ..a_spec(1).host }, ..a_spec(1) },
-        JobSpec { start: StartRules { priority: 1, ..a_spec(1).start }, ..a_spec(1) },
+        JobSpec { start: StartRules { is_urgent: true, ..a_spec(1).start }, ..a_spec(1) },
     ];
     for spec in outside {
         assert!(master.receives_from(BOB, submit(2, J2, &spec))[0].contains("account bob may not use --"));

@@ -60,6 +60,7 @@ fn word(event: &LogEvent<'_>) -> String {
     match event {
         LogEvent::JobAccepted { number, .. } => format!("accepted {number}"),
         LogEvent::GraphAccepted { number, .. } => format!("accepted graph {number}"),
+        LogEvent::QuotasChanged { .. } => "quotas".into(),
         LogEvent::ChunksEnded { state, ranges, .. } => format!("{state} {}", list(ranges)),
         LogEvent::HolderFreed { worker, attempt_max, ranges, .. } => {
             format!("freed w{:x} ≤{} {}", worker.0[0], *attempt_max as i32, list(ranges))

@@ -3,7 +3,7 @@
 use crate::scenario::frames::*;
 use crate::scenario::*;
 use master::core::entry::CANCEL_RUNNING_MAX;
-use wire::job::{ChunkLimits, HostAccess, Input, JobInputs, JobSpec};
+use wire::job::{ChunkLimits, HostAccess, Input, JobInputs, JobSpec, WAIT_HINT};
 use wire::record::StoredFile;
 use wire::result::{Bundle, ChunkResult};
 use wire::{Cause, ClientKey, Duration, FileClass, FixedPart, Hash, Role, StatusState, WorkerStatus};
@@ -70,10 +70,13 @@ fn a_job_that_no_worker_can_run_is_refused_once_there_are_workers() {
 
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1)).registers(W2_PEER, &a_node(W2, Role::Worker, 1));
     let refused = master.receives(CLIENT_PEER, submit(2, J2, &spec(64)));
-    assert_eq!(refused, ["1: error impossible #2: no worker has 64 cpus (largest: worker-11, 2)"]);
+    assert_eq!(refused, [format!("1: error impossible #2: no worker has 64 cpus (largest: worker-11, 2){WAIT_HINT}")]);
     let large = JobSpec { limits: ChunkLimits { memory: Some(5 << 30), ..a_spec(1).limits }, ..a_spec(1) };
     let refused = master.receives(CLIENT_PEER, submit(3, J2, &large));
-    assert_eq!(refused, ["1: error impossible #3: no worker has 5 GiB of memory (largest: worker-11, 4 GiB)"]);
+    assert_eq!(
+        refused,
+        [format!("1: error impossible #3: no worker has 5 GiB of memory (largest: worker-11, 4 GiB){WAIT_HINT}")]
+    );
     assert_eq!(master.receives(CLIENT_PEER, submit(4, J2, &spec(2))), ["1: job_accepted #4 number 2"]);
 }
 
@@ -268,8 +271,7 @@ fn a_cancel_is_logged_with_the_running_chunks() {
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(9)));
     master.receives(CLIENT_PEER, submit(2, J2, &a_spec(9)));
     let second = Duration::from_secs(1);
-    // The start time of chunk 2 comes from the first heartbeat. That of chunk 3 is unknown: the heartbeats contain only
-    // one age.
+    // The start time of chunk 2 comes from the first heartbeat. Chunk 3 has no age in these, so it does not run yet.
     for age in [second, 3 * second] {
         master.receives(W1_PEER, heartbeat_running(W1, boot(1), &[an_item(J1, 2, 2, 1)], &[age]));
     }
@@ -284,13 +286,13 @@ fn a_cancel_is_logged_with_the_running_chunks() {
         Some((chunk, run.worker, run.started_at.map_or(0, |at| at.0 - WALL)))
     };
     let answers: Vec<_> = (0..9).filter_map(|chunk| canceled(&master, chunk)).collect();
-    assert_eq!(answers, [(2, W1, master.now.0 - 1_000_000), (3, W1, 0)]);
+    assert_eq!(answers, [(2, W1, master.now.0 - 1_000_000), (3, W1, master.now.0)]);
     let index = master.core.state().index;
     assert_eq!(master.receives(CLIENT_PEER, cancel(4, J1, 0, 6)), ["1: committed #4 changed 0"]);
     assert_eq!(master.core.state().index, index);
 
     assert_eq!(master.receives(CLIENT_PEER, cancel(5, J1, 0, u32::MAX)), ["1: committed #5 changed 3"]);
-    assert_eq!(canceled(&master, 7), Some((7, W2, 0)));
+    assert_eq!(canceled(&master, 7), Some((7, W2, master.now.0)));
     let before = master.core.state().encode();
     let restarted = master.crash_and_restart();
     let job = |bytes: &[u8]| master::core::state::State::decode(bytes).unwrap().jobs[&J1].clone();
@@ -303,12 +305,10 @@ fn the_running_ranges_of_a_cancel_are_limited() {
     master.makes_primary(1);
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(3_000)));
     master.receives(W1_PEER, hello(1, &a_node(W1, Role::Worker, 1)));
-    let items: Vec<_> = (0..1_000).map(|n| (J1, 3 * n, 2, W1)).collect();
-    master.runs_all(&items);
-    let ages: Vec<_> = (0..1_024).map(Duration::from_secs).collect();
+    let ages: Vec<_> = (0..3_000).map(Duration::from_secs).collect();
     master.receives(W1_PEER, heartbeat_running(W1, boot(1), &[an_item(J1, 0, 3_000, 1)], &ages));
     assert_eq!(master.receives(CLIENT_PEER, cancel(2, J1, 0, u32::MAX)), ["1: committed #2 changed 3000"]);
     let canceled = &master.core.state().jobs[&J1].canceled;
     assert_eq!(canceled.ranges().count(), CANCEL_RUNNING_MAX);
-    assert!(canceled.of(0).is_some() && canceled.of(2).is_none() && canceled.of(2_998).is_none());
+    assert!(canceled.of(0).is_some() && canceled.of(2_998).is_none());
 }

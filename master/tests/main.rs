@@ -11,6 +11,7 @@ mod group;
 mod interplay;
 mod leader;
 mod ledger;
+mod limits;
 mod membership;
 mod output;
 mod query;

@@ -23,6 +23,7 @@ fn a_busy_master() -> Scenario {
     master.receives(W1_PEER, heartbeat(W1, boot(1)));
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(3)));
     master.runs_all(&[(J1, 0, 2, W1), (J1, 2, 1, W2)]);
+    master.step(master::core::Event::PeerGone { peer: W2_PEER });
     master
 }
 

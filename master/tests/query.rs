@@ -117,7 +117,8 @@ fn chunk_records_contain_start_and_cancel_times() {
     let ages = [Duration::from_millis(300)];
     master.receives(W1_PEER, heartbeat_running(W1, boot(1), &[an_item(J1, 1, 1, 1)], &ages));
     master.runs_all(&[(J1, 1, 1, W1), (J1, 2, 1, W2)]);
-    let (started_at, nobody) = (WALL + master.now.0 - 300_000, wire::NodeId::NIL);
+    let (now, nobody) = (WALL + master.now.0, wire::NodeId::NIL);
+    let started_at = now - 300_000;
     let answers = |master: &mut Scenario| {
         let (chunks, _) = chunks_of_j1(master);
         assert!(chunks.iter().all(|chunk| chunk.attempt == 1 && chunk.result.is_none()));
@@ -135,14 +136,14 @@ fn chunk_records_contain_start_and_cancel_times() {
     };
     use ChunkState::{Canceled, Running, Waiting};
     let waiting = (Waiting, nobody, 0, 0);
-    assert_eq!(answers(&mut master), [waiting, (Running, W1, started_at, 0), (Running, W2, 0, 0), waiting]);
+    assert_eq!(answers(&mut master), [waiting, (Running, W1, started_at, 0), (Running, W2, now, 0), waiting]);
     assert_eq!(job_by(&mut master, "1").unwrap().started_at, time(started_at));
     master.wait(Duration::from_millis(50));
     let canceled_at = WALL + master.now.0;
     master.receives(CLIENT_PEER, cancel(2, J1, 0, 3));
     master.wait(Duration::from_millis(50));
     let expected =
-        [(Canceled, nobody, 0, 0), (Canceled, W1, started_at, canceled_at), (Canceled, W2, 0, canceled_at), waiting];
+        [(Canceled, nobody, 0, 0), (Canceled, W1, started_at, canceled_at), (Canceled, W2, now, canceled_at), waiting];
     assert_eq!(answers(&mut master), expected);
     assert_eq!(job_by(&mut master, "1").unwrap().started_at, time(started_at));
 }
@@ -157,9 +158,6 @@ fn running_chunks_of_a_worker_are_listed() {
     }
     let items = [an_item(J1, 1, 3, 1), an_item(J2, 4, 1, 1)];
     master.receives(W1_PEER, heartbeat_running(W1, boot(1), &items, &[Duration::from_millis(300); 4]));
-    // The leader cannot list running chunks until the primary has sent its first report.
-    assert_eq!(master.asks(ListRunning { worker: W1, page: Paging::default() }).unwrap_err().0, ErrorCode::NotReady);
-    master.receives(BALANCER_PEER, balancer_heartbeat(boot(1), epoch, &[]));
     let answers = |master: &mut Scenario, node: wire::NodeId| {
         let (chunks, _) = ask(master, ListRunning { worker: node, page: Paging::default() });
         assert!(chunks.iter().all(|it| it.chunk.state == ChunkState::Running && it.chunk.node == Some(W1)));
@@ -172,6 +170,8 @@ fn running_chunks_of_a_worker_are_listed() {
     // A loss is accepted only after some seconds of silence.
     master.wait(Duration::from_secs(6));
     master.receives(BALANCER_PEER, lost(1, (boot(1), epoch), (W1, boot(1)), &[an_item(J1, 2, 1, 1)]));
+    assert_eq!(answers(&mut master, W1), [], "it has been silent for too long");
+    master.receives(W1_PEER, heartbeat_running(W1, boot(1), &items, &[Duration::from_secs(6); 4]));
     assert_eq!(answers(&mut master, W1), [(J2, 4), (J1, 1)]);
 }
 

@@ -59,7 +59,7 @@ fn a_new_watcher_gets_a_snapshot_and_then_events() {
     let answers = master.receives(BALANCER_PEER, watch(9, 0, None, true));
     let nodes = "node m1; node loadbalancer-b1";
     // The snapshot does not contain the ended job.
-    let expected = format!("2: snapshot #9 ({index}, {index}] {nodes}; epoch 1; job 1 with 1 sets, 1 attempts");
+    let expected = format!("2: snapshot #9 ({index}, {index}] {nodes}; quotas; epoch 1; job 1 with 1 sets, 1 attempts");
     assert_eq!(answers, [expected]);
     assert_eq!(master.receives(BALANCER_PEER, watch(10, index, None, false)), [""; 0]);
 }
@@ -90,7 +90,7 @@ fn a_watcher_gets_a_snapshot_if_events_were_discarded() {
         master.receives(CLIENT_PEER, submit(n.into(), JobId([n; 16]), &a_spec(1)));
     }
     let answers = master.receives(BALANCER_PEER, watch(1, 5, None, false));
-    assert!(answers[0].starts_with("2: snapshot #1 (22, 22] node m1; job 1 with"), "{answers:?}");
+    assert!(answers[0].starts_with("2: snapshot #1 (22, 22] node m1; quotas; job 1 with"), "{answers:?}");
     assert!(
         master.receives(BALANCER_PEER, watch(2, 21, None, false))[0].starts_with("2: batch #2 (21, 22] accepted 20")
     );
@@ -150,7 +150,7 @@ fn a_snapshot_larger_than_a_frame_is_sent_in_parts() {
         answers.extend(events(&fixed, body).iter().map(event_word));
     }
     let job = |n: u8| format!("job {n} with 0 sets, 0 attempts");
-    assert_eq!(answers, [String::from("node m1"), job(1), job(2), job(3)]);
+    assert_eq!(answers, ["node m1".into(), "quotas".into(), job(1), job(2), job(3)]);
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 use wire::{Instant, WallTime};
 
+use crate::quantity::parse_wait_ms;
+
 /// Reads the clocks of the machine. A shell does this once per turn and passes the time to its core.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock;
@@ -19,6 +21,21 @@ impl Clock {
     /// Microseconds since 1970 UTC, for time stamps that people read.
     pub fn wall(&self) -> WallTime {
         WallTime(microseconds(libc::CLOCK_REALTIME))
+    }
+}
+
+/// Parses the end of a worker: a duration from `now`, or `@` and the seconds since 1970 UTC.
+pub fn parse_end(text: &str, now: WallTime) -> Result<WallTime, String> {
+    let end = match text.strip_prefix('@') {
+        Some(seconds) => seconds.parse::<u64>().ok().and_then(|seconds| seconds.checked_mul(1_000_000)),
+        None => parse_wait_ms(text).ok().map(|wait_ms| now.0 + wait_ms * 1_000),
+    };
+    match end.map(WallTime) {
+        Some(end) if end > now => Ok(end),
+        Some(_) => Err(format!("the end '{text}' has passed already")),
+        None => {
+            Err(format!("'{text}' is not an end: use a duration such as 8h, or a time as in @$(date -d 18:00 +%s)"))
+        }
     }
 }
 

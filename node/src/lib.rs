@@ -26,6 +26,7 @@ pub mod log;
 pub mod metrics;
 mod peer;
 pub mod program;
+pub mod quantity;
 mod queue;
 pub mod remove;
 pub mod settings;

@@ -77,7 +77,10 @@ fn usage(role: Role) -> String {
     if role == Role::Worker {
         usage += &format!(
             "\n  {TRUST_OPTION}\n               Run the jobs of all accounts even if this worker cannot change its \
-             user.\n               Their programs can then read and write all files of that user."
+             user.\n               Their programs can then read and write all files of that user.\n  \
+             --label KEY=VALUE\n               Add a label, which jobs can ask for with --require.\n  \
+             --resource NAME=N\n               Offer a pool, from which jobs take with --resource.\n  \
+             --until TIME Stop after a duration such as 8h, or at @SECONDS since 1970."
         );
     }
     usage

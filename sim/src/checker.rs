@@ -3,19 +3,23 @@
 //! The checkers have access to the logs on the masters' disks, all messages and all programs. They keep their own copy
 //! of the replicated state (`history`). They check acknowledgements to clients (`acknowledgements`) and chunk records
 //! (`records`). They also check that nothing is acknowledged before it is durable (`durable`), each epoch has one
-//! primary (`epochs`), no chunk runs again unnecessarily (`rerun`), and work is paid for exactly (`metering`).
+//! primary (`epochs`), no chunk runs again unnecessarily (`rerun`), work is paid for exactly (`metering`),
+//! and the scheduler keeps its promises (`overcommit`, `reserved`, `waiting`).
 
 mod acknowledgements;
 mod durable;
 mod epochs;
 mod history;
 mod metering;
+mod overcommit;
 mod records;
 mod rerun;
+mod reserved;
+mod waiting;
 
 use std::collections::BTreeMap;
 
-use wire::{Instant, Kind, Message, Role};
+use wire::{Duration, Instant, Kind, Message, Role};
 
 use crate::machine::Machine;
 use crate::network::Host;
@@ -26,8 +30,13 @@ use acknowledgements::AcknowledgementChecker;
 use epochs::EpochChecker;
 use history::History;
 use rerun::Reruns;
+use reserved::ReservedRoom;
+use waiting::Waits;
 
 pub use epochs::StaleCommandCheck;
+
+/// A worker that is silent for this long may be declared lost.
+pub const GRACE: Duration = Duration::from_secs(5);
 
 /// Only these kinds are decoded on arrival: decoding all would take longer than the checks.
 const CHECKED_ON_ARRIVAL: [Kind; 7] =
@@ -50,8 +59,12 @@ pub struct Checker {
     pub acknowledgements: AcknowledgementChecker,
     epochs: EpochChecker,
     pub reruns: Reruns,
+    pub reserved: ReservedRoom,
+    pub waits: Waits,
     /// Number of runs in the journal that have been checked.
     runs_seen: usize,
+    /// True if the current event is an assignment.
+    has_request_arrived: bool,
     /// Per storage node, the number of file deletions that have been checked.
     discarded_seen: BTreeMap<Host, usize>,
 }
@@ -84,6 +97,7 @@ impl Checker {
         }
         if let Message::WorkerRequest(request, _) = &message {
             self.reruns.on_request_arriving(&machines[to.0], request);
+            self.has_request_arrived = true;
         }
         StaleCommandCheck::of(&machines[to.0], &message)
     }
@@ -103,10 +117,12 @@ impl Checker {
         self.epochs.on_sent(&machines[from.0], &message);
         if let Message::WorkerRequest(request, _) = message {
             self.reruns.on_dispatch(machines, from, to, &request, now);
+            self.reserved.on_dispatch(&machines[from.0], &machines[to.0], &request, &self.history.state, now);
         }
     }
 
     pub fn after_turn(&mut self, machines: &[Machine], host: Host, journal: &RunJournal, now: Instant) {
+        self.waits.check(machines, &self.history.state, journal, now);
         match machines[host.0].process.as_ref() {
             Some(Process::Master(shell)) => {
                 for effect in self.history.advance(host, shell, machines, journal, now) {
@@ -118,6 +134,12 @@ impl Checker {
             }
             Some(Process::Worker(shell)) => {
                 self.epochs.on_worker(shell, &machines[host.0]);
+                if self.runs_seen < journal.runs.len() {
+                    overcommit::check_runs(shell, &machines[host.0]);
+                }
+                if std::mem::take(&mut self.has_request_arrived) {
+                    overcommit::check_assigned(shell, &machines[host.0], now);
+                }
                 while self.runs_seen < journal.runs.len() {
                     self.reruns.on_run(&journal.runs[self.runs_seen], machines, journal, &self.history);
                     self.runs_seen += 1;

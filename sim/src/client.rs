@@ -4,18 +4,20 @@
 mod guests;
 pub mod ledger_client;
 mod plan;
+pub mod tenants;
 mod watcher;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use wire::change::{NodeStep, PinStep};
+use wire::change::{AccessChange, NodeStep, PinStep};
 use wire::graph::GraphBody;
 use wire::job::Dependency;
 use wire::query::{GetJob, Question};
 use wire::record::StoredFile;
 use wire::{
-    CancelJob, ChangeNode, DependencyKind, Duration, ErrorCode, FileClass, FileId, FixedPart, ForgetJob, Instant,
-    JobId, MasterAddress, NodeId, PeerId, PinFile, Record, RecordFile, SubmitGraph, ToClient, WatchBatch, Writer,
+    CancelJob, ChangeAccess, ChangeNode, DependencyKind, Duration, ErrorCode, FileClass, FileId, FixedPart, ForgetJob,
+    Instant, JobId, MasterAddress, NodeId, PeerId, PinFile, Record, RecordFile, SubmitGraph, ToClient, WatchBatch,
+    Writer,
 };
 
 use crate::context::TurnContext;
@@ -46,6 +48,8 @@ const WATCHED_PER_MILLE: u64 = 300;
 const GRAPHS_PER_MILLE: u64 = 60;
 /// Small jobs per thousand that run redundantly, so that the outputs of their copies are compared.
 const COMPARED_PER_MILLE: u64 = 80;
+/// Jobs per thousand that need more or less than one CPU of any worker.
+const NEEDS_PER_MILLE: u64 = 600;
 /// Jobs per thousand that start after another one.
 const FOLLOWS_PER_MILLE: u64 = 200;
 
@@ -82,6 +86,8 @@ pub enum ClientRequest {
     Command,
     /// A request of the access control test; see `guests`.
     Access,
+    /// The first of `Client::setup`.
+    Setup,
 }
 
 /// An answered request.
@@ -127,6 +133,8 @@ pub struct ClientLoad {
     pub pause_max: Duration,
     /// If true, most requests store or delete files, and jobs have inputs.
     pub is_about_files: bool,
+    /// Jobs per hundred whose chunks take about a second.
+    pub long_per_cent: u64,
 }
 
 #[derive(Debug)]
@@ -147,6 +155,10 @@ pub struct Client {
     watchers: BTreeMap<JobId, Watcher>,
     pub ledger_client: LedgerClient,
     guests: Guests,
+    /// The requests that create accounts and set limits. They are sent one after the other.
+    setup: VecDeque<AccessChange>,
+    /// True once it has begun to create the accounts of `tenants`.
+    has_tenants: bool,
     /// Files that are recorded in the log.
     pub files: Vec<StoredFile>,
     /// Contents of all stored files, to store them again.
@@ -182,6 +194,8 @@ impl Client {
             watchers: BTreeMap::new(),
             ledger_client,
             guests: Guests::new(host),
+            setup: VecDeque::new(),
+            has_tenants: false,
             files: Vec::new(),
             contents: Vec::new(),
             workload,
@@ -190,9 +204,29 @@ impl Client {
         }
     }
 
-    /// Stops the random requests. Open requests continue.
-    pub fn stop_workload(&mut self) {
-        self.workload = None;
+    /// Changes the random requests; `None` stops them. Open requests continue.
+    pub fn set_workload(&mut self, workload: Option<ClientLoad>) {
+        self.workload = workload;
+    }
+
+    /// Sends these requests one after the other.
+    pub fn set_up(&mut self, changes: impl IntoIterator<Item = AccessChange>, context: &mut TurnContext<'_>) {
+        assert!(self.setup.is_empty(), "the last setup has not ended");
+        self.setup.extend(changes);
+        self.continue_setup(context);
+    }
+
+    /// Creates the accounts of `tenants`, and then submits some of the random jobs for them.
+    pub fn add_tenants(&mut self, context: &mut TurnContext<'_>) {
+        self.has_tenants = true;
+        self.set_up(tenants::random_setup(context.random), context);
+    }
+
+    fn continue_setup(&mut self, context: &mut TurnContext<'_>) {
+        if let Some(body) = self.setup.front().map(Record::to_record) {
+            let fixed = ChangeAccess { request: self.next_request(), ..ChangeAccess::DEFAULT };
+            self.send_request(ClientRequest::Setup, fixed.frame(self.node, &body), context);
+        }
     }
 
     /// True if every request is answered, every file is recorded, and every watched job has ended.
@@ -203,11 +237,12 @@ impl Client {
     pub fn submit(&mut self, plan: JobPlan, context: &mut TurnContext<'_>) -> JobId {
         let job = job_id(context);
         let frame = plan.frame(self.node, job, self.next_request());
+        let key = tenants::key_of(plan.owner);
         self.jobs.insert(
             job,
             SubmittedJob { plan, frame: frame.clone(), accepted: None, ended_at: None, is_forgotten: false },
         );
-        self.send_request(ClientRequest::Submit { job }, frame, context);
+        self.send_frames(ClientRequest::Submit { job }, vec![frame, key.0.to_vec()], context);
         job
     }
 
@@ -391,6 +426,10 @@ impl Client {
             | ClientRequest::Forget { .. }
             | ClientRequest::Remove { .. }
             | ClientRequest::Drain { .. } => {}
+            ClientRequest::Setup => {
+                self.setup.pop_front();
+                self.continue_setup(context);
+            }
             ClientRequest::Access => {
                 if !self.guests.on_answer(true) {
                     self.unexpected_errors.push(format!("a request was accepted: {:?}", self.guests));
@@ -596,9 +635,11 @@ impl Client {
                 self.continue_transfers(context);
             }
             _ => {
-                let mut plan = JobPlan::random(&self.files, context.random);
+                let mut plan = JobPlan::random(&self.files, workload.long_per_cent, context.random);
                 if plan.chunk_count < 31 && context.random.happens(COMPARED_PER_MILLE) {
                     plan.spec.redundancy = Some(context.random.between(2, 4) as u32);
+                } else if context.random.happens(NEEDS_PER_MILLE) {
+                    plan.draw_needs(context.random);
                 }
                 if workload.is_about_files && !self.files.is_empty() {
                     plan = JobPlan::new(2, Behaviour { output_per_mille: 500, ..Behaviour::default() });
@@ -612,11 +653,18 @@ impl Client {
                 }
                 if context.random.happens(GRAPHS_PER_MILLE) {
                     let count = context.random.between(2, 5);
-                    let mut plans: Vec<JobPlan> = (0..count).map(|_| JobPlan::random(&[], context.random)).collect();
+                    let mut plans: Vec<JobPlan> =
+                        (0..count).map(|_| JobPlan::random(&[], workload.long_per_cent, context.random)).collect();
                     // With equal sizes, the second job depends on the first chunk by chunk.
                     plans[1].chunk_count = plans[0].chunk_count;
                     self.submit_graph(plans, context);
                 } else {
+                    // Files and earlier jobs belong to the operators.
+                    let is_plain =
+                        plan.input.is_none() && plan.spec.start.after.is_empty() && plan.spec.redundancy.is_none();
+                    if self.has_tenants && self.setup.is_empty() && is_plain {
+                        plan.owner = *context.random.pick(&tenants::accounts());
+                    }
                     self.submit(plan, context);
                 }
             }

@@ -3,6 +3,7 @@
 use wire::{BootNonce, ClientKey, Duration, Instant, MasterAddress, NodeId, PeerId, Role, WallTime};
 
 use crate::disk::{MasterDisk, StorageDisk};
+use crate::hardware::Hardware;
 use crate::network::{self, Host};
 use crate::process::RunJournal;
 use crate::random::Random;
@@ -22,8 +23,8 @@ pub struct SimSettings {
     /// The node ids of all machines, by host.
     pub nodes: Vec<NodeId>,
     pub load_balancers: Vec<Host>,
-    /// Slots of a worker.
-    pub slots: u32,
+    /// Only workers use it.
+    pub hardware: Hardware,
     /// Bytes of past events that a master keeps for watchers; `None` = random.
     pub event_bytes_max: Option<usize>,
     pub copies: u32,

@@ -10,6 +10,7 @@ pub mod client;
 pub mod context;
 pub mod disk;
 pub mod faults;
+pub mod hardware;
 pub mod machine;
 pub mod many;
 pub mod network;

@@ -4,6 +4,7 @@ use wire::{BootNonce, Instant, NodeId, Role, WallTime};
 
 use crate::context::{DiskPace, MachineDisk, TurnContext};
 use crate::disk::MasterDisk;
+use crate::hardware::Hardware;
 use crate::network::Host;
 use crate::process::RunJournal;
 use crate::random::Random;
@@ -19,6 +20,8 @@ pub struct Machine {
     pub role: Role,
     pub node: NodeId,
     pub name: String,
+    /// Only workers use it.
+    pub hardware: Hardware,
     /// Number of processes started so far.
     pub boots: u32,
     /// Value of `boots` when its disk was last wiped. The process counts its boots from there.
@@ -50,6 +53,7 @@ impl Machine {
             role,
             node,
             name,
+            hardware: Hardware::with_cpus(2),
             boots: 0,
             boots_forgotten: 0,
             boot: BootNonce::NONE,

@@ -16,6 +16,8 @@ pub struct Behaviour {
     /// Minimum and maximum duration of a run.
     pub duration_min_us: u64,
     pub duration_max_us: u64,
+    /// Number of chunks, from the first, that take the minimum. If it is not 0, all others take the maximum.
+    pub short_chunks: u64,
     /// Runs per thousand that fail with exit code 3.
     pub fail_per_mille: u64,
     /// All attempts up to this one fail.
@@ -31,6 +33,7 @@ impl Default for Behaviour {
         Self {
             duration_min_us: 2_000,
             duration_max_us: 20_000,
+            short_chunks: 0,
             fail_per_mille: 0,
             fail_attempt_max: 0,
             output_per_mille: 0,
@@ -50,6 +53,7 @@ impl Behaviour {
         let numbers = [
             self.duration_min_us,
             self.duration_max_us,
+            self.short_chunks,
             self.fail_per_mille,
             self.fail_attempt_max,
             self.output_per_mille,
@@ -63,19 +67,37 @@ impl Behaviour {
         let [name, numbers @ ..] = arguments else { return None };
         let numbers: Vec<u64> =
             numbers.iter().map(|text| std::str::from_utf8(text).ok()?.parse().ok()).collect::<Option<_>>()?;
-        let [duration_min_us, duration_max_us, fail_per_mille, fail_attempt_max, output_per_mille, is_poison] =
-            numbers[..]
+        let [
+            duration_min_us,
+            duration_max_us,
+            short_chunks,
+            fail_per_mille,
+            fail_attempt_max,
+            output_per_mille,
+            is_poison,
+        ] = numbers[..]
         else {
             return None;
         };
         let is_poison = is_poison == 1;
-        let behaviour =
-            Self { duration_min_us, duration_max_us, fail_per_mille, fail_attempt_max, output_per_mille, is_poison };
+        let behaviour = Self {
+            duration_min_us,
+            duration_max_us,
+            short_chunks,
+            fail_per_mille,
+            fail_attempt_max,
+            output_per_mille,
+            is_poison,
+        };
         (name == b"sim").then_some(behaviour)
     }
 
-    pub fn duration(&self, random: &mut Random) -> Duration {
-        Duration::from_micros(random.between(self.duration_min_us, self.duration_max_us + 1))
+    pub fn duration(&self, chunk: u32, random: &mut Random) -> Duration {
+        Duration::from_micros(match self.short_chunks {
+            0 => random.between(self.duration_min_us, self.duration_max_us + 1),
+            short if u64::from(chunk) < short => self.duration_min_us,
+            _ => self.duration_max_us,
+        })
     }
 }
 

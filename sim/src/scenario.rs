@@ -3,12 +3,16 @@
 //! A scenario performs actions on the cluster (`submit`, `cut`, `crash`, ..) and asserts which programs ran and which
 //! messages were sent. The checkers run after every event.
 
+use wire::change::AccessChange;
+use wire::quota::QuotaChange;
 use wire::{
-    ChunkRange, ChunkState, Duration, ErrorCode, FixedPart, Inventory, JobId, Kind, WorkerRequest, WorkerStatus,
+    AccountId, ChunkRange, ChunkState, Duration, ErrorCode, FixedPart, Inventory, JobId, Kind, WorkerRequest,
+    WorkerStatus,
 };
 
-use crate::client::{Client, JobPlan};
+use crate::client::{Client, JobPlan, tenants};
 use crate::context::TurnContext;
+use crate::hardware::Hardware;
 use crate::network::{Envelope, Host};
 use crate::process::RunEntry;
 use crate::role::Process;
@@ -29,6 +33,13 @@ impl Scenario {
     /// One master, load balancer and storage node, and workers with two slots each.
     pub fn with_workers(workers: usize) -> Self {
         Self::new(Settings { workers, ..Settings::default() })
+    }
+
+    /// A cluster in which no chunk may wait beside room for it, because the test injects no faults.
+    pub fn calm(hardware: Vec<Hardware>) -> Self {
+        let mut cluster = Self::new(Settings { workers: hardware.len(), hardware, ..Settings::default() });
+        cluster.world.checker.waits.is_calm = true;
+        cluster
     }
 
     pub fn with_three_masters(workers: usize) -> Self {
@@ -67,6 +78,22 @@ impl Scenario {
         let job = self.client("submit", |client, context| client.submit(plan, context));
         self.until("the job is accepted", |cluster| cluster.world.checker.history.state.jobs.contains_key(&job));
         job
+    }
+
+    /// Creates an account that jobs can name as their owner.
+    pub fn add_account(&mut self, name: &str) -> AccountId {
+        let account = name.parse().expect("it is a valid name");
+        self.set_up(tenants::creation(account).into());
+        account
+    }
+
+    pub fn set_quota(&mut self, change: QuotaChange) {
+        self.set_up(vec![AccessChange::SetQuotas { changes: vec![change] }]);
+    }
+
+    fn set_up(&mut self, changes: Vec<AccessChange>) {
+        self.client("set up", |client, context| client.set_up(changes, context));
+        self.run(Duration::from_millis(100));
     }
 
     /// Cancels a job, and waits until that is in the log.

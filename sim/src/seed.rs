@@ -5,9 +5,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use wire::limit::COPIES_DEFAULT;
 use wire::{Duration, Instant, NodeId, NodeState};
 
+use crate::checker::GRACE;
 use crate::client::ClientLoad;
 use crate::faults;
+use crate::hardware::Hardware;
 use crate::network::LinkQuality;
+use crate::random::Random;
 use crate::role::Process;
 use crate::schedule::FaultStep;
 use crate::world::{Settings, World};
@@ -59,8 +62,15 @@ pub enum CheckLevel {
     Traced,
 }
 
-const WORKLOAD: ClientLoad =
-    ClientLoad { pause_min: Duration::from_millis(60), pause_max: Duration::from_millis(360), is_about_files: false };
+const WORKLOAD: ClientLoad = ClientLoad {
+    pause_min: Duration::from_millis(60),
+    pause_max: Duration::from_millis(360),
+    is_about_files: false,
+    long_per_cent: 5,
+};
+/// After the recovery from the faults, so many long chunks arrive that some have to wait.
+const BUSY_WORKLOAD: ClientLoad = ClientLoad { long_per_cent: 35, ..WORKLOAD };
+const BUSY_TIME: Duration = Duration::from_secs(4);
 
 pub fn run(seed: u64, level: CheckLevel) -> Result<SeedReport, SeedFailure> {
     run_as(seed, level, WORKLOAD)
@@ -78,6 +88,7 @@ pub fn run_as(seed: u64, level: CheckLevel, workload: ClientLoad) -> Result<Seed
         storages: if seed.is_multiple_of(4) { STORAGES + 1 } else { STORAGES },
         copies: if seed.is_multiple_of(8) { COPIES_DEFAULT + 1 } else { COPIES_DEFAULT },
         workers: WORKERS,
+        hardware: Hardware::random(WORKERS, &mut Random::new(!seed)),
         workload: Some(workload),
         is_traced,
         invariants_every,
@@ -108,12 +119,22 @@ pub fn run_quickly(seed: u64) -> Result<SeedReport, SeedFailure> {
 }
 
 fn live(world: &mut World) {
+    world.turn(world.client(1), "adds tenants", |process, context| {
+        if let Process::Client(client) = process {
+            client.add_tenants(context);
+        }
+    });
     world.run_until(faults::FAULTS_UNTIL);
     end_faults(world);
     let end = world.now + RECOVERY_MAX;
     // A delayed request may still drain a node, so wait for all late messages before undraining.
     world.run_until(world.now + Duration::from_micros(LinkQuality::BAD.late_max_us));
     undrain_all(world);
+    world.run_until(world.now + GRACE);
+    world.checker.waits.is_calm = true;
+    set_workload(world, Some(BUSY_WORKLOAD));
+    world.run_until(world.now + BUSY_TIME);
+    set_workload(world, None);
     while world.now < end && (world.now < LIFE_MIN || !is_settled(world)) {
         world.run_until(world.now + Duration::from_millis(500));
     }
@@ -142,10 +163,16 @@ pub fn end_faults(world: &mut World) {
     }
     // Run everything that is due now.
     world.run_until(Instant(now.0 + 1));
-    for machine in &mut world.machines {
-        if let Some(Process::Client(client)) = machine.process.as_mut() {
-            client.stop_workload();
-        }
+    set_workload(world, None);
+}
+
+fn set_workload(world: &mut World, workload: Option<ClientLoad>) {
+    for client in 1..=world.settings.clients {
+        world.turn(world.client(client), "workload", |process, _| {
+            if let Process::Client(client) = process {
+                client.set_workload(workload);
+            }
+        });
     }
 }
 

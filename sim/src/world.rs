@@ -15,6 +15,7 @@ use crate::checker::Checker;
 use crate::client::ClientLoad;
 use crate::context::{MachineDisk, SimFrames, TurnContext};
 use crate::disk::{MasterDisk, StorageDisk};
+use crate::hardware::Hardware;
 use crate::machine::Machine;
 use crate::network::{self, Envelope, Host, LinkQuality, Network};
 use crate::process::RunJournal;
@@ -31,7 +32,7 @@ pub use filter::FilterId;
 const STEPS_AT_ONCE_MAX: u64 = 100_000;
 
 /// The size of the cluster, and how it is run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Settings {
     pub seed: u64,
     pub masters: usize,
@@ -43,8 +44,8 @@ pub struct Settings {
     pub copies: u32,
     pub workers: usize,
     pub clients: usize,
-    /// Slots of each worker.
-    pub slots: u32,
+    /// The machines of the first workers. The others have two CPUs.
+    pub hardware: Vec<Hardware>,
     /// The random requests of the clients.
     pub workload: Option<ClientLoad>,
     /// Print every event.
@@ -68,7 +69,7 @@ impl Default for Settings {
             copies: wire::limit::COPIES_DEFAULT,
             workers: 3,
             clients: 2,
-            slots: 2,
+            hardware: Vec::new(),
             workload: None,
             is_traced: false,
             invariants_every: 1,
@@ -121,7 +122,7 @@ impl World {
             now: Instant(0),
             steps: 0,
             steps_now: 0,
-            settings,
+            settings: settings.clone(),
             machines: Vec::new(),
             network: Network::default(),
             link_quality: LinkQuality::GOOD,
@@ -154,6 +155,9 @@ impl World {
         }
         for load_balancer in 2..=settings.load_balancers {
             world.add(Role::LoadBalancer, format!("lb{load_balancer}"), MachineDisk::None);
+        }
+        for (host, hardware) in world.workers().zip(settings.hardware) {
+            world.machines[host.0].hardware = hardware;
         }
         for host in 0..world.machines.len() {
             world.start(Host(host));

@@ -49,7 +49,9 @@ fn late_inventory_of_an_old_boot_is_ignored() {
     cluster.restart(first);
     cluster.until_ready();
     // The new boot has processed its first request, so the sequence number of the old inventory is valid for it too.
-    let other = cluster.submit(JobPlan::new(1, Behaviour::default()));
+    let mut plan = JobPlan::new(1, Behaviour::default());
+    plan.spec.requirements.nodes = [cluster.world.machine(first).name.clone()].into();
+    let other = cluster.submit(plan);
     cluster.until_ended(other);
     assert_eq!(cluster.history(other, 0)[0].0, first);
     cluster.world.network.deliver(inventory, cluster.world.now);

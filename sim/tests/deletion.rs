@@ -10,8 +10,12 @@ const REQUESTS: u64 = 10_000;
 
 #[test]
 fn only_unused_files_are_deleted() {
-    let workload =
-        ClientLoad { pause_min: Duration::from_millis(5), pause_max: Duration::from_millis(40), is_about_files: true };
+    let workload = ClientLoad {
+        pause_min: Duration::from_millis(5),
+        pause_max: Duration::from_millis(40),
+        is_about_files: true,
+        long_per_cent: 5,
+    };
     let (mut requests, mut seed) = (0, 0);
     while requests < REQUESTS {
         seed += 1;

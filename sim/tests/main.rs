@@ -7,6 +7,7 @@ mod masters;
 mod needless_reruns;
 mod results;
 mod retracts;
+mod scheduling;
 mod seeds;
 mod segments;
 mod storages;

@@ -5,7 +5,7 @@ use sim::network::Host;
 use sim::process::Behaviour;
 use sim::scenario::Scenario;
 use sim::world::{LOAD_BALANCER, MASTER};
-use wire::{ChunkState, Duration, ErrorCode, JobId, Kind, Lost, WorkerStatus};
+use wire::{ChunkState, Duration, ErrorCode, JobId, Kind, Lost};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -75,12 +75,11 @@ fn a_worker_that_still_reaches_the_leader_is_not_lost() {
 #[test]
 fn a_free_slot_does_not_mean_that_a_chunk_has_ended() {
     let (mut cluster, job, holder, idle) = running(SECOND / 2);
-    let full = cluster.worker(holder).core.credit();
+    let node = cluster.world.machine(holder).node;
+    let free = |cluster: &Scenario| cluster.load_balancer().core.credit_of(node).map(|(it, _)| it.room.free.cpus_milli);
     let results = cluster.hold_results(holder);
     cluster.run(4 * SECOND);
-    assert!(cluster.worker(holder).core.credit() > full);
-    let statuses: Vec<WorkerStatus> = cluster.sent(holder, LOAD_BALANCER);
-    assert!(statuses.iter().any(|status| status.credit > full), "the free slot was not reported to the load balancer");
+    assert_eq!(free(&cluster), Some(2_000), "the free slot was not reported to the load balancer");
     assert!(cluster.counts_as_held(holder, job, 0));
     assert!(!cluster.was_requested(idle, job, 0));
     cluster.release(results);

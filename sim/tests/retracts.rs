@@ -4,13 +4,14 @@ use sim::client::JobPlan;
 use sim::network::Host;
 use sim::process::Behaviour;
 use sim::scenario::Scenario;
+use sim::schedule::FaultStep;
 use sim::world::{FilterId, LOAD_BALANCER, MASTER};
 use wire::{ChunkRange, Duration, JobId, Kind, Retract, RetractAnswer};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A cluster in which worker `w1` has all six chunks of a job, two of them running. Then `w2` starts, so the load
-/// balancer retracts `range` from `w1`.
+/// A cluster in which two short chunks of a job have ended on worker `w1`. So the two of `range` were prefetched there,
+/// behind two that turn out to be long. Then `w2` starts, and the load balancer retracts them.
 struct Retracting {
     cluster: Scenario,
     job: JobId,
@@ -29,12 +30,12 @@ impl Retracting {
         // Wait until the load balancer stops using the crashed worker, so that all chunks go to the other one.
         cluster.run(4 * SECOND);
         let filter = filter(&mut cluster, w1);
-        let job = cluster.submit(JobPlan::new(6, Behaviour::lasting(SECOND)));
+        let behaviour = Behaviour { short_chunks: 2, duration_min_us: 1_000, ..Behaviour::lasting(5 * SECOND) };
+        let job = cluster.submit(JobPlan::new(6, behaviour));
         cluster.until("one worker has all chunks", |cluster| (0..6).all(|chunk| cluster.was_requested(w1, job, chunk)));
         cluster.restart(w2);
         cluster.until("chunks are retracted", |cluster| !retracts(cluster, w1).is_empty());
-        let first = retracts(&cluster, w1)[0];
-        Self { cluster, job, w1, w2, range: ChunkRange::new(first.first, first.count), filter }
+        Self { cluster, job, w1, w2, range: ChunkRange::new(4, 2), filter }
     }
 
     fn is_held_by_w1(&self) -> bool {
@@ -82,14 +83,19 @@ fn running_chunks_are_not_given_back() {
 
 #[test]
 fn retract_that_overtakes_its_request_waits_for_it() {
-    let mut test = Retracting::new(|cluster, w1| cluster.hold(LOAD_BALANCER, w1, Kind::WorkerRequest));
-    test.cluster.run(2 * SECOND);
-    assert!(retracts(&test.cluster, test.w1).len() > 1, "the retract is not repeated");
-    let answers: Vec<RetractAnswer> = test.cluster.sent(test.w1, LOAD_BALANCER);
+    let mut cluster = Scenario::with_workers(1);
+    let w1 = cluster.world.worker(1);
+    let requests = cluster.hold(LOAD_BALANCER, w1, Kind::WorkerRequest);
+    let job = cluster.submit(JobPlan::new(2, Behaviour::lasting(SECOND)));
+    cluster.world.change(FaultStep::Drain { host: w1, is_drained: true });
+    cluster.run(2 * SECOND);
+    assert!(retracts(&cluster, w1).len() > 1, "the retract is not repeated");
+    let answers: Vec<RetractAnswer> = cluster.sent(w1, LOAD_BALANCER);
     assert!(answers.is_empty(), "the worker answered before it had received the request");
-    assert!(test.is_held_by_w1());
-    test.cluster.release(test.filter);
-    test.settle();
+    assert!(cluster.counts_as_held(w1, job, 0));
+    cluster.release(requests);
+    cluster.settle();
+    assert_eq!(cluster.history(job, 0), [(w1, 1)]);
 }
 
 #[test]

@@ -44,6 +44,20 @@ impl AccountId {
         self == Self::Operators
     }
 
+    /// The name, padded with zeros, as packed messages have it. The operators have only zeros.
+    pub fn padded(self) -> [u8; NAME_LENGTH_MAX] {
+        match self {
+            Self::Operators => [0; NAME_LENGTH_MAX],
+            Self::User(name) => name.0,
+        }
+    }
+
+    /// Reads what `padded` returns. `None` if it is not a valid name.
+    pub fn from_padded(bytes: &[u8; NAME_LENGTH_MAX]) -> Option<Self> {
+        let name = str::from_utf8(bytes).ok()?.trim_end_matches('\0');
+        if name.is_empty() { Some(Self::Operators) } else { name.parse().ok() }
+    }
+
     /// The user name. `None` for the operators.
     pub fn name(&self) -> Option<&str> {
         match self {

@@ -1,6 +1,8 @@
 //! The bodies of the requests that change jobs, files, nodes and access. Each is a record.
 
+use crate::BootNonce;
 use crate::job::JobControl;
+use crate::quota::QuotaChange;
 use crate::{AccountId, Audience, ClientKey, NodeId, Role, Scope, WallTime, choice_record};
 
 /// The body of `change_job`: a change of how the chunks of a job are started.
@@ -25,9 +27,11 @@ pub enum JobStep {
     /// In bytes.
     #[bilrost(7)]
     SetMemory(u64),
+    #[bilrost(8)]
+    SetUrgent(bool),
 }
 
-choice_record!(JobStep, 1 - 7);
+choice_record!(JobStep, 1 - 8);
 
 impl JobStep {
     pub fn apply(self, control: &mut JobControl) {
@@ -39,6 +43,7 @@ impl JobStep {
             Self::BeginAt(at) => control.begin_at = at,
             Self::SetTimeLimit(limit_ms) => control.time_limit_ms = limit_ms,
             Self::SetMemory(memory) => control.memory = Some(memory),
+            Self::SetUrgent(is_urgent) => control.is_urgent = is_urgent,
         }
     }
 }
@@ -85,9 +90,9 @@ pub enum NodeStep {
     /// loss of such files.
     #[bilrost(tag(3), message)]
     Forget { are_lost: bool },
-    /// A worker has shut down and holds no chunks. It may come back.
+    /// This boot of a worker has shut down and holds no chunks. The worker may come back.
     #[bilrost(tag(4), message)]
-    Leave,
+    Leave { boot: BootNonce },
 }
 
 choice_record!(NodeStep, 1 - 4);
@@ -149,9 +154,12 @@ pub enum AccessChange {
     /// Records the address at which a gateway serves the REST API, so that programs find it.
     #[bilrost(tag(7), message)]
     AddGateway { url: String },
+    /// Changes the limits of accounts, or the pools of the cluster.
+    #[bilrost(tag(8), message)]
+    SetQuotas { changes: Vec<QuotaChange> },
 }
 
-choice_record!(AccessChange, 1 - 7);
+choice_record!(AccessChange, 1 - 8);
 
 /// An invitation to create.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]

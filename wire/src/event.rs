@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use crate::job::JobControl;
+use crate::quota::Quotas;
 use crate::record::NodeRecord;
 use crate::{
     AccountId, BootNonce, ChunkRange, ChunkSet, ChunkState, DecodeError, JobId, JobState, Message, NodeId, Reader,
@@ -84,6 +85,9 @@ pub enum LogEvent<'a> {
     /// The job runs only on these nodes. If `is_exclusive`, they start nothing else meanwhile.
     #[bilrost(tag(12), message)]
     JobPlaced { job: JobId, nodes: Vec<NodeId>, is_exclusive: bool },
+    /// The limits of accounts or the pools of the cluster have changed.
+    #[bilrost(tag(13), message)]
+    QuotasChanged { quotas: Quotas },
     /// Snapshots only: a job that has not ended. `ended` has a set of chunks for each terminal state, `attempts` the
     /// attempts other than 1, and `blocked` the set of chunks that wait for other jobs.
     #[bilrost(tag(8), message)]
@@ -100,7 +104,7 @@ pub enum LogEvent<'a> {
     },
 }
 
-choice_record!(LogEvent<'a>, 1 - 12);
+choice_record!(LogEvent<'a>, 1 - 13);
 
 impl<'a> LogEvent<'a> {
     /// Appends the event as a string.
@@ -125,7 +129,10 @@ impl<'a> LogEvent<'a> {
             | LogEvent::JobChanged { job, .. }
             | LogEvent::JobPlaced { job, .. }
             | LogEvent::JobEnded { job, .. } => Some(*job),
-            LogEvent::GraphAccepted { .. } | LogEvent::EpochGranted { .. } | LogEvent::NodeRegistered { .. } => None,
+            LogEvent::GraphAccepted { .. }
+            | LogEvent::EpochGranted { .. }
+            | LogEvent::NodeRegistered { .. }
+            | LogEvent::QuotasChanged { .. } => None,
         }
     }
 }

@@ -13,6 +13,7 @@ mod spec;
 mod table;
 
 pub use addition::{JobAdditions, JobCopy, Service, Volume};
+pub use fit::{JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
 pub use placeholder::{
     ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames, check_placeholders,
     expand, replace, shell_word,

@@ -30,6 +30,12 @@ pub const INPUTS_MAX: usize = 10_000;
 pub const ARGUMENTS_SIZE_MAX: usize = MIB;
 /// Maximum size of a `submit_job`, in bytes. It must fit into a frame together with the header of a `watch_batch`.
 pub const SUBMIT_SIZE_MAX: usize = FRAME_SIZE_MAX - 64 * KIB;
+/// Maximum labels and pools of a worker, and of those that a job asks for.
+pub const LABELS_MAX: usize = 64;
+/// Maximum names of workers in a job.
+pub const NAMED_NODES_MAX: usize = 10_000;
+/// Maximum GPUs of a worker.
+pub const GPUS_MAX: u32 = 256;
 /// Maximum jobs in a graph.
 pub const GRAPH_JOBS_MAX: usize = 10_000;
 /// Maximum total size of a graph's jobs before compression, in bytes.
@@ -49,3 +55,6 @@ pub const RESULTS_MAX: usize = 4096;
 pub const RESULT_BATCH_SIZE_MAX: usize = 256 * KIB;
 /// Maximum chunks in one segment.
 pub const SEGMENT_CHUNKS_MAX: u32 = 65_536;
+
+/// Pools of a cluster.
+pub const POOLS_MAX: usize = 1_000;

@@ -7,6 +7,7 @@
 //! welcome.
 
 use crate::master::{Contacts, MasterAction, Masters};
+use crate::record::WorkerOffer;
 use crate::record::{AdmittedKey, NodeRecord};
 use crate::{
     Duration, ErrorCode, FixedPart, Hash, Instant, LeaderHeartbeat, MasterAddress, NodeHello, NodeWelcome, PeerId,
@@ -16,9 +17,8 @@ use crate::{
 /// Initial time until an unanswered hello is repeated. It doubles each time, up to `HELLO_INTERVAL_MAX`.
 const HELLO_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const HELLO_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// After this long without a message from the leader, the node looks for a leader again. Heartbeats are sent and
-/// answered at least every second.
-const LEADER_SILENCE_MAX: Duration = Duration::from_secs(3);
+/// After this many unanswered heartbeats, the node looks for a leader again.
+const MISSED_HEARTBEATS_MAX: u32 = 3;
 
 /// The body of a `node_hello`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
@@ -33,6 +33,8 @@ pub struct NodeNames {
     pub bulk_endpoint: String,
     #[bilrost(4)]
     pub failure_domain: String,
+    #[bilrost(5)]
+    pub offer: WorkerOffer,
 }
 
 /// See the module documentation. Each method appends its actions to `actions`.
@@ -48,6 +50,8 @@ pub struct MasterLink {
     term: u64,
     /// Time of the last message from the leader.
     heartbeat_at: Instant,
+    /// Time between the heartbeats of this node. The leader answers each.
+    pub heartbeat_interval: Duration,
     /// Version of the list of nodes in the last welcome.
     nodes_version: u64,
     /// Masters and keys listed in the last welcome.
@@ -74,6 +78,7 @@ impl MasterLink {
             is_leading: false,
             term: 0,
             heartbeat_at: now,
+            heartbeat_interval: Duration::from_secs(1),
             nodes_version: 0,
             contacts: Contacts::default(),
             seal_key: Hash::NIL,
@@ -123,13 +128,13 @@ impl MasterLink {
 
     /// Time at which `tick` must be called.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let silent_at = self.is_leading.then(|| self.heartbeat_at + LEADER_SILENCE_MAX);
+        let silent_at = self.is_leading.then(|| self.silent_at());
         self.hello_at.into_iter().chain(silent_at).min()
     }
 
     /// Drops a silent leader, and repeats an unanswered hello.
     pub fn tick<A: From<MasterAction>>(&mut self, now: Instant, actions: &mut Vec<A>) {
-        if self.is_leading && now >= self.heartbeat_at + LEADER_SILENCE_MAX {
+        if self.is_leading && now >= self.silent_at() {
             self.try_next();
         }
         if self.hello_at.is_some_and(|at| now >= at) {
@@ -247,6 +252,10 @@ impl MasterLink {
         }
         self.is_leading = true;
         true
+    }
+
+    fn silent_at(&self) -> Instant {
+        self.heartbeat_at + self.heartbeat_interval * MISSED_HEARTBEATS_MAX
     }
 
     fn send_hello_at(&mut self, at: Instant) {

@@ -46,6 +46,10 @@ messages! {
         memory: u64;
         /// Time limit for each chunk of the job, including running ones, in milliseconds; 0 = as in the spec, 2^64 - 1 = none.
         time_limit_ms: u64;
+        /// 0 = each chunk holds resources of its own. Otherwise the chunks are prefetched behind this many chunks of the job that hold resources.
+        behind: u32;
+        /// Name of the job's account, padded with zeros; empty for the operators.
+        account: [u8; 32];
     } body "The job body (see below): program, input uuids, spec. Omitted if `is_known` is set, or if `count` is 0."
 
     /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. A batch in the state canceled or writing_back only records outputs, and does not change the state of any chunk; writing_back marks the output that a running program has written so far.
@@ -65,8 +69,8 @@ messages! {
         attempt: u32 = 1;
         first: u32;
         count: u32 = 1;
-        /// Number of further chunks that the worker can accept.
-        credit: u32;
+        /// Length of the credit at the start of the body, in bytes; 0 = there is none.
+        credit_length: u32;
         num_runs: u32;
         num_files: u32;
         /// Heartbeat: number of running ranges in the body.
@@ -86,7 +90,7 @@ messages! {
         /// The disk is almost full: a storage node takes no new input files, a worker starts no chunks.
         is_full: bool;
         num_seals: u32;
-    } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: `num_items` chunk items, then one varint for each chunk in these items: its run time so far, in us. The run times of the last chunks may be omitted."
+    } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU and then the bytes of memory that it uses. The varints of the last chunks may be omitted."
 
     /// Requests a file, or a range of it. The original 41-byte form is answered with the whole content in one multipart message.
     3 FileRequest "file_request" from [Master LoadBalancer Worker Storage Gateway Client] min 41 {
@@ -164,21 +168,17 @@ messages! {
     } body "A record with the `NodeRecord`s of all masters, load balancers and storage nodes, then the public keys that may connect. Each has: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
 
     /// Lists all chunks that a worker holds. The worker sends it to a load balancer when it connects, when it sees a newer epoch, and in answer to `inventory_request`.
-    8 Inventory "inventory" from [Worker] min 77 {
+    8 Inventory "inventory" from [Worker] min 65 {
         boot: BootNonce;
         epoch: u64;
         seen_sequence: u64;
         confirmed_index: u64;
-        credit: u32;
-        cpus_milli: u32;
-        /// Bytes.
-        memory: u64;
+        /// Length of the credit at the start of the body, in bytes; 0 = there is none.
+        credit_length: u32;
         num_items: u32;
-        /// This worker cannot run jobs in container images.
-        has_no_containers: bool;
         /// The worker has stopped: no programs are running, and the list is empty.
         has_stopped: bool;
-    } body "`num_items` chunk items: chunks that are queued, running, or ended but not yet confirmed."
+    } body "The credit (see below), then `num_items` chunk items: chunks that are queued, running, or ended but not yet confirmed."
 
     /// Announces the epoch of a primary load balancer and requests the worker's `inventory`.
     9 InventoryRequest "inventory_request" from [LoadBalancer] min 41 {
@@ -208,8 +208,9 @@ messages! {
         sequence: u64;
         seen_sequence: u64;
         confirmed_index: u64;
-        credit: u32;
-    } body "Chunk items that the worker holds in the range, to the end of the body."
+        /// Length of the credit at the start of the body, in bytes; 0 = there is none.
+        credit_length: u32;
+    } body "The credit, then the chunk items that the worker holds in the range, to the end of the body."
 
     /// Kills and discards all attempts of the chunks in a range. Repeated until answered.
     12 Kill "kill" from [LoadBalancer] min 73 {
@@ -223,10 +224,9 @@ messages! {
     } body "None."
 
     /// Answers `kill` once no chunk of the range is queued or running on the worker.
-    13 Killed "killed" from [Worker] min 45 {
+    13 Killed "killed" from [Worker] min 41 {
         request: u64;
         boot: BootNonce;
-        credit: u32;
     } body "None."
 
     /// Confirms that a batch of results is committed, so that the worker can discard it.
@@ -252,15 +252,15 @@ messages! {
         was_stopped: bool;
     } body "`num_items` chunk items."
 
-    /// Heartbeat of a load balancer, with its view of the running chunks.
+    /// Heartbeat of a load balancer.
     16 LoadBalancerHeartbeat "load_balancer_heartbeat" from [LoadBalancer] min 57 {
         boot: BootNonce;
         epoch: u64;
         /// Index of the last log entry that the load balancer has processed.
         index: u64;
         workers_seen: u32;
-        num_items: u32;
-    } body "`num_items` running items (see Chunk item and running item below)."
+        num_suspects: u32;
+    } body "`num_suspects` uuids of workers on which several jobs fail that succeed elsewhere."
 
     /// Answers heartbeats.
     17 LeaderHeartbeat "leader_heartbeat" from [Master] min 58 {
@@ -635,6 +635,17 @@ messages! {
         request: u64;
         job_uuid: JobId;
     } body "A segment with up to 4,096 records of the earlier job. Those of finished chunks are adopted."
+
+    /// Asks why a job waits. The leader forwards the request to the primary load balancer.
+    62 ExplainJob "explain_job" from [Master Gateway Client] min 49 {
+        request: u64;
+        job_uuid: JobId;
+    } body "None."
+
+    /// Answers `explain_job`.
+    63 JobExplained "job_explained" from [Master LoadBalancer] min 33 {
+        request: u64;
+    } body "The record `Explanation`."
 }
 
 inbound! {
@@ -642,7 +653,8 @@ inbound! {
     ToMaster Master {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
-        ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults
+        ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults ExplainJob
+        JobExplained
     }
 }
 
@@ -657,6 +669,7 @@ inbound! {
     /// The messages that a load balancer accepts.
     ToLoadBalancer LoadBalancer {
         WorkerStatus Error NodeWelcome Inventory RetractAnswer Killed LeaderHeartbeat Committed Answer WatchBatch
+        ExplainJob
     }
 }
 
@@ -680,6 +693,6 @@ inbound! {
     /// The messages that a client accepts. Any node that stores or fetches a file is a client of the storage node.
     ToClient Client {
         FileResponse Error JobAccepted Committed Answer WatchBatch PutGrant PutAck PutDone HaveResponse LedgerReply
-        OutputRead ChunkRequeued SessionReply
+        OutputRead ChunkRequeued SessionReply JobExplained
     }
 }

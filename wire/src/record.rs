@@ -5,8 +5,8 @@ mod answer;
 mod totals;
 
 pub use answer::{
-    AccountRecord, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord, NodeHealth, NodeList,
-    NodeRecord, Placement, StateRecord, StatusRecord,
+    AccountRecord, AccountUse, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord, NodeHealth,
+    NodeList, NodeRecord, Placement, RunLoad, StateRecord, StatusRecord, WorkerOffer,
 };
 pub use totals::{DURATION_BOUNDS_US, DurationCounts, Totals};
 
@@ -58,17 +58,6 @@ impl ChunkItem {
     pub fn range(&self) -> ChunkRange {
         ChunkRange::new(self.first, self.count)
     }
-}
-
-/// Chunks that run on a worker, in the heartbeat of a load balancer. 44 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Pod, Zeroable)]
-#[repr(C, packed)]
-pub struct RunningItem {
-    pub job_uuid: [u8; 16],
-    pub first: u32,
-    pub count: u32,
-    pub attempt: u32,
-    pub worker_uuid: [u8; 16],
 }
 
 /// Casts `bytes` to records without copying. Fails unless they are a whole number of records.

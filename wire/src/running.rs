@@ -1,9 +1,9 @@
 //! The running chunks of a worker: the body of its heartbeat.
 //!
-//! The body lists the running ranges, then how long each chunk has run. It contains durations instead of start times
-//! because the clocks of two machines may differ.
+//! The body lists the running ranges, then how long each chunk has run and what it uses. It contains durations
+//! instead of start times because the clocks of two machines may differ.
 
-use crate::record::{ChunkItem, records_bytes, records_of};
+use crate::record::{ChunkItem, RunLoad, records_bytes, records_of};
 use crate::{DecodeError, Duration, JobId, Reader, Writer};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -13,14 +13,20 @@ pub struct RunningChunk {
     pub attempt: u32,
     /// How long the chunk has been running.
     pub age: Duration,
+    /// `None` = it is not measured.
+    pub load: Option<RunLoad>,
 }
 
-/// Builds the body. `ages` has one duration for each chunk of `items`, in order.
-pub fn encode_running(items: &[ChunkItem], ages: impl IntoIterator<Item = Duration>) -> Vec<u8> {
+/// Builds the body. `runs` has the age and the load of each chunk of `items`, in order.
+pub fn encode_running(items: &[ChunkItem], runs: impl IntoIterator<Item = (Duration, Option<RunLoad>)>) -> Vec<u8> {
     let mut to = Writer::new();
     to.raw(records_bytes(items));
-    for age in ages {
+    for (age, load) in runs {
         to.varint(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
+        match load {
+            Some(load) => to.varint(load.cpus_milli.saturating_add(1)).varint(load.memory),
+            None => to.varint(0),
+        };
     }
     to.bytes
 }
@@ -35,7 +41,11 @@ pub fn decode_running(body: &[u8], num_items: u32) -> Result<impl Iterator<Item 
     });
     Ok(chunks.map_while(move |(job, chunk, attempt)| {
         let age = Duration::from_micros(ages.varint().ok()?);
-        Some(RunningChunk { job, chunk, attempt, age })
+        let load = match ages.varint().ok()?.checked_sub(1) {
+            Some(cpus_milli) => Some(RunLoad { cpus_milli, memory: ages.varint().ok()? }),
+            None => None,
+        };
+        Some(RunningChunk { job, chunk, attempt, age, load })
     }))
 }
 
@@ -50,7 +60,7 @@ mod tests {
         let item = |range, attempt| ChunkItem::new(job, range, attempt, holding::RUNNING);
         let items =
             [item(ChunkRange::new(4, 2), 1), item(ChunkRange::one(9), 3), item(ChunkRange::new(0, u32::MAX), 1)];
-        let body = encode_running(&items, [7, 900, 5].map(Duration::from_micros));
+        let body = encode_running(&items, [7, 900, 5].map(|age| (Duration::from_micros(age), None)));
         let running: Vec<_> =
             decode_running(&body, 3).unwrap().map(|r| (r.chunk, r.attempt, r.age.as_micros())).collect();
         assert_eq!(running, [(4, 1, 7), (5, 1, 900), (9, 3, 5)]);

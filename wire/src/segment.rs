@@ -153,8 +153,17 @@ fn decode_run(
             Some(*nodes.get(number as usize).ok_or(DecodeError::Body { what: "a node of a segment is not listed" })?)
         }
     };
-    let nothing =
-        ChunkRecord { chunk: 0, state, attempt, failures: 0, node, started_at: None, finished_at: None, result: None };
+    let nothing = ChunkRecord {
+        load: None,
+        chunk: 0,
+        state,
+        attempt,
+        failures: 0,
+        node,
+        started_at: None,
+        finished_at: None,
+        result: None,
+    };
     if kind & 0x80 == 0 {
         let (started_at, finished_at) = (known_time(from.varint()?), known_time(from.varint()?));
         let record = |chunk| ChunkRecord { chunk, started_at, finished_at, ..nothing.clone() };
@@ -205,6 +214,7 @@ mod tests {
         let (started_at, finished_at) = (result.started_at, result.finished_at());
         ChunkRecord {
             chunk,
+            load: None,
             state,
             attempt: 1,
             failures: 0,
@@ -240,6 +250,7 @@ mod tests {
         };
         let canceled = |chunk, node, started_at, finished_at| ChunkRecord {
             chunk,
+            load: None,
             state: ChunkState::Canceled,
             attempt: 2,
             failures: 0,

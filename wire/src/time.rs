@@ -11,6 +11,8 @@ use crate::tagged::field_as;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Instant(pub u64);
 
+field_as!(Instant, u64, Varint, empty Instant(0), to |time| time.0, from |micros| Some(Instant(micros)));
+
 impl Instant {
     /// The duration since `earlier`, zero if `earlier` is later.
     pub fn since(self, earlier: Instant) -> Duration {

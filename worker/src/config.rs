@@ -12,6 +12,13 @@
 //! # cpus = [0, 1]                          # the CPUs that programs may use; default: all that the worker may use
 //! # slots = 2                              # default: the number of CPUs
 //! # memory = 8589934592                    # bytes available to programs; default: all memory of the machine
+//! # default_memory = 268435456             # bytes that a chunk without --mem counts as when it is placed
+//! # labels = { site = "north" }            # for --require; also --label KEY=VALUE
+//! # resources = { fpga = 2 }               # pools of this worker, for --resource; also --resource NAME=N
+//! # until = "8h"                           # stop after this time, or at "@SECONDS" since 1970; also --until
+//! # gpus = [{ uuid = "GPU-5f1e…", minor = 0 }]  # default: those that nvidia-smi lists
+//! # gpu_device_dir = "/dev"                # has nvidia0, nvidiactl and the driver's other device files
+//! # cdi_dirs = ["/etc/cdi", "/var/run/cdi"]     # CDI files, which give containers the driver's files
 //! # grace_max_ms = 120000                  # limit for the --grace of jobs: the time from SIGTERM to SIGKILL
 //! # stage_timeout_ms = 600000              # fetching an input starts again after this long without data
 //! # output_size_max = 68719476736          # bytes of outputs kept per chunk, unless its job sets a limit
@@ -48,6 +55,7 @@
 //!
 //! Relative paths are resolved against the directory of the settings file.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -74,6 +82,18 @@ pub struct Config {
     pub cpus: Vec<u32>,
     pub slots: Option<u32>,
     pub memory: Option<u64>,
+    #[serde(default = "default_memory")]
+    pub default_memory: u64,
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+    #[serde(default)]
+    pub resources: BTreeMap<String, u64>,
+    pub until: Option<String>,
+    pub gpus: Option<Vec<ListedGpu>>,
+    #[serde(default = "gpu_device_dir")]
+    pub gpu_device_dir: PathBuf,
+    #[serde(default = "cdi_dirs")]
+    pub cdi_dirs: Vec<PathBuf>,
     #[serde(default = "grace_max", deserialize_with = "node::settings::milliseconds", rename = "grace_max_ms")]
     pub grace_max: Duration,
     #[serde(default = "stage_timeout", deserialize_with = "node::settings::milliseconds", rename = "stage_timeout_ms")]
@@ -107,6 +127,27 @@ pub struct Config {
     pub storage: Vec<Server>,
 }
 
+/// A GPU in the settings.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListedGpu {
+    pub uuid: String,
+    /// The number in the name of its device file.
+    pub minor: u32,
+}
+
+fn default_memory() -> u64 {
+    crate::core::DEFAULT_MEMORY
+}
+
+fn gpu_device_dir() -> PathBuf {
+    "/dev".into()
+}
+
+fn cdi_dirs() -> Vec<PathBuf> {
+    vec!["/etc/cdi".into(), "/var/run/cdi".into()]
+}
+
 fn grace_max() -> Duration {
     Duration::from_secs(120)
 }
@@ -135,10 +176,10 @@ impl Config {
     pub fn load(path: &Path) -> Result<Self, SettingsError> {
         let mut config: Self = node::settings::load(path)?;
         config.masters = node::settings::masters(config.masters)?;
-        let required = [&mut config.dir, &mut config.certificate];
+        let required = [&mut config.dir, &mut config.certificate, &mut config.gpu_device_dir];
         let optional =
             [&mut config.certificates_dir, &mut config.mount_dir, &mut config.docker_socket].into_iter().flatten();
-        let lists = config.storage_dirs.iter_mut().chain(&mut config.hidden);
+        let lists = config.storage_dirs.iter_mut().chain(&mut config.hidden).chain(&mut config.cdi_dirs);
         node::settings::resolve(path, required.into_iter().chain(optional).chain(lists));
         Ok(config)
     }

@@ -14,6 +14,8 @@ use std::{io, thread};
 use content::LocalIdentity;
 use node::metrics::{About, Exporter};
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
+use wire::WallTime;
+use wire::record::WorkerOffer;
 use wire::{Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel, SessionReply};
 
 use crate::config::Config;
@@ -37,6 +39,7 @@ use inputs::stage::StageOrder;
 use outputs::{OutputState, ReadRequest};
 use runs::RunState;
 use runs::container::ContainerRuntime;
+use runs::gpus::Gpus;
 use runs::program::ChunkRun;
 use storage::StorageList;
 use sweep::Sweeper;
@@ -104,8 +107,11 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
     let cpus = runs::usable_cpus(&config.cpus).map_err(slots_failed)?;
-    let settings =
-        CoreConfig { containers, masters, cpus, ..settings(config, &identity, &certificate, control.clone()) };
+    let gpus = Arc::new(Gpus::find(config)?);
+    let offer = offer(config, &gpus, &groups, clock.wall())?;
+    let ends_at = offer.ends_at.map(|end| clock.now() + Duration::from_micros(end.0.saturating_sub(clock.wall().0)));
+    let common = settings(config, &identity, &certificate, control.clone());
+    let settings = CoreConfig { containers, masters, cpus, offer, ends_at, ..common };
     let mut startup = Startup {
         config,
         ourselves: LocalIdentity { node: identity.node, boot: identity.boot, certificate },
@@ -116,7 +122,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     };
     let inputs = InputState::open(&mut startup, runtime)?;
     let mut sweeper = Sweeper::start(startup.directory.trash()).map_err(cannot_start_threads)?;
-    let runs = RunState::open(&startup, settings.slots, groups, inputs.mount.as_deref(), host, &mut sweeper)
+    let runs = RunState::open(&startup, &settings, gpus, groups, inputs.mount.as_deref(), host, &mut sweeper)
         .map_err(slots_failed)?;
     let (outputs, left) = OutputState::start(&startup, clock.wall()).map_err(cannot_start_threads)?;
     let now = clock.now();
@@ -148,7 +154,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         pending: VecDeque::new(),
         actions: Vec::new(),
     };
-    while !stop.requested() {
+    while !stop.requested() && !shell.core.is_over() {
         shell.turn()?;
         exporter.publish(|to| {
             shell.report_metrics(to);
@@ -189,6 +195,24 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
         grace_max: config.grace_max,
         ..CoreConfig::new(identity.node, identity.boot, config.slots.unwrap_or(cpus).max(1))
     }
+}
+
+fn offer(config: &Config, gpus: &Gpus, groups: &Groups, now: WallTime) -> Result<WorkerOffer, String> {
+    let mut labels = config.labels.clone();
+    if let Some(model) = gpus.model() {
+        labels.entry("gpu".into()).or_insert(model);
+    }
+    let offer = WorkerOffer {
+        gpus: gpus.count(),
+        pools: config.resources.clone(),
+        labels,
+        runs_containers: false,
+        default_memory: config.default_memory,
+        ends_at: config.until.as_deref().map(|until| node::clock::parse_end(until, now)).transpose()?,
+        limits_memory: groups.limits_memory(),
+        limits_cpus: groups.limits_cpus(),
+    };
+    offer.check().map(|()| offer)
 }
 
 /// What the parts of the shell share when they start.
@@ -271,7 +295,10 @@ impl Shell {
         let is_busy = self.runs.slots.is_busy();
         let disk_due = (is_busy || self.disk.is_low()).then_some(self.disk.due);
         let reads_due = self.inputs.reads_check_due().filter(|_| is_busy);
-        let deadline = [self.core.next_deadline(), disk_due, reads_due].into_iter().flatten().min();
+        let deadline = [self.core.next_deadline(), disk_due, reads_due, is_busy.then_some(self.runs.measure_at)]
+            .into_iter()
+            .flatten()
+            .min();
         self.endpoint.wait_with(deadline, Some(self.runs.slots.as_fd()));
         self.now = self.clock.now();
         // This comes before all timers, which would release the results that the signal puts in doubt.
@@ -286,6 +313,7 @@ impl Shell {
             self.runs.slots.record_runs(self.clock.wall());
             self.end_unused_sessions();
         }
+        self.measure_runs()?;
         // Handle ended programs first: they free slots for new chunks.
         let ended = self.runs.slots.take_events().map_err(slots_failed)?;
         self.check_inputs(&ended)?;
@@ -393,8 +421,9 @@ impl Shell {
                 self.discard(&self.directory.job(job));
             }
             Action::Answered { request, answer } => self.inputs.on_answered(request, answer),
-            Action::Start { slot, run, job, chunk, attempt, memory, cpus } => {
-                self.start(slot, ChunkRun { memory, ..ChunkRun::new(run, self.details(job), chunk, attempt) }, cpus);
+            Action::Start { slot, run, job, chunk, attempt, memory, cpus, cpus_milli, gpus } => {
+                let run = ChunkRun::new(run, self.details(job), chunk, attempt);
+                self.start(slot, ChunkRun { memory, cpus_milli, gpus, ..run }, cpus);
             }
             Action::StartAgain { slot, run: _ } => self.try_start(slot),
             Action::Save { slot, run: _, save, has_files } => self.save(slot, save, has_files),

@@ -20,22 +20,22 @@ fn an_accepted_range_is_acknowledged_to_both_load_balancers_and_starts() {
         worker.assign(1, job(J1), 0, 3),
         [
             "add j1",
-            "lb1: accepted 0+3 epoch 1 seen 1 credit 3",
-            "lb2: accepted 0+3 epoch 1 seen 1 credit 3",
+            "lb1: accepted 0+3 epoch 1 seen 1",
+            "lb2: accepted 0+3 epoch 1 seen 1",
             "start j1.0 attempt 1 in 0",
             "start j1.1 attempt 1 in 1",
         ]
     );
-    assert_eq!(worker.tick(), [""; 0]);
+    assert_eq!(worker.tick(), ["lb1: idle free 0", "lb2: idle free 0"]);
 }
 
 #[test]
 fn a_chunk_assigned_twice_starts_once() {
     let mut worker = a_busy_worker();
     // A repeated command is answered but not executed. A new command with the same chunks starts nothing either.
-    let again = ["lb1: accepted 0+6 epoch 1 seen 1 credit 0", "lb2: accepted 0+6 epoch 1 seen 1 credit 0"];
+    let again = ["lb1: accepted 0+6 epoch 1 seen 1", "lb2: accepted 0+6 epoch 1 seen 1"];
     assert_eq!(worker.assign(1, job(J1), 0, 6), again);
-    let later = ["lb1: accepted 0+6 epoch 1 seen 2 credit 0", "lb2: accepted 0+6 epoch 1 seen 2 credit 0"];
+    let later = ["lb1: accepted 0+6 epoch 1 seen 2", "lb2: accepted 0+6 epoch 1 seen 2"];
     assert_eq!(worker.assign(2, job(J1), 0, 6), later);
     worker.ends(job(J1), 0, RunEnd::Code(0));
     assert_eq!(worker.assign(3, job(J1), 0, 1).len(), 2, "its result is not confirmed");
@@ -47,10 +47,7 @@ fn only_new_chunks_of_a_range_are_queued() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 2, 3);
     worker.assign(2, job(J1), 0, 8);
-    assert_eq!(
-        worker.ask_inventory(LB1, 1),
-        ["lb1: inventory epoch 1 seen 2 confirmed 5 credit 0, q 4+1 q 0+2 q 5+3 r 2+2"]
-    );
+    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 2 confirmed 5, q 4+1 q 0+2 q 5+3 r 2+2"]);
 }
 
 #[test]
@@ -58,7 +55,7 @@ fn a_hundred_thousand_chunks_are_queued_as_one_range() {
     let mut worker = a_worker().build();
     worker.assign(1, job(J1), 0, 100_000);
     assert_eq!(worker.worker.queued_count(), 99_998);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 5 credit 0, q 2+99998 r 0+2"]);
+    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 5, q 2+99998 r 0+2"]);
     assert_eq!(worker.retract(2, job(J1), 2, 99_998), ["lb1: gave 2+99998 seen 2 confirmed 5"]);
     assert_eq!(worker.worker.queued_count(), 0);
 }
@@ -133,14 +130,14 @@ fn a_job_with_a_path_outside_its_directory_is_refused_and_later_commands_are_exe
     assert!(sent.len() == 1 && sent[0].contains("error malformed about 1"), "{sent:?}");
     worker.spec.inputs.files = vec![input(b"in/it")];
     let done = worker.assign(2, job(J1), 0, 1);
-    assert_eq!(done[..3], ["add j1", "stage j1", "lb1: accepted 0+1 epoch 1 seen 2 credit 5"]);
+    assert_eq!(done[..3], ["add j1", "stage j1", "lb1: accepted 0+1 epoch 1 seen 2"]);
 }
 
 #[test]
 fn commands_of_an_older_epoch_are_refused() {
     let mut worker = a_worker().build();
     assert_eq!(worker.assign_as(LB1, 1, 1, job(J1), 0, 1, 1).len(), 4);
-    assert_eq!(worker.ask_inventory(LB2, 2), ["lb2: inventory epoch 2 seen 0 confirmed 5 credit 5, r 0+1"]);
+    assert_eq!(worker.ask_inventory(LB2, 2), ["lb2: inventory epoch 2 seen 0 confirmed 5, r 0+1"]);
     let stale = ["lb1: error stale_epoch about 2: epoch 1 is stale: the current epoch is 2"];
     assert_eq!(worker.assign_as(LB1, 1, 2, job(J1), 1, 1, 1), stale);
     assert_eq!(worker.retract(2, job(J1), 0, 1), stale);
@@ -150,7 +147,7 @@ fn commands_of_an_older_epoch_are_refused() {
         ["lb1: error stale_epoch about 0: epoch 1 is stale: the current epoch is 2"]
     );
     // Sequence numbers restart in each epoch.
-    assert_eq!(worker.assign_as(LB2, 2, 1, job(J1), 1, 1, 1)[0], "lb1: accepted 1+1 epoch 2 seen 1 credit 4");
+    assert_eq!(worker.assign_as(LB2, 2, 1, job(J1), 1, 1, 1)[0], "lb1: accepted 1+1 epoch 2 seen 1");
 }
 
 #[test]
@@ -160,7 +157,7 @@ fn an_inventory_lists_queued_running_and_ended_chunks() {
     worker.ends(job(J1), 1, RunEnd::Code(1));
     assert_eq!(
         worker.ask_inventory(LB2, 1),
-        ["lb2: inventory epoch 1 seen 1 confirmed 5 credit 2, q 4+2 r 2+2 well 0+1 badly 1+1"]
+        ["lb2: inventory epoch 1 seen 1 confirmed 5, q 4+2 r 2+2 well 0+1 badly 1+1"]
     );
 }
 
@@ -171,7 +168,7 @@ fn a_higher_attempt_is_adopted_by_queued_and_running_chunks_but_not_by_successes
     assert_eq!(worker.assign_as(LB1, 1, 2, job(J1), 0, 4, 2).len(), 2);
     assert_eq!(
         worker.ask_inventory(LB1, 1),
-        ["lb1: inventory epoch 1 seen 2 confirmed 5 credit 1, q 3+1@2 q 4+2 r 2+1@2 r 1+1@2 well 0+1"]
+        ["lb1: inventory epoch 1 seen 2 confirmed 5, q 3+1@2 q 4+2 r 2+1@2 r 1+1@2 well 0+1"]
     );
     // The result has the new attempt.
     worker.ends(job(J1), 1, RunEnd::Code(3));
@@ -185,7 +182,7 @@ fn a_lower_attempt_changes_nothing() {
     worker.assign_as(LB1, 1, 1, job(J1), 0, 1, 3);
     worker.ends(job(J1), 0, RunEnd::Code(1));
     assert_eq!(worker.assign_as(LB1, 1, 2, job(J1), 0, 1, 2).len(), 2);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 2 confirmed 5 credit 6, badly 0+1@3"]);
+    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 2 confirmed 5, badly 0+1@3"]);
 }
 
 #[test]
@@ -199,7 +196,7 @@ fn a_kill_is_answered_when_its_chunks_have_stopped() {
     assert_eq!(worker.ends(job(J1), 0, RunEnd::Signal(9)), ["release run 3", "collect 0 Remains", "lb1: killed 77"]);
     assert_eq!(worker.kill(78, job(J1), 0, 100, 31), ["lb1: killed 78"]);
     // No result is sent, and the confirmed log index advances to that of the cancellation.
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 31 credit 6"]);
+    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 31"]);
 }
 
 #[test]
@@ -215,8 +212,8 @@ fn after_a_kill_only_outputs_are_reported() {
     assert_eq!(worker.kill(5, job(J1), 0, u32::MAX, 40), [""; 0]);
     assert_eq!(worker.collected(job(J1), 2, true), ["upload j1.2", "lb1: killed 5"]);
     worker.uploaded(job(J1), &[1, 2]);
-    let sent = worker.tick();
+    let sent = worker.tick_quietly();
     assert!(sent[0].starts_with("master: batch 2 j1 attempt 1: 1+2 none"), "{sent:?}");
     assert_eq!(worker.confirm(2, 41), ["release j1.1", "release j1.2"]);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 41 credit 6"]);
+    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 41"]);
 }

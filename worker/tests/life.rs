@@ -2,8 +2,8 @@
 //! peers that implement only the original protocol (the "seed").
 
 use crate::scenario::{self, LB1, MASTER, Scenario, a_worker, job};
-use wire::job::{ChunkLimits, Input, JobBody, JobInputs, JobSpec, Service};
-use wire::{Duration, FileId, FixedPart, NodeId, PeerId, ReadOutput, RequeueChunk, WallTime, WorkerRequest};
+use wire::job::{Input, JobBody, JobSpec};
+use wire::{Duration, FileId, FixedPart, NodeId, PeerId, ReadOutput, RequeueChunk, WorkerRequest};
 use worker::core::{Disturbance, Event, RunEnd, StartTrouble};
 
 const J1: u8 = 1;
@@ -19,10 +19,10 @@ fn inputs_are_staged_once_and_other_jobs_do_not_wait_for_them() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.inputs.files = vec![an_input("a")];
     let done = worker.assign(1, job(J1), 0, 1);
-    assert_eq!(done, ["add j1", "stage j1", "lb1: accepted 0+1 epoch 1 seen 1 credit 5"]);
-    assert_eq!(worker.assign(2, job(J1), 1, 1), ["lb1: accepted 1+1 epoch 1 seen 2 credit 4"]);
+    assert_eq!(done, ["add j1", "stage j1", "lb1: accepted 0+1 epoch 1 seen 1"]);
+    assert_eq!(worker.assign(2, job(J1), 1, 1), ["lb1: accepted 1+1 epoch 1 seen 2"]);
     worker.spec.inputs.files.clear();
-    let passes = ["add j2", "lb1: accepted 0+1 epoch 1 seen 3 credit 3", "start j2.0 attempt 1 in 0"];
+    let passes = ["add j2", "lb1: accepted 0+1 epoch 1 seen 3", "start j2.0 attempt 1 in 0"];
     assert_eq!(worker.assign(3, job(J2), 0, 1), passes);
     assert_eq!(worker.step(Event::Staged { job: job(J1) }), ["start j1.0 attempt 1 in 1"]);
 }
@@ -47,7 +47,7 @@ fn chunks_whose_inputs_do_not_fit_on_the_disk_wait_for_free_space() {
     worker.assign(1, job(J1), 0, 2);
     worker.step(Event::DiskLow { is_low: true });
     assert_eq!(worker.step(Event::StageFailed { job: job(J1), is_temporary: true }), [""; 0]);
-    assert_eq!((worker.worker.queued_count(), worker.worker.credit()), (2, 0));
+    assert_eq!((worker.worker.queued_count(), worker.credit().chunks), (2, 0));
     assert_eq!(worker.step(Event::DiskLow { is_low: false }), ["stage j1"]);
     assert_eq!(worker.step(Event::Staged { job: job(J1) }).len(), 2);
 }
@@ -57,7 +57,7 @@ fn chunks_without_a_program_end_at_the_next_tick_and_take_no_slot() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J2), 0, 6);
     worker.spec.command.is_noop = true;
-    let queued = ["add j1", "lb1: accepted 10+1500 epoch 1 seen 2 credit 0"];
+    let queued = ["add j1", "lb1: accepted 10+1500 epoch 1 seen 2"];
     assert_eq!(worker.assign(2, job(J1), 10, 1500), queued);
     assert_eq!((worker.worker.running_count(), worker.worker.next_deadline()), (2, Some(worker.now)));
 
@@ -81,7 +81,7 @@ fn chunks_without_a_program_wait_for_their_inputs_and_can_be_retracted() {
     worker.spec.command.is_noop = true;
     worker.spec.inputs.files = vec![an_input("a")];
     worker.assign(1, job(J1), 0, 6);
-    assert_eq!(worker.tick(), [""; 0]);
+    assert_eq!(worker.tick_quietly(), [""; 0]);
     worker.retract(2, job(J1), 4, 2);
     assert_eq!(worker.step(Event::Staged { job: job(J1) }), [""; 0]);
     assert_eq!(worker.tick()[0], "master: batch 1 j1 attempt 1: 0+4 none with 0 files");
@@ -95,21 +95,10 @@ fn chunks_without_a_program_wait_while_too_many_results_are_unconfirmed() {
     worker.assign(1, job(J1), 0, RESULTS_MAX + 100);
     worker.tick();
     assert_eq!((worker.worker.queued_count(), worker.worker.unconfirmed_count()), (100, RESULTS_MAX as usize));
-    assert_eq!((worker.worker.credit(), worker.tick()), (0, vec![]));
+    assert_eq!((worker.credit().chunks, worker.tick()), (0, vec![]));
     worker.confirm(1, 9);
     worker.tick();
     assert_eq!((worker.worker.queued_count(), worker.worker.unconfirmed_count()), (0, RESULTS_MAX as usize - 924));
-}
-
-#[test]
-fn a_chunk_of_two_cpus_is_not_overtaken_by_smaller_ones() {
-    let mut worker = a_worker().with_one_load_balancer().build();
-    worker.assign(1, job(J1), 0, 1);
-    worker.spec.limits.cpus_milli = 2000;
-    assert_eq!(worker.assign(2, job(J2), 0, 1).len(), 2, "one cpu is taken");
-    assert_eq!(worker.assign(3, job(J1), 1, 1).len(), 1, "it waits behind the large one");
-    assert_eq!(worker.ends(job(J1), 0, RunEnd::Code(0)), ["collect 0 Everything", "start j2.0 attempt 1 in 0"]);
-    assert_eq!(worker.ends(job(J2), 0, RunEnd::Code(0)), ["collect 0 Everything", "start j1.1 attempt 1 in 0"]);
 }
 
 #[test]
@@ -211,30 +200,6 @@ fn all_outputs_are_collected_after_a_success_and_partial_outputs_after_a_failure
 }
 
 #[test]
-fn increased_credit_is_sent_once_per_turn() {
-    let mut worker = a_worker().with_one_load_balancer().build();
-    worker.assign(1, job(J1), 0, 6);
-    worker.ends(job(J1), 0, RunEnd::Code(0));
-    worker.ends(job(J1), 1, RunEnd::Code(0));
-    let sent = worker.tick();
-    assert_eq!(sent.iter().filter(|word| word.contains("idle")).collect::<Vec<_>>(), ["lb1: idle credit 2"]);
-    assert_eq!(worker.tick(), [""; 0]);
-}
-
-#[test]
-fn credit_is_worth_a_tenth_of_a_second_of_short_chunks() {
-    let mut worker = a_worker().with_one_load_balancer().build();
-    worker.assign(1, job(J1), 0, 2);
-    let run = worker.runs[&(job(J1), 0)].1;
-    worker.now = worker.now + 5 * MS;
-    let at = wire::WallTime(1);
-    worker.step(Event::Exited { run, end: RunEnd::Code(0), usage: Default::default(), at });
-    worker.step(Event::Collected { run, is_kept: false });
-    // Each of the two slots can take one running chunk and 20 queued ones of 5 ms. One chunk is already running.
-    assert_eq!(worker.worker.credit(), 2 * 20 + 2 - 1);
-}
-
-#[test]
 fn an_idle_job_is_removed() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.assign(1, job(J1), 0, 1);
@@ -293,7 +258,7 @@ fn seed_jobs_are_not_reported_to_load_balancers_and_masters() {
     let mut worker = a_worker().build();
     seed_request(&mut worker, LB1, &[]);
     worker.step(Event::Staged { job: job(J1) });
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 0 confirmed 5 credit 5"]);
+    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 0 confirmed 5"]);
     worker.ends(job(J1), 0, RunEnd::Code(0));
     assert!(worker.tick().iter().all(|word| word.contains("idle")));
     assert!(worker.assign_as(PeerId(99), 0, 0, job(J1), 0, 1, 1)[0].contains("not_allowed"));
@@ -423,7 +388,7 @@ fn a_run_that_could_not_read_an_input_fails_even_if_its_program_succeeds() {
     for (job, chunk) in [(J1, 0), (J1, 2), (J1, 4), (J1, 6), (J2, 0), (J2, 2)].map(|(id, chunk)| (job(id), chunk)) {
         worker.collected(job, chunk, false);
     }
-    let sent = worker.tick();
+    let sent = worker.tick_quietly();
     let expected = [
         "master: batch 1 j1 attempt 1: 0+1 input_missing, 2+1 exit, 4+1 input_missing, 6+1 oom with 0 files",
         "master: batch 2 j2 attempt 1: 0+1 exit, 2+1 input_missing with 0 files",
@@ -462,10 +427,10 @@ fn nothing_starts_while_the_disk_is_almost_full() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.step(Event::DiskLow { is_low: true });
     let waits = worker.assign(1, job(J1), 0, 1);
-    assert_eq!(waits, ["add j1", "lb1: accepted 0+1 epoch 1 seen 1 credit 0"]);
+    assert_eq!(waits, ["add j1", "lb1: accepted 0+1 epoch 1 seen 1"]);
     let starts = worker.step(Event::DiskLow { is_low: false });
     assert_eq!(starts, ["start j1.0 attempt 1 in 0"]);
-    assert_eq!(worker.tick(), ["lb1: idle credit 5"]);
+    assert_eq!(worker.tick(), ["lb1: idle free 1"]);
 }
 
 #[test]
@@ -512,42 +477,4 @@ fn a_requeued_program_is_terminated_once_and_reported_as_requeued_unless_it_is_c
     worker.receives(MASTER, requeue(1, 1));
     worker.ends(job(J1), 1, RunEnd::Signal(15));
     assert_eq!(worker.tick().iter().filter(|word| word.contains("batch")).count(), 0);
-}
-
-#[test]
-fn the_resources_of_a_reserved_container_stay_free_until_it_is_canceled() {
-    let mut worker = a_worker().with_one_load_balancer().build();
-    let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(9), volumes: Vec::new() };
-    worker.additions.service = Some(service);
-    worker.spec = JobSpec { limits: ChunkLimits { cpus_milli: 2_000, ..worker.spec.limits }, ..worker.spec.clone() };
-    assert!(worker.assign(1, job(J1), 0, 1).contains(&"start j1.0 attempt 1 in 0".to_owned()));
-    worker.additions.service = None;
-    worker.spec = JobSpec { limits: ChunkLimits { cpus_milli: 1_000, ..worker.spec.limits }, ..worker.spec.clone() };
-    worker.assign(2, job(J2), 0, 1);
-    let after = worker.ends(job(J1), 0, RunEnd::Code(1));
-    assert!(!after.iter().any(|word| word.starts_with("start")), "{after:?}");
-    let again = worker.assign_as(LB1, 1, 3, job(J1), 0, 1, 2);
-    assert!(again.contains(&"start j1.0 attempt 2 in 0".to_owned()), "{again:?}");
-    worker.kill(1, job(J1), 0, 1, 9);
-    let after = worker.ends(job(J1), 0, RunEnd::Signal(15));
-    assert!(after.contains(&"start j2.0 attempt 1 in 0".to_owned()), "{after:?}");
-}
-
-#[test]
-fn nothing_takes_the_resources_of_a_reserved_container_while_its_files_are_fetched() {
-    let mut worker = a_worker().with_one_load_balancer().build();
-    let plain = worker.spec.clone();
-    let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(9), volumes: Vec::new() };
-    worker.additions.service = Some(service);
-    worker.spec = JobSpec {
-        limits: ChunkLimits { cpus_milli: 2_000, ..plain.limits },
-        inputs: JobInputs { files: vec![an_input("a")], ..plain.inputs.clone() },
-        ..plain.clone()
-    };
-    worker.assign(1, job(J1), 0, 1);
-    worker.additions.service = None;
-    worker.spec = plain;
-    let passed = worker.assign(2, job(J2), 0, 2);
-    assert!(!passed.iter().any(|word| word.starts_with("start")), "{passed:?}");
-    assert_eq!(worker.step(Event::Staged { job: job(J1) }), ["start j1.0 attempt 1 in 0"]);
 }

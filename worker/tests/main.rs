@@ -1,6 +1,7 @@
 //! The tests of the worker, one file for each subject.
 
 mod assignment;
+mod credit;
 mod life;
 mod registration;
 mod result;

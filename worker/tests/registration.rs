@@ -1,8 +1,8 @@
 //! Registration with the masters, and the connections to load balancers. Finding the leader is tested in
 //! `wire/tests/master_link.rs`.
 
-use crate::scenario::{self, LB1, LB2, MASTER, MASTER2, a_node, a_worker, job};
-use wire::{Duration, FixedPart, LeaderHeartbeat, PeerId, Role};
+use crate::scenario::{LB1, LB2, MASTER, a_node, a_worker, job};
+use wire::{Duration, PeerId, Role};
 use worker::core::{Event, RunEnd};
 
 const MS: Duration = Duration::from_millis(1);
@@ -11,7 +11,7 @@ const MS: Duration = Duration::from_millis(1);
 fn the_first_messages_are_a_hello_and_a_status() {
     let mut worker = a_worker().not_welcome_yet().with_one_load_balancer().build();
     let connected = |endpoint: &'static str, peer| Event::Connected { peer, endpoint };
-    assert_eq!(worker.step(connected("lb1", LB1)), ["lb1: idle credit 6"]);
+    assert_eq!(worker.step(connected("lb1", LB1)), ["lb1: idle"]);
     assert_eq!(worker.step(connected("lb9", PeerId(9))), ["disconnect peer 9"], "it was not requested");
     assert_eq!(worker.wait(100 * MS), ["master: hello 1", "master2: hello 1"]);
 }
@@ -24,17 +24,13 @@ fn inventories_wait_until_the_leader_has_sent_its_log_index() {
     assert_eq!(worker.worker.epoch(), 3);
     assert_eq!(
         worker.welcome(17, &[]),
-        [
-            "0 storage nodes",
-            "lb1: inventory epoch 3 seen 0 confirmed 17 credit 6",
-            "lb2: inventory epoch 3 seen 0 confirmed 17 credit 6",
-        ]
+        ["0 storage nodes", "lb1: inventory epoch 3 seen 0 confirmed 17", "lb2: inventory epoch 3 seen 0 confirmed 17",]
     );
     // Later welcomes do not raise the confirmed index, unless the worker has restarted.
     worker.leads_with_list(MASTER, 1, 2);
-    assert_eq!(worker.tick(), ["master: hello 2"]);
+    assert_eq!(worker.tick_quietly(), ["master: hello 2"]);
     assert_eq!(worker.welcome_to(2, 30, &[]), ["0 storage nodes"]);
-    assert_eq!(worker.ask_inventory(LB1, 3), ["lb1: inventory epoch 3 seen 0 confirmed 17 credit 6"]);
+    assert_eq!(worker.ask_inventory(LB1, 3), ["lb1: inventory epoch 3 seen 0 confirmed 17"]);
 }
 
 #[test]
@@ -43,10 +39,10 @@ fn load_balancers_listed_only_by_the_masters_are_connected_and_disconnected() {
     let nodes = [a_node(Role::LoadBalancer, "lb1"), a_node(Role::LoadBalancer, "third"), a_node(Role::Storage, "s")];
     assert_eq!(
         worker.welcome(4, &nodes),
-        ["connect loadbalancer third", "1 storage nodes", "lb1: inventory epoch 0 seen 0 confirmed 4 credit 6"]
+        ["connect loadbalancer third", "1 storage nodes", "lb1: inventory epoch 0 seen 0 confirmed 4"]
     );
     let third = Event::Connected { peer: LB2, endpoint: "third" };
-    assert_eq!(worker.step(third), ["lb2: idle credit 6", "lb2: inventory epoch 0 seen 0 confirmed 4 credit 6"]);
+    assert_eq!(worker.step(third), ["lb2: idle", "lb2: inventory epoch 0 seen 0 confirmed 4"]);
     // Load balancers from the settings stay connected even if the masters do not list them.
     worker.leads_with_list(MASTER, 1, 2);
     worker.tick();
@@ -76,34 +72,25 @@ fn a_load_balancer_that_reconnects_gets_an_inventory() {
     worker.ends(job(1), 0, RunEnd::Code(0));
     assert_eq!(
         worker.step(Event::Connected { peer: LB1, endpoint: "lb1" }),
-        ["lb1: idle credit 4", "lb1: inventory epoch 1 seen 1 confirmed 5 credit 4, r 2+1 r 1+1 well 0+1"]
+        ["lb1: idle", "lb1: inventory epoch 1 seen 1 confirmed 5, r 2+1 r 1+1 well 0+1"]
     );
 }
 
 #[test]
 fn without_masters_an_inventory_is_sent_at_once() {
     let mut worker = a_worker().without_masters().build();
-    assert_eq!(worker.ask_inventory(LB1, 3), ["lb1: inventory epoch 3 seen 0 confirmed 0 credit 6"]);
+    assert_eq!(worker.ask_inventory(LB1, 3), ["lb1: inventory epoch 3 seen 0 confirmed 0"]);
 }
 
 #[test]
-fn heartbeats_with_running_chunks_are_sent_to_the_leader_and_both_load_balancers() {
+fn heartbeats_with_running_chunks_are_sent_to_all_masters_and_load_balancers() {
     let mut worker = a_worker().build();
-    worker.assign(1, job(1), 0, 3);
-    let heartbeat = |to: &str, age: u32| format!("{to}: idle credit 3, r 0+2 for {age} {age} ms");
-    assert_eq!(worker.wait(1_000 * MS), ["master", "lb1", "lb2"].map(|to| heartbeat(to, 1_000)));
-    worker.leads(MASTER2, 2);
-    assert_eq!(worker.wait(1_000 * MS), ["master2", "lb1", "lb2"].map(|to| heartbeat(to, 2_000)));
-    // The leader is silent, so heartbeats are sent to all masters until one answers as leader.
-    let later = worker.wait(4_000 * MS);
-    assert_eq!(later[later.len() - 4..], ["master", "master2", "lb1", "lb2"].map(|to| heartbeat(to, 6_000)));
-}
-
-#[test]
-fn heartbeats_are_sent_to_all_masters_after_the_leader_has_stepped_down() {
-    let mut worker = a_worker().build();
-    let follower = LeaderHeartbeat { term: 3, ..LeaderHeartbeat::DEFAULT };
-    worker.receives(MASTER, follower.frame(scenario::ME, &[]));
-    let sent = worker.wait(1_000 * MS);
-    assert_eq!(sent[..2], ["master: idle credit 6", "master2: idle credit 6"]);
+    worker.assign(1, job(1), 0, 2);
+    worker.tick();
+    let heartbeats = |age: u32| {
+        ["master: idle", "master2: idle", "lb1: idle free 0", "lb2: idle free 0"]
+            .map(|start| format!("{start}, r 0+2 for {age} {age} ms"))
+    };
+    assert_eq!(worker.wait(250 * MS), heartbeats(250), "the first one after a start is early");
+    assert_eq!(worker.wait(1_000 * MS), heartbeats(1_250));
 }

@@ -15,12 +15,12 @@ fn results_are_kept_until_confirmed() {
     worker.ends(job(J1), 0, RunEnd::Code(0));
     assert_eq!(
         worker.tick(),
-        ["master: batch 1 j1 attempt 1: 0+1 none with 0 files", "lb1: idle credit 6", "lb2: idle credit 6",]
+        ["master: batch 1 j1 attempt 1: 0+1 none with 0 files", "lb1: idle free 2", "lb2: idle free 2",]
     );
     assert_eq!(worker.worker.unconfirmed_count(), 1);
     assert_eq!(worker.confirm(1, 9), [""; 0]);
     assert_eq!(worker.worker.unconfirmed_count(), 0);
-    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 9 credit 6"]);
+    assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 9"]);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn without_a_leader_results_wait() {
     worker.assign(1, job(J1), 0, 1);
     worker.receives(MASTER, wire::error_frame(scenario::ME, ErrorCode::NotLeader, None, 0, job(J1), "master2"));
     worker.ends(job(J1), 0, RunEnd::Code(0));
-    assert_eq!(worker.tick(), ["lb1: idle credit 6", "lb2: idle credit 6"]);
+    assert_eq!(worker.tick(), ["lb1: idle free 2", "lb2: idle free 2"]);
     worker.leads(MASTER2, 2);
     assert_eq!(worker.tick(), ["master2: batch 1 j1 attempt 1: 0+1 none with 0 files"]);
 }
@@ -97,7 +97,7 @@ fn a_result_with_outputs_is_reported_when_they_are_stored() {
         worker.exits(job(J1), chunk, RunEnd::Code(0));
         assert_eq!(worker.collected(job(J1), chunk, true), [format!("upload j1.{chunk}")]);
     }
-    assert_eq!(worker.tick(), ["lb1: idle credit 6"]);
+    assert_eq!(worker.tick(), ["lb1: idle free 2"]);
     assert_eq!(worker.uploaded(job(J1), &[0, 1]), [""; 0]);
     assert_eq!(worker.tick(), ["master: batch 1 j1 attempt 1: 0+2 none with 1 files"]);
     assert_eq!(worker.confirm(1, 9), ["release j1.0", "release j1.1"]);
@@ -120,7 +120,7 @@ fn refused_outputs_fail_the_chunk() {
     let batches = [
         "master: batch 1 j1 attempt 1: 1+1 none with 0 files",
         "master: batch 2 j1 attempt 1: 0+1 policy with 1 files",
-        "lb1: idle credit 6",
+        "lb1: idle free 2",
     ];
     assert_eq!(worker.tick(), batches);
 }
@@ -180,7 +180,7 @@ fn a_busy_leader_gets_one_batch_at_a_time() {
     worker.spec.limits.cpus_milli = 64_000;
     let batch = |n: u32| format!("master: batch {n} j1 attempt 1: {}+1024 policy with 0 files", (n - 1) * 1024);
     worker.assign(1, job(J1), 0, 5 * 1024);
-    assert_eq!(worker.tick(), [1, 2, 3, 4, 5].map(batch));
+    assert_eq!(worker.tick_quietly(), [1, 2, 3, 4, 5].map(batch));
     for n in 1..=5 {
         assert_eq!(worker.master_refuses(n, ErrorCode::Busy), [""; 0]);
     }
@@ -194,7 +194,7 @@ fn a_busy_leader_gets_one_batch_at_a_time() {
     assert_eq!(worker.wait_quietly(1_000 * MS), [batch(1)]);
     assert_eq!(worker.confirm(1, 9), [2, 3].map(batch));
     assert_eq!(worker.confirm(2, 10), [4, 5].map(batch));
-    assert_eq!(worker.tick(), [batch(6)]);
+    assert_eq!(worker.tick_quietly(), [batch(6)]);
     for n in 3..=6 {
         assert_eq!(worker.confirm(n, 11), [""; 0]);
     }
@@ -222,7 +222,7 @@ fn a_batch_has_at_most_1024_chunks() {
     // The chunks need more CPUs than the worker has, so all of them fail.
     worker.assign(1, job(J1), 0, 3_000);
     assert_eq!(
-        worker.tick(),
+        worker.tick_quietly(),
         [
             "master: batch 1 j1 attempt 1: 0+1024 policy with 0 files",
             "master: batch 2 j1 attempt 1: 1024+1024 policy with 0 files",
@@ -236,13 +236,13 @@ fn unconfirmed_results_reduce_the_credit() {
     let mut worker = a_worker().with_one_load_balancer().build();
     worker.spec.limits.cpus_milli = 64_000;
     worker.assign(1, job(J1), 0, 65_530);
-    assert_eq!(worker.worker.credit(), 6);
+    assert_eq!(worker.credit().chunks, 6);
     worker.assign(2, job(J1), 65_530, 4);
-    assert_eq!(worker.worker.credit(), 2);
+    assert_eq!(worker.credit().chunks, 2);
     worker.assign(3, job(J1), 65_534, 2);
-    assert_eq!(worker.worker.credit(), 0);
+    assert_eq!(worker.credit().chunks, 0);
     worker.tick();
     worker.confirm(1, 9);
     let sent = worker.tick();
-    assert!(sent.contains(&"lb1: idle credit 6".to_owned()), "{sent:?}");
+    assert!(sent.contains(&"lb1: idle free 2".to_owned()), "{sent:?}");
 }

@@ -45,7 +45,7 @@ fn a_save_is_repeated_until_it_is_confirmed() {
     wait(&mut worker, 30 * SECOND);
     stored(&mut worker, 2);
     let report = "batch 1 j1 attempt 1: 0+1 worker_lost with 1 files";
-    assert_eq!(wait(&mut worker, 2 * SECOND), vec![format!("master: {report}"); 2]);
+    assert_eq!(wait(&mut worker, 3 * SECOND), vec![format!("master: {report}"); 2]);
     worker.leads(MASTER2, 2);
     assert_eq!(worker.wait_quietly(SECOND), [format!("master2: {report}")]);
     assert_eq!(worker.master_refuses(1, ErrorCode::UnknownJob), ["release run 2"]);

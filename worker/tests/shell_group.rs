@@ -24,7 +24,7 @@ fn some_groups(node: NodeId) -> Option<Groups> {
 }
 
 fn slot_in(groups: &Groups, slot: u32) -> SlotLink {
-    let group = groups.slot(slot).expect("it can be made").expect("there are groups");
+    let group = groups.slot(slot, false).expect("it can be made").expect("there are groups");
     let group = group.directories().iter().map(|path| string(path.as_os_str().as_encoded_bytes())).collect();
     let settings = SlotSettings { group, ..no_sandbox() };
     SlotLink::spawn(EXECUTABLE.as_ref(), settings).expect("the worker's executable is there")

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use client::quantity::size_text;
 use client::{ChunkSelector, Connection, LoadedTable, array_text, shape};
 use serde_json::Value;
+use wire::ChunkState;
 use wire::record::{ChunkRecord, JobRecord, NodeRecord};
 use wire::{ErrorCode, Executor, NodeId};
 
@@ -13,6 +14,7 @@ use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::json_text;
 use super::output::{Output, eprint, printable};
+use super::top::{used_cpus, used_memory};
 
 /// Maximum number of earlier attempts that `zg chunk info` shows.
 const REMAINS_MAX: u32 = 10_000;
@@ -112,6 +114,8 @@ fn text(output: &Output, job: &JobRecord, table: &LoadedTable, chunks: &[ChunkRe
         Some(name) => printable(name.as_bytes()),
         None => shape::node_id(node).unwrap_or_else(none),
     };
+    let is_running = |chunk: &ChunkRecord| chunk.state == ChunkState::Running;
+    let has_running = chunks.iter().any(is_running);
     let row = |chunk: &ChunkRecord| {
         let result = chunk.result.as_ref();
         let end = match result.map(|result| (result.exit_code, result.signal)) {
@@ -138,10 +142,17 @@ fn text(output: &Output, job: &JobRecord, table: &LoadedTable, chunks: &[ChunkRe
                 Some(Executor::Process) | None => chunk.node.map_or_else(none, &name),
             },
         ];
-        cells.into_iter().chain(table.name(job.array.number(chunk.chunk)).map(|name| printable(&name))).collect()
+        let uses = [used_cpus(chunk.load, job.cpus_milli.into()), used_memory(chunk.load, job.control.memory)];
+        let uses = uses.map(|text| if is_running(chunk) { text } else { none() }).into_iter().filter(|_| has_running);
+        cells
+            .into_iter()
+            .chain(uses)
+            .chain(table.name(job.array.number(chunk.chunk)).map(|name| printable(&name)))
+            .collect()
     };
     let rows: Vec<Vec<String>> = chunks.iter().map(row).collect();
     let mut headers = vec!["CHUNK", "STATE", ">ATTEMPT", "EXIT", "CAUSE", ">SECONDS", ">CPU S", ">MAX RSS", "NODE"];
+    headers.extend([">CPUS USED/ASKED", ">MEMORY USED/ASKED"].into_iter().filter(|_| has_running));
     headers.extend((!table.table.is_empty()).then_some("ROW"));
     output.fitted_table(&headers, &rows, &["CPU S", "ATTEMPT", "NODE", "MAX RSS", "CAUSE", "SECONDS", "EXIT"])
 }

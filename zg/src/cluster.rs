@@ -1,14 +1,16 @@
-//! `zg cluster`: creates the keys and settings for a cluster that spans several machines.
+//! `zg cluster`: creates the keys and settings for a cluster that spans several machines, and sets its pools.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use wire::Role;
+use wire::quota::QuotaChange;
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::layout::{Layout, NodePlan, Place};
+use super::limit;
 
 #[derive(Subcommand)]
 pub enum ClusterCommand {
@@ -27,6 +29,14 @@ pub enum ClusterCommand {
         masters: Vec<Place>,
         #[command(flatten)]
         others: OtherPlaces,
+    },
+    /// Show or set the pools that all workers share, such as licences
+    ///
+    /// Jobs take from a pool with --resource NAME=N.
+    Pool {
+        /// Size of a pool, e.g. matlab=10; NAME=none removes it
+        #[arg(value_name = "NAME=N", value_parser = limit::parse_pool)]
+        changes: Vec<QuotaChange>,
     },
 }
 
@@ -57,6 +67,7 @@ impl ClusterCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         match self {
             Self::Init { dir, masters, others } => init(context, dir, masters, others.places()),
+            Self::Pool { changes } => limit::pools(&mut context.connect()?, &context.output, changes),
         }
     }
 }

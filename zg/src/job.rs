@@ -5,9 +5,11 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use client::quantity::{age_text, cpus_text, parse_duration_ms, size_text};
+use client::reason::WaitReason;
 use client::request::{Begin, MemoryLimit};
 use client::{ChunkSelector, Connection, GraphDraft, JobSelector, Rerun, Selector, array_text, reason, shape};
 use serde_json::{Value, json};
+use wire::Cause;
 use wire::change::JobStep;
 use wire::record::JobRecord;
 use wire::{Audience, ChunkRange, ChunkState, Duration, ErrorCode, JobId, JobState, UserNameError, WallTime};
@@ -93,9 +95,12 @@ pub enum JobCommand {
     Set {
         /// Jobs, e.g. '5', '1,3,5-8', 'last', 'all', a name, or a UUID prefix
         job: JobSelector,
-        /// Priority; higher numbers run first
+        /// Priority among your own jobs; higher numbers run first
         #[arg(long, value_name = "N", allow_negative_numbers = true)]
         priority: Option<i32>,
+        /// Start before the jobs of all accounts; only for operators
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        urgent: Option<bool>,
         /// Number of chunks that may run at the same time; 0 = no limit
         #[arg(long, value_name = "N")]
         running_max: Option<u32>,
@@ -226,10 +231,11 @@ impl JobCommand {
             Self::Requeue { chunks } => requeue::execute(&mut connection, output, &chunks),
             Self::Hold { job } => change(&mut connection, output, &job, &[JobStep::Hold], "held"),
             Self::Release { job } => change(&mut connection, output, &job, &[JobStep::Release], "released"),
-            Self::Set { job, priority, running_max, begin, time_limit, mem } => {
+            Self::Set { job, priority, urgent, running_max, begin, time_limit, mem } => {
                 let now = connection.clock().wall();
                 let mut changes = Vec::new();
                 changes.extend(priority.map(JobStep::SetPriority));
+                changes.extend(urgent.map(JobStep::SetUrgent));
                 changes.extend(running_max.map(|max| JobStep::SetRunningMax((max > 0).then_some(max))));
                 if let Some(begin) = begin {
                     let at = begin.without_local_time()?.time(now)?;
@@ -239,7 +245,7 @@ impl JobCommand {
                 changes.extend(mem.map(|memory| JobStep::SetMemory(memory.bytes())));
                 if changes.is_empty() {
                     return Err(Failure::usage("nothing to change")
-                        .hint("Use --priority, --running-max, --begin, --time-limit or --mem"));
+                        .hint("Use --priority, --urgent, --running-max, --begin, --time-limit or --mem"));
                 }
                 change(&mut connection, output, &job, &changes, "changed")
             }
@@ -288,15 +294,24 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
     for job in connection.select_parts(selector, matches!(selector, JobSelector::One(_)))? {
         let (reason, failures) = (connection.wait_reason(&job)?, connection.failures(&job)?);
         values.push(shape::explanation(&job, reason.as_ref(), &failures).into());
-        let why = reason.map_or_else(String::new, |reason| format!(": {}", reason.text));
+        let why = reason.as_ref().map_or_else(String::new, |reason| format!(": {}", printable(reason.text.as_bytes())));
         let verb = if job.state.is_terminal() { "" } else { "is " };
         let mut text = format!("job {} {verb}{}{why}\n", job.number, job.state);
+        for line in reason.iter().flat_map(WaitReason::details) {
+            text += &format!("  {}\n", printable(line.as_bytes()));
+        }
         let table = if failures.is_empty() { None } else { connection.table_of(&job).ok() }.unwrap_or_default();
         for group in failures {
             let (chunk, line) = group.example;
             let chunk = progress::chunk_name(&table, chunk);
             let line = if line.is_empty() { String::new() } else { format!(": {}", printable(line.as_bytes())) };
             text += &format!("{} failed with {}, e.g. chunk {chunk}{line}\n", group.count, group.cause);
+            if group.cause == Cause::WorkerEnded.word() {
+                text += &format!("  {}\n", progress::WORKER_ENDED);
+            } else if let Some(worker) = group.only_worker.map(|name| printable(name.as_bytes())) {
+                text +=
+                    &format!("  all of them on {worker}, which finished none; to avoid it: --exclude-node {worker}\n");
+            }
         }
         if job.state.is_terminal() && job.counts.failed > 0 {
             let command = format!("zg job resubmit {}.failed --with-dependents", job.number);
@@ -405,10 +420,12 @@ fn info(connection: &mut Connection, output: &Output, selector: &JobSelector) ->
         let mut text = info_text(output, job);
         let options = spec.iter().flatten().filter(|(_, value)| *value != "");
         // `info_text` has already printed these options.
-        let is_new = |name: &str| !matches!(name, "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after");
+        let is_new = |name: &str| {
+            !matches!(name, "name" | "command" | "array" | "cpus" | "mem" | "priority" | "after" | "urgent")
+        };
         for (name, value) in options.filter(|(name, _)| is_new(name)) {
             let value = value.as_str().map_or_else(|| value.to_string(), |text| printable(text.as_bytes()));
-            text += &format!("{name:<12}{value}\n");
+            text += &format!("{name:<11} {value}\n");
         }
         if job.num_jobs.is_some() {
             let now = connection.clock().wall();
@@ -451,6 +468,7 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ("cpus", (!is_graph).then(|| cpus_text(job.cpus_milli))),
         ("memory", job.control.memory.map(size_text)),
         ("priority", (job.control.priority != 0).then(|| job.control.priority.to_string())),
+        ("urgent", job.control.is_urgent.then(|| "true".into())),
         ("chunks", Some(number(counts.total()))),
         ("  waiting", Some(number(counts.waiting))),
         ("  running", Some(number(counts.running))),

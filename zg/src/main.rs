@@ -19,6 +19,7 @@ mod key;
 mod label;
 mod layout;
 mod ledger;
+mod limit;
 mod local;
 mod logs;
 mod node;
@@ -245,7 +246,7 @@ mod tests {
 
     #[test]
     fn unknown_flags_are_refused() {
-        for flags in [&["--gpus", "1"][..], &["--nonsense"], &["--cache"]] {
+        for flags in [&["--tpus", "1"][..], &["--nonsense"], &["--cache"]] {
             let words = [&["zg", "submit"], flags, &["--", "true"]].concat();
             let error = Cli::try_parse_from(words).err().expect("an unknown flag");
             assert_eq!(error.exit_code(), 2);

@@ -4,12 +4,13 @@ use clap::Subcommand;
 use client::quantity::{age_text, cpus_text, size_text};
 use client::{Connection, shape};
 use serde_json::{Value, json};
-use wire::record::{InputCounts, NodeRecord};
+use wire::record::{InputCounts, NodeHealth, NodeRecord};
+use wire::resources::{WHOLE, thousandths_text};
 use wire::{Duration, ErrorCode, NodeState, Role};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
-use super::output::{fields, printable};
+use super::output::{fields, local_time, printable};
 
 #[derive(Subcommand)]
 pub enum NodeCommand {
@@ -83,21 +84,51 @@ fn list(context: &Context) -> CommandResult {
             vec![
                 printable(node.name.as_bytes()),
                 node.role.word().to_owned(),
-                node.state.word().to_owned(),
+                state_word(node).to_owned(),
                 duty.to_owned(),
                 node.pid.to_string(),
                 if node.cpus_milli == 0 { "-".into() } else { cpus_text(node.cpus_milli) },
                 if node.memory == 0 { "-".into() } else { size_text(node.memory) },
+                if node.offer.gpus == 0 { "-".into() } else { node.offer.gpus.to_string() },
                 served(node),
                 printable(node.endpoint.as_bytes()),
                 node.node.to_string(),
             ]
         };
         let rows: Vec<Vec<String>> = nodes.iter().map(row).collect();
-        let headers = ["NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", "SERVES", "ENDPOINT", "ID"];
+        let headers =
+            ["NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES", "ENDPOINT", "ID"];
         output.table(&headers, &rows)
     });
     Ok(0)
+}
+
+pub fn state_word(node: &NodeRecord) -> &'static str {
+    if node.health.is_suspect && node.state == NodeState::Up { "suspect" } else { node.state.word() }
+}
+
+/// What a worker offers, what its chunks hold and use, and what it cannot enforce.
+fn resource_rows(node: &NodeRecord) -> Vec<(&'static str, String)> {
+    let (offer, NodeHealth { held, load, .. }) = (&node.offer, &node.health);
+    let amounts = |text: fn(u64) -> String, total, held, used: Option<u64>| {
+        let used = used.map_or(String::new(), |used| format!(", {} used", text(used)));
+        format!("{}, {} held{used}", text(total), text(held))
+    };
+    let pool = |(name, size): (&String, &u64)| format!("{name}={size} ({} held)", held.named.get(name).unwrap_or(&0));
+    let labels: Vec<String> = offer.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let cpus = amounts(thousandths_text, node.cpus_milli.into(), held.cpus_milli, load.map(|load| load.cpus_milli));
+    let gpus = || amounts(thousandths_text, u64::from(offer.gpus) * WHOLE, held.gpus_milli, None);
+    let mut rows = vec![
+        ("cpus", cpus),
+        ("memory", amounts(size_text, node.memory, held.memory, load.map(|load| load.memory))),
+        ("gpus", if offer.gpus > 0 { gpus() } else { String::new() }),
+        ("resources", offer.pools.iter().map(pool).collect::<Vec<_>>().join(", ")),
+        ("labels", labels.join(", ")),
+        ("ends", offer.ends_at.map(local_time).unwrap_or_default()),
+    ];
+    rows.retain(|(_, text)| !text.is_empty());
+    rows.extend(shape::not_enforced(node).into_iter().map(|text| ("not enforced", text.to_owned())));
+    rows
 }
 
 /// The accounts whose jobs a worker runs.
@@ -116,7 +147,7 @@ fn info(context: &Context, name: &str) -> CommandResult {
             ("name", printable(node.name.as_bytes())),
             ("id", node.node.to_string()),
             ("role", node.role.word().to_owned()),
-            ("state", node.state.word().to_owned()),
+            ("state", state_word(&node).to_owned()),
             ("endpoint", printable(node.endpoint.as_bytes())),
             ("heartbeat", format!("{} ago", age_text(node.health.silent_ms))),
         ];
@@ -124,6 +155,7 @@ fn info(context: &Context, name: &str) -> CommandResult {
             rows.push(("running", format!("{} chunks", node.health.chunks_running)));
             rows.push(("serves", served(&node)));
             rows.push(("sandbox", node.sandbox.word().to_owned()));
+            rows.extend(resource_rows(&node));
         }
         if matches!(node.role, Role::Master | Role::LoadBalancer) {
             rows.push(("behind", format!("{} log entries", node.health.entries_behind)));

@@ -388,7 +388,17 @@ mod tests {
             bundle: None,
         };
         let (node, started_at, finished_at) = (None, result.started_at, result.finished_at());
-        ChunkRecord { chunk: 0, state, attempt: 1, failures: 0, node, started_at, finished_at, result: Some(result) }
+        ChunkRecord {
+            chunk: 0,
+            state,
+            attempt: 1,
+            failures: 0,
+            node,
+            started_at,
+            finished_at,
+            result: Some(result),
+            load: None,
+        }
     }
 
     #[test]

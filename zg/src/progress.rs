@@ -83,10 +83,14 @@ pub fn chunk_name(table: &LoadedTable, number: u64) -> String {
     table.name(number).map_or(number.to_string(), |name| format!("{number} ({})", printable(&name)))
 }
 
+/// What the cause `worker_ended` means.
+pub const WORKER_ENDED: &str = "three workers reached their end while it ran, so it needs a longer-lived worker; with --time-limit, it starts only on one";
+
 /// How a chunk has failed, as the end of a sentence.
 pub fn failure_text(chunk: &ChunkRecord) -> String {
     match chunk.result.map(|result| (result.cause, result.exit_code)) {
         Some((Cause::Exit, Some(code))) => format!("failed with exit code {code}"),
+        Some((Cause::WorkerEnded, _)) => format!("failed: {WORKER_ENDED}"),
         Some((Cause::Policy, _)) => "failed: an output is missing, or could not be kept".to_owned(),
         _ => format!("failed: {}", reason::cause_text(chunk)),
     }

@@ -51,6 +51,7 @@ pub fn execute(context: &Context) -> CommandResult {
             ("files", files),
             ("lost", names(lost, |node| format!(" for {}", age_text(node.health.silent_ms)))),
             ("draining", names(draining, |_| String::new())),
+            ("suspect", names(nodes.iter().filter(|node| node.health.is_suspect), |_| String::new())),
             ("full disks", names(full, |_| String::new())),
             ("behind", names(behind, |node| format!(" by {} entries", node.health.entries_behind))),
             ("wrong clocks", if clocks.is_empty() { "none".into() } else { clocks.join(", ") }),

@@ -6,17 +6,19 @@ use std::io::{self, IsTerminal};
 use std::thread;
 use std::time::Duration as StdDuration;
 
-use client::quantity::cpus_text;
+use client::quantity::{cpus_text, size_text};
 use client::shape;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde_json::json;
-use wire::record::{JobRecord, NodeRecord, StatusRecord};
+use wire::record::{JobRecord, NodeHealth, NodeRecord, RunLoad, StatusRecord};
+use wire::resources::thousandths_text;
 use wire::{Instant, Role, TerminalSize, WallTime};
 
 use super::context::{CommandResult, Context};
 use super::job::{LIST_EXPENDABLE, LIST_HEADERS, list_row};
+use super::node::state_word;
 use super::output::{Output, printable};
 use super::progress::JobBar;
 use super::shell::terminal_size;
@@ -126,16 +128,47 @@ fn text(
     let mut workers: Vec<&NodeRecord> = nodes.iter().filter(|node| node.role == Role::Worker).collect();
     workers.sort_by_key(|node| Reverse(node.health.chunks_running));
     let row = |node: &&NodeRecord| {
-        let name = printable(node.name.as_bytes());
-        vec![name, node.state.word().to_owned(), cpus_text(node.cpus_milli), node.health.chunks_running.to_string()]
+        let NodeHealth { held, load, chunks_running, .. } = &node.health;
+        let gpus = format!("{}/{}", thousandths_text(held.gpus_milli), node.offer.gpus);
+        vec![
+            printable(node.name.as_bytes()),
+            state_word(node).to_owned(),
+            chunks_running.to_string(),
+            cpus_text(node.cpus_milli),
+            used_cpus(*load, held.cpus_milli),
+            size_text(node.memory),
+            used_memory(*load, Some(held.memory)),
+            if node.offer.gpus == 0 { "-".into() } else { gpus },
+        ]
     };
     let rows: Vec<Vec<String>> = workers.iter().take(WORKERS_MAX).map(row).collect();
-    text += &format!("\n\n{}", output.table(&["WORKER", "STATE", ">CPUS", ">RUNNING"], &rows));
+    let headers = ["WORKER", "STATE", ">RUNNING", ">CPUS", ">USED/ASKED", ">MEMORY", ">USED/ASKED", ">GPUS"];
+    text += &format!("\n\n{}", output.table(&headers, &rows));
     if workers.len() > WORKERS_MAX {
         text += &format!("and {} more\n", workers.len() - WORKERS_MAX);
     }
-    let rows: Vec<Vec<String>> = jobs.iter().map(|job| list_row(job, now)).collect();
-    text + "\n" + &output.fitted_table(LIST_HEADERS, &rows, LIST_EXPENDABLE)
+    let row = |job: &JobRecord| {
+        let (mut row, running) = (list_row(job, now), job.counts.running);
+        let memory = job.control.memory.map(|memory| memory.saturating_mul(running));
+        let uses = [used_cpus(job.load, u64::from(job.cpus_milli) * running), used_memory(job.load, memory)];
+        row.splice(row.len() - 1..row.len() - 1, uses.map(|text| if running > 0 { text } else { "-".into() }));
+        row
+    };
+    let (last, first) = LIST_HEADERS.split_last().expect("the list has columns");
+    let headers = [first, &[">CPUS USED/ASKED", ">MEMORY USED/ASKED", last]].concat();
+    text + "\n" + &output.fitted_table(&headers, &jobs.iter().map(row).collect::<Vec<_>>(), LIST_EXPENDABLE)
+}
+
+/// The CPUs in use beside those that were asked for, in thousandths.
+pub fn used_cpus(load: Option<RunLoad>, asked_milli: u64) -> String {
+    let used = load.map_or("-".into(), |load| format!("{:.1}", shape::whole(load.cpus_milli)));
+    format!("{used}/{}", thousandths_text(asked_milli))
+}
+
+/// The memory in use beside the bytes that were asked for.
+pub fn used_memory(load: Option<RunLoad>, asked: Option<u64>) -> String {
+    let text = |bytes: Option<u64>| bytes.map_or("-".into(), size_text);
+    format!("{}/{}", text(load.map(|load| load.memory)), text(asked.filter(|bytes| *bytes > 0)))
 }
 
 /// Truncates a line to `width` characters. Color codes are kept and do not count.

@@ -8,12 +8,14 @@ use client::{Cluster, Connection, account, shape};
 use node::Invitation;
 use serde_json::{Value, json};
 use wire::change::NamedUser;
+use wire::query::GetOwnAccount;
 use wire::record::{AccountRecord, EventRecord};
 use wire::{AccountId, ClientKey, Duration, ErrorCode, KeyKind, Role};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::ledger as ledger_commands;
+use super::limit::{LimitCommand, uses_json, uses_text};
 use super::output::{Output, local_time, printable, quoted};
 
 #[derive(Subcommand)]
@@ -32,6 +34,11 @@ pub enum UserCommand {
     },
     /// List the accounts
     List,
+    /// Show or set the limits of an account
+    ///
+    /// A value of none means no limit, and default removes the account's own value. Over --cpus or --gpus, chunks wait.
+    /// Over the other limits, new jobs and files are refused. Running chunks go on, and their results are kept.
+    Limit(LimitCommand),
     /// Run an account's programs as a Unix user on the workers
     ///
     /// The account can then use --cwd, --stdout and --stderr with this user's files. The user must exist on the workers
@@ -86,6 +93,7 @@ impl UserCommand {
         match self {
             Self::Add { name, valid } => add(&mut connection, &context.output, name, Duration::from_millis(valid)),
             Self::List => list(&mut connection, &context.output),
+            Self::Limit(command) => command.execute(&mut connection, &context.output),
             Self::SetUnixUser { name, user } => {
                 let changed = connection.set_unix_user(name, user.clone())?;
                 context.output.value("changed", changed.into(), || match &user {
@@ -200,6 +208,7 @@ fn to_json(account: &AccountRecord) -> Value {
         "keys": of_kind(KeyKind::Connection).map(|key| wire::z85(&key.key.0)).collect::<Vec<_>>(),
         "tokens": of_kind(KeyKind::Token).count(),
         "open_invitations": of_kind(KeyKind::Invitation).count(),
+        "limits": uses_json(&account.uses),
     })
 }
 
@@ -257,17 +266,21 @@ fn logged_in(account: &str, dir: &Path, context: &Context) -> String {
     format!("you are {account} on this cluster{use_it}\n")
 }
 
-/// Prints the account of this client, and its cluster.
+/// Prints the account of this client, its cluster, and what it uses of its limits.
 pub fn whoami(context: &Context) -> CommandResult {
     let dir = Cluster::find(context.cluster.as_deref())?;
     let masters: Vec<String> = Cluster::load(&dir)?.masters.into_iter().map(|master| master.endpoint).collect();
-    let account = context.connect()?.own_account()?;
-    let name = account.name();
-    let value =
-        json!({ "account": name, "is_operator": name.is_none(), "cluster": dir.to_string_lossy(), "masters": masters });
+    let record = context.connect()?.ask(&GetOwnAccount)?;
+    let name = record.account.name();
+    let value = json!({ "account": name, "is_operator": name.is_none(), "cluster": dir.to_string_lossy(), "masters": masters, "limits": uses_json(&record.uses) });
     context.output.value("caller", value, || {
         let name = name.unwrap_or("an operator");
-        format!("{name}\ncluster: {} ({})\n", quoted(&dir), masters.join(", "))
+        format!(
+            "{name}\ncluster: {} ({})\n\n{}",
+            quoted(&dir),
+            masters.join(", "),
+            uses_text(&context.output, &record.uses)
+        )
     });
     Ok(0)
 }

@@ -16,9 +16,10 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use wire::job::{EarlySignal, RetryOn, Variables};
+use wire::resources::{check_word, thousandths_text};
 use wire::{AccountId, ArraySpec, Cause, DependencyKind, Keep, WallTime};
 
-use crate::quantity::{cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_wait_ms};
+use crate::quantity::{cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_thousandths, parse_wait_ms};
 use crate::{ClientError, JobSelector, ParseError, array_text};
 
 /// The text of a JSON string or number.
@@ -70,7 +71,8 @@ macro_rules! json_form {
 json_form!(
     ToString::to_string,
     { "type": "string" },
-    AccountName, After, Array, Begin, Causes, Cpus, Delay, Interval, MemoryLimit, OutputPattern, ProgramBytes, Signal
+    AccountName, After, Array, Begin, Causes, Cpus, Delay, GpuAmount, Interval, MemoryLimit, OutputPattern, PoolAmount,
+    ProgramBytes, Signal
 );
 json_form!(ToString::to_string, { "type": "string", "enum": ["all", "streams", "none"] }, Kept);
 json_form!(|count| count.0, { "type": "integer", "minimum": Self::MIN, "maximum": u32::MAX }, Count, Count<1>, Count<2>);
@@ -307,6 +309,61 @@ impl Display for Cpus {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(&cpus_text(self.0))
     }
+}
+
+/// Thousandths of a GPU.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GpuAmount(pub u64);
+
+impl FromStr for GpuAmount {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let wrong = || ParseError { value: text.into(), what: "a number of GPUs", examples: "1, 0.25 or 8" };
+        parse_thousandths(text).map(Self).ok_or_else(wrong)
+    }
+}
+
+impl Display for GpuAmount {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        f.write_str(&thousandths_text(self.0))
+    }
+}
+
+/// `NAME=N`: an amount of a named resource. `NAME` alone is 1.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PoolAmount {
+    pub name: String,
+    pub amount: u64,
+}
+
+impl FromStr for PoolAmount {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
+        check_word("the name of a resource", name)?;
+        let amount = amount.parse().map_err(|_| format!("'{amount}' is not a whole number; for example: {name}=2"))?;
+        Ok(Self { name: name.into(), amount })
+    }
+}
+
+impl Display for PoolAmount {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.name, self.amount)
+    }
+}
+
+/// Like `list`. An object stands for the list of its `NAME=VALUE` pairs.
+pub(super) fn pair_list<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<Vec<T>, D::Error> {
+    let value = match Value::deserialize(from)? {
+        Value::Object(pairs) => {
+            let words = pairs.into_iter().map(|(name, value)| Ok(format!("{name}={}", scalar(value)?)));
+            words.collect::<Result<Value, String>>().map_err(D::Error::custom)?
+        }
+        other => other,
+    };
+    list(value).map_err(D::Error::custom)
 }
 
 /// A memory limit with which a program can start.

@@ -1,6 +1,8 @@
 //! The JSON objects that `zg --json` and the REST API share. Their comments are their descriptions in the OpenAPI
 //! document.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -56,6 +58,12 @@ pub struct JobJson {
     pub begin_at: Option<String>,
     /// CPUs per chunk
     pub cpus: f64,
+    /// GPUs per chunk
+    pub gpus: f64,
+    /// True if it is served before the jobs of all accounts
+    pub is_urgent: bool,
+    /// What its running chunks use together. Null if that is not measured
+    pub load: Option<LoadJson>,
     /// Memory per chunk; 0 = no limit
     pub memory_bytes: u64,
     /// Maximum run time of a chunk, in seconds
@@ -123,6 +131,8 @@ pub struct ExplanationJson {
     /// State of the job
     #[schemars(extend("enum" = words(JobState::ALL)))]
     pub state: &'static str,
+    /// What the primary load balancer says. Null if the reason is known without it
+    pub queue: Option<QueueJson>,
     /// Why it waits, such as held, dependency or resources
     pub reason: Option<&'static str>,
     /// The reason as a sentence
@@ -132,8 +142,60 @@ pub struct ExplanationJson {
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Queue")]
+pub struct QueueJson {
+    /// Number of other accounts that are served first
+    pub accounts_ahead: u64,
+    /// Number of the owner's jobs that are served first
+    pub jobs_ahead: u64,
+    /// The owner's dominant share of the cluster, from 0 to 1
+    pub share: f64,
+    /// The owner's weight
+    pub weight: f64,
+    /// The resource that most workers lack, such as cpus
+    pub scarce: Option<String>,
+    /// The worker that is kept for the job's next chunk
+    pub kept_worker: Option<String>,
+    /// Seconds until time limits free enough room on a worker
+    pub room_in_s: Option<f64>,
+    /// Workers on which the job has only failed, and which get one chunk at a time
+    pub paused_workers: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Load")]
+pub struct LoadJson {
+    /// CPUs, as the mean of about the last second
+    pub cpus: f64,
+    /// Memory without cached files
+    pub memory_bytes: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Held")]
+pub struct HeldJson {
+    /// CPUs
+    pub cpus: f64,
+    /// Memory of the chunks that have a limit
+    pub memory_bytes: u64,
+    /// GPUs
+    pub gpus: f64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Pool")]
+pub struct PoolJson {
+    /// The amount that exists
+    pub size: u64,
+    /// The amount that running chunks hold
+    pub held: u64,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "FailureGroup")]
 pub struct FailureGroupJson {
+    /// The worker on which all of them ran, if it finished no chunk and others did
+    pub only_worker: Option<String>,
     /// The cause, such as exit code 1
     pub cause: String,
     /// Number of chunks with this cause
@@ -184,6 +246,8 @@ pub struct ChunkJson {
     pub cpu_us: Option<u64>,
     /// Peak memory
     pub max_rss_bytes: Option<u64>,
+    /// What a running chunk uses. Null if that is not measured
+    pub load: Option<LoadJson>,
     /// Start of the last attempt
     #[schemars(extend("format" = "date-time"))]
     pub started_at: Option<String>,
@@ -315,6 +379,23 @@ pub struct NodeJson {
     pub account: Option<String>,
     /// For a worker: full, user or none
     pub sandbox: Option<&'static str>,
+    /// GPUs that a worker offers
+    pub gpus: u32,
+    /// The sizes of a worker's own pools
+    pub resources: BTreeMap<String, u64>,
+    /// The labels of a worker
+    pub labels: BTreeMap<String, String>,
+    /// The time at which a worker stops. Null = never
+    #[schemars(extend("format" = "date-time"))]
+    pub ends_at: Option<String>,
+    /// What the running chunks of a worker have asked for
+    pub held: HeldJson,
+    /// What they use. Null if that is not measured
+    pub load: Option<LoadJson>,
+    /// True if several jobs fail on this worker that succeed elsewhere
+    pub is_suspect: bool,
+    /// What a worker cannot enforce, in words
+    pub not_enforced: Vec<&'static str>,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -359,6 +440,10 @@ pub struct ClusterStatusJson {
     pub nodes_lost: Vec<String>,
     /// Names of drained nodes
     pub nodes_draining: Vec<String>,
+    /// Names of workers on which several jobs fail that succeed elsewhere
+    pub nodes_suspect: Vec<String>,
+    /// The pools that all workers share
+    pub pools: BTreeMap<String, PoolJson>,
     /// Largest lag of a node, in log entries
     pub entries_behind_max: u64,
     /// Index of the oldest entry in the log

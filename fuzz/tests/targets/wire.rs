@@ -8,7 +8,7 @@ use wire::event::LogEvent;
 use wire::job::{ChunkValues, JobAdditions, JobBody, JobControl, JobSpec, PlaceholderValues, TableRow, replace};
 use wire::query::AnyQuestion;
 use wire::record::{
-    self, ChunkItem, ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, RunningItem, StatusRecord, StoredFile,
+    self, ChunkItem, ChunkRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StatusRecord, StoredFile,
 };
 use wire::result::{OutputEntry, OutputIndex};
 use wire::tree::{EntryKind, Tree, TreeWriter};
@@ -115,13 +115,13 @@ fn read_body(message: &Message<'_>) {
             }
         }
         Message::Inventory(ref fixed, body) => {
-            let _ = record::records_of::<ChunkItem>(body, fixed.num_items);
+            if let Ok((report, rest)) = wire::credit::CreditReport::split(body, fixed.credit_length) {
+                let _ = report.map(|report| report.read(wire::Instant(1)));
+                let _ = record::records_of::<ChunkItem>(rest, fixed.num_items);
+            }
         }
         Message::Lost(ref fixed, body) => {
             let _ = record::records_of::<ChunkItem>(body, fixed.num_items);
-        }
-        Message::LoadBalancerHeartbeat(ref fixed, body) => {
-            let _ = record::records_of::<RunningItem>(body, fixed.num_items);
         }
         _ => {}
     }

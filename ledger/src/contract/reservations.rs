@@ -14,7 +14,7 @@ use crate::table::reservations::{
     Farm, FarmNode, NextAction, Purpose, Reservation, ReservationSignature, ResultState, WorkloadResult, digest_of,
     node_id, parse_gwid, parse_gwid_or_integer, plain_number,
 };
-use crate::table::workload::Resources;
+use crate::table::workload::NodeCapacity;
 use crate::{Name, PublicKey, Result, text};
 
 impl Ledger {
@@ -166,7 +166,7 @@ impl Ledger {
             let node = self.farm_node(&id).expect("its owner was found");
             let [cpu, memory, hdd, ssd] = [node.cpu, node.memory, node.hdd, node.ssd].map(u64::from);
             let reserved = self.reserved(|node| node == id).remove(&id).unwrap_or_default();
-            let short = Resources { cpu, memory, hdd, ssd }.shortage(reserved.plus(asked));
+            let short = NodeCapacity { cpu, memory, hdd, ssd }.shortage(reserved.plus(asked));
             if let Some(why) = short {
                 reject!("capacity_exceeded", "node {id} of '{}' has no room: {why}", node.account);
             }
@@ -176,8 +176,8 @@ impl Ledger {
 
     /// Resources reserved on the selected nodes. A workload counts from its registration until its node reports it
     /// deleted (K-8).
-    pub(crate) fn reserved(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, Resources> {
-        let mut reserved = BTreeMap::<String, Resources>::new();
+    pub(crate) fn reserved(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, NodeCapacity> {
+        let mut reserved = BTreeMap::<String, NodeCapacity>::new();
         for (_, reservation) in self.reservations_from(0).filter(|(_, reservation)| !reservation.is_over()) {
             let is_held = |workload: &Workload, node: &str| {
                 let result = reservation.results.get(&(workload.id, node.to_owned()));

@@ -10,7 +10,7 @@ use super::reservations::Reservation;
 
 /// Resources of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
-pub(crate) struct Resources {
+pub(crate) struct NodeCapacity {
     pub(crate) cpu: u64,
     /// MiB.
     pub(crate) memory: u64,
@@ -20,7 +20,7 @@ pub(crate) struct Resources {
     pub(crate) ssd: u64,
 }
 
-impl Resources {
+impl NodeCapacity {
     pub(crate) fn plus(self, other: Self) -> Self {
         let [cpu, memory] = [self.cpu + other.cpu, self.memory + other.memory];
         Self { cpu, memory, hdd: self.hdd + other.hdd, ssd: self.ssd + other.ssd }
@@ -65,8 +65,8 @@ impl Reservation {
     }
 
     /// The resources that the selected workloads need on each node.
-    pub(crate) fn needs(&self, is_wanted: impl Fn(&Workload, &str) -> bool) -> BTreeMap<String, Resources> {
-        let mut needs = BTreeMap::<String, Resources>::new();
+    pub(crate) fn needs(&self, is_wanted: impl Fn(&Workload, &str) -> bool) -> BTreeMap<String, NodeCapacity> {
+        let mut needs = BTreeMap::<String, NodeCapacity>::new();
         let contents = self.contents(|workload| workload.nodes.iter().any(|node| is_wanted(workload, node)));
         for (workload, content) in contents {
             for node in workload.nodes.iter().filter(|node| is_wanted(workload, node)) {
@@ -79,18 +79,20 @@ impl Reservation {
 }
 
 /// The resources that a workload needs on each node.
-fn needed(category: Category, content: &Value) -> Resources {
+fn needed(category: Category, content: &Value) -> NodeCapacity {
     let number = |value: &Value| value.as_u64().unwrap_or(0);
     let (size, capacity) = (number(&content["size"]), &content["capacity"]);
     match category {
-        Category::Container => {
-            Resources { cpu: number(&capacity["cpu"]), memory: number(&capacity["memory"]), ..Resources::default() }
-        }
+        Category::Container => NodeCapacity {
+            cpu: number(&capacity["cpu"]),
+            memory: number(&capacity["memory"]),
+            ..NodeCapacity::default()
+        },
         Category::Volume | Category::Zdb if [&content["type"], &content["disk_type"]].contains(&&json!("SSD")) => {
-            Resources { ssd: size, ..Resources::default() }
+            NodeCapacity { ssd: size, ..NodeCapacity::default() }
         }
-        Category::Volume | Category::Zdb => Resources { hdd: size, ..Resources::default() },
-        Category::Network | Category::Kubernetes => Resources::default(),
+        Category::Volume | Category::Zdb => NodeCapacity { hdd: size, ..NodeCapacity::default() },
+        Category::Network | Category::Kubernetes => NodeCapacity::default(),
     }
 }
 

@@ -7,7 +7,7 @@ use crate::action::number_json;
 use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::table::reservations::Purpose;
-use crate::table::workload::Resources;
+use crate::table::workload::NodeCapacity;
 use crate::text::{hex, uuid};
 use crate::{Farm, FarmNode, NextAction, Reservation, ReservationSignature, Result, Workload, parse_gwid};
 
@@ -87,7 +87,7 @@ impl Ledger {
         Ok(self.node_json(id, node, reserved.get(id).copied().unwrap_or_default()))
     }
 
-    fn node_json(&self, id: &str, node: &FarmNode, reserved: Resources) -> Value {
+    fn node_json(&self, id: &str, node: &FarmNode, reserved: NodeCapacity) -> Value {
         json!({
             "node_id": id,
             "account": node.account.to_string(),

@@ -5,10 +5,10 @@
 //! passed, and after all log entries written by then have been read.
 
 use wire::query::{AnyQuestion, GetStatus};
-use wire::{Answer, NodeId, PeerId, Query, Record};
+use wire::{Answer, BootNonce, NodeId, PeerId, Query, Record};
 
 use super::log_view::KnownEpoch;
-use super::{GracePeriod, LoadBalancer, OwnEpoch, REPEAT_INTERVAL};
+use super::{GracePeriod, LoadBalancer, OwnEpoch, REPEAT_INTERVAL, Timer};
 
 impl LoadBalancer {
     /// The granted epoch, if it belongs to this boot. Another boot of this node is not primary.
@@ -27,7 +27,6 @@ impl LoadBalancer {
         for worker in self.workers.values_mut() {
             worker.reset_epoch(self.config.timings.resend_wait);
             worker.held.forget_sequences();
-            worker.may_hold = true;
             worker.next_inventory_request_at = self.now;
             worker.next_loss_at = self.now;
             worker.retract_not_before = self.now;
@@ -36,8 +35,12 @@ impl LoadBalancer {
                 worker.kills.clear();
             }
         }
+        // A worker gets chunks only after its registration, and holds none after it has left.
+        let registered = self.workers.iter().filter(|(_, worker)| worker.registered != BootNonce::NONE);
+        self.unknown = registered.map(|(node, _)| *node).collect();
         match own {
             Some(epoch) => {
+                self.timers.set(Timer::Grace, self.now + self.config.timings.grace);
                 self.primary = Some(OwnEpoch { number: epoch, since: self.now, grace_period: GracePeriod::Running });
                 self.note(format!("became primary in epoch {epoch} at log index {}", self.log.index));
                 let nodes: Vec<NodeId> = self.workers.keys().copied().collect();
@@ -48,27 +51,24 @@ impl LoadBalancer {
             }
             None => {}
         }
+        self.reset_indexes();
     }
 
     /// After the grace period, asks the leader for its log index. Our view must reach that index before chunks of
     /// silent workers are reassigned.
     pub(super) fn check_grace_period(&mut self) {
         let Some(own) = &mut self.primary else { return };
-        let is_due = match own.grace_period {
-            GracePeriod::Running => self.now.since(own.since) >= self.config.timings.grace,
-            GracePeriod::QueryingIndex { again_at, .. } => self.now >= again_at,
-            GracePeriod::CatchingUp { .. } | GracePeriod::Over => false,
-        };
-        if !is_due {
+        if !matches!(own.grace_period, GracePeriod::Running | GracePeriod::QueryingIndex { .. }) {
             return;
         }
-        if !self.workers.values().any(|worker| worker.may_hold) {
+        if self.unknown.is_empty() {
             own.grace_period = GracePeriod::Over;
             return;
         }
         let request = self.next_request;
         self.next_request += 1;
-        own.grace_period = GracePeriod::QueryingIndex { request, again_at: self.now + REPEAT_INTERVAL };
+        own.grace_period = GracePeriod::QueryingIndex { request };
+        self.timers.set(Timer::Grace, self.now + REPEAT_INTERVAL);
         let query = Query { request, ..Query::DEFAULT };
         self.send(self.leader(), &query, &AnyQuestion::from(GetStatus).to_record());
     }
@@ -76,7 +76,7 @@ impl LoadBalancer {
     pub(super) fn on_answer(&mut self, from: PeerId, answer: &Answer) {
         let is_master = self.masters.contains(from);
         if let Some(own) = &mut self.primary
-            && let GracePeriod::QueryingIndex { request, .. } = own.grace_period
+            && let GracePeriod::QueryingIndex { request } = own.grace_period
             && is_master
             && answer.request == request
         {
@@ -94,14 +94,9 @@ impl LoadBalancer {
             return;
         }
         own.grace_period = GracePeriod::Over;
-        let mut silent_workers = 0;
-        for worker in self.workers.values_mut().filter(|worker| worker.may_hold) {
-            // A worker with a deferred inventory is not silent: it has answered, but our view of the log lags.
-            if worker.deferred_inventory.is_none() {
-                worker.may_hold = false;
-                silent_workers += 1;
-            }
-        }
+        // A worker with a deferred inventory is not silent: it has answered, but our view of the log lags.
+        let is_silent = |node: &NodeId| self.workers[node].deferred_inventory.is_none();
+        let silent_workers = self.unknown.extract_if(.., is_silent).count();
         self.note(format!("grace period over: reassigning chunks that {silent_workers} silent workers may hold"));
         self.dispatch_soon();
     }

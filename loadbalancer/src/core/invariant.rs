@@ -21,6 +21,7 @@ impl LoadBalancer {
             assert_eq!(held.len(), alive, "job {job}: ended chunks count as held");
             self.check_assigned_once(*job);
         }
+        self.check_indexes();
         assert!(self.timers.next_deadline().is_some(), "no timer is set");
     }
 
@@ -45,6 +46,11 @@ impl LoadBalancer {
             for (job, map) in held.jobs() {
                 assert!(self.log.jobs.contains_key(&job), "{node} holds chunks of job {job}, which has ended");
                 assert!(!map.is_empty(), "{node}: job {job} has no held range");
+                let holders = &self.log.jobs[&job].holders;
+                assert!(
+                    map.iter().all(|(range, _)| holders.of(range).contains(&node)),
+                    "{node} is not listed as holder"
+                );
             }
         }
         for (_, _, held) in worker.held.ranges() {

@@ -1,9 +1,11 @@
 //! Applies events and snapshots of the log to the view, and releases or kills the chunks that they affect.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use wire::event::{JobOwner, LogEvent};
 use wire::graph::GraphBody;
+use wire::quota::Quotas;
 use wire::range_map::complement;
 use wire::record::NodeRecord;
 use wire::{
@@ -12,7 +14,6 @@ use wire::{
 
 use super::LoadBalancer;
 use super::log_view::{JobView, KnownEpoch};
-use super::worker_view::Reserved;
 
 impl LoadBalancer {
     pub(super) fn apply_batch(&mut self, events: Vec<LogEvent<'_>>, index: u64, is_snapshot: bool) {
@@ -26,11 +27,13 @@ impl LoadBalancer {
         }
         self.apply_deferred();
         self.end_grace_period();
-        self.dispatch_soon();
     }
 
     /// Applies one event. Events of unknown jobs are ignored: these jobs have ended.
     fn apply_event(&mut self, event: LogEvent<'_>) {
+        if let Some(job) = event.job() {
+            self.touch_job(job);
+        }
         match event {
             LogEvent::JobAccepted { number, submitted_at: _, ref owner, ref frame } => {
                 self.on_job_accepted(number, owner, frame);
@@ -56,11 +59,17 @@ impl LoadBalancer {
             LogEvent::ChunksWaiting { job, attempt, wait_ms, ranges } => {
                 let Some(view) = self.log.jobs.get_mut(&job) else { return };
                 ranges.iter().for_each(|range| view.set_attempt(*range, attempt));
+                let holders: BTreeSet<NodeId> = ranges.iter().flat_map(|range| view.holders.of(*range)).collect();
                 if wait_ms > 0 {
                     let until = self.now + Duration::from_millis(wait_ms);
                     ranges.into_iter().for_each(|range| view.delay(range, until));
                     self.log.delays.insert((until, job));
-                    self.dispatch_soon();
+                }
+                for node in holders {
+                    if let Some(worker) = self.workers.get_mut(&node) {
+                        worker.may_hold_outdated = true;
+                        self.schedule_check(node);
+                    }
                 }
             }
             LogEvent::ChunksReleased { job, ranges } => {
@@ -69,15 +78,29 @@ impl LoadBalancer {
             }
             LogEvent::JobChanged { job, control } => {
                 let Some(view) = self.log.jobs.get_mut(&job) else { return };
-                let before = std::mem::replace(&mut view.control, control);
+                let before = view.control;
+                view.set_control(control);
+                if view.is_on_hold() {
+                    self.holders_of(job).into_iter().for_each(|node| self.review(node));
+                }
                 if before.time_limit_ms != control.time_limit_ms {
                     self.send_time_limit(job);
                 }
             }
             LogEvent::JobPlaced { job, nodes, is_exclusive } => {
+                self.end_claims(job);
                 let Some(view) = self.log.jobs.get_mut(&job) else { return };
-                (view.nodes, view.is_exclusive) = (Some(nodes.into_iter().collect()), is_exclusive);
-                self.reserve_workers();
+                view.place(&nodes, is_exclusive);
+                self.add_claims(job);
+            }
+            LogEvent::QuotasChanged { quotas } => {
+                self.indexes.order.set_quotas(quotas.clone());
+                let has_other_pools = self.log.quotas.pools != quotas.pools;
+                self.log.quotas = quotas;
+                match has_other_pools || !self.unknown.is_empty() {
+                    true => self.touch_all(),
+                    false => self.dispatch_soon(),
+                }
             }
             LogEvent::JobEnded { job, state: _, at: _ } => self.on_job_ended(job),
             LogEvent::EpochGranted { load_balancer, boot, epoch } => {
@@ -90,10 +113,11 @@ impl LoadBalancer {
     }
 
     fn on_job_accepted(&mut self, number: u64, owner: &JobOwner, frame: &[u8]) {
-        match JobView::new(number, owner.clone(), frame, self.now) {
+        match JobView::new(number, owner.clone(), frame) {
             Ok((job, mut view)) => {
                 view.accepted_in_epoch = self.epoch().unwrap_or(0);
                 self.log.jobs.entry(job).or_insert(view);
+                self.touch_job(job);
             }
             Err(error) => self.note_malformed(&error),
         }
@@ -102,30 +126,40 @@ impl LoadBalancer {
     /// Removes ended chunks from all workers. If the chunks were canceled or aborted, sends kills to their workers.
     fn on_chunks_ended(&mut self, job: JobId, state: ChunkState, ranges: &[ChunkRange]) {
         let Some(view) = self.log.jobs.get_mut(&job) else { return };
-        ranges.iter().for_each(|range| view.end_chunks(*range));
+        let mut holders = BTreeMap::<NodeId, Vec<ChunkRange>>::new();
+        for range in ranges {
+            view.holders.of(*range).into_iter().for_each(|node| holders.entry(node).or_default().push(*range));
+            view.end_chunks(*range);
+        }
         let is_stopped = match state {
             ChunkState::Canceled | ChunkState::Aborted => true,
             ChunkState::Finished | ChunkState::Failed | ChunkState::Waiting | ChunkState::Running => false,
         };
         // One kill covers all ranges, if no chunk between them is pending.
         let hull = hull(ranges).filter(|hull| view.pending.count_in(*hull) == 0);
-        let mut holders = Vec::new();
-        for (node, worker) in &mut self.workers {
-            let mut held_ranges = Vec::new();
-            for range in ranges {
-                if !worker.held.remove(job, *range).is_empty() {
-                    held_ranges.push(*range);
-                }
-                worker.former.values_mut().for_each(|held| drop(held.remove(job, *range)));
+        for (node, mut ranges) in holders {
+            let Some(worker) = self.workers.get_mut(&node) else { continue };
+            for held in worker.former.values_mut() {
+                ranges.iter().for_each(|range| drop(held.remove(job, *range)));
             }
             worker.former.retain(|_, held| !held.is_empty());
-            if is_stopped && !held_ranges.is_empty() {
-                holders.push((*node, held_ranges));
+            ranges.retain(|range| !worker.held.remove(job, *range).is_empty());
+            if is_stopped && !ranges.is_empty() {
+                let targets = hull.map_or(ranges, |hull| vec![hull]);
+                targets.into_iter().for_each(|range| self.kill(node, job, range));
             }
+            self.on_holding_less(node);
         }
-        for (node, held_ranges) in holders {
-            let targets = hull.map_or(held_ranges, |hull| vec![hull]);
-            targets.into_iter().for_each(|range| self.kill(node, job, range));
+        if state == ChunkState::Finished {
+            self.on_job_succeeded(job);
+        }
+    }
+
+    /// The load of a worker that is gone counts until it holds nothing.
+    fn on_holding_less(&mut self, node: NodeId) {
+        let worker = &self.workers[&node];
+        if worker.held.is_empty() && worker.listed.is_none() {
+            self.touch_worker(node);
         }
     }
 
@@ -139,58 +173,78 @@ impl LoadBalancer {
             freed.extend(held.remove_attempts(job, *range, attempt_max));
         }
         worker.former.retain(|_, held| !held.is_empty());
+        if let Some(view) = self.log.jobs.get_mut(&job) {
+            freed.iter().for_each(|range| view.on_failed(*range, node));
+        }
         self.release(job, &freed);
+        self.on_holding_less(node);
     }
 
-    /// Marks the workers that exclusive jobs are placed on, and lists each worker's reserved containers.
-    fn reserve_workers(&mut self) {
-        let exclusive = self.log.jobs.values().filter(|view| view.is_exclusive);
-        let reserved: BTreeSet<NodeId> = exclusive.flat_map(|view| view.nodes.iter().flatten()).copied().collect();
-        let services: Vec<_> = self.log.jobs.iter().filter(|(_, view)| view.is_service).collect();
-        for (node, worker) in &mut self.workers {
-            worker.is_reserved = reserved.contains(node);
-            let own = services.iter().filter(|(_, view)| view.nodes.as_ref().is_some_and(|nodes| nodes.contains(node)));
-            let reserved = |(job, view): &(&JobId, &JobView)| Reserved {
-                job: **job,
-                cpus_milli: view.cpus_milli,
-                memory: view.control.memory.unwrap_or(0),
-            };
-            worker.services = own.map(reserved).collect();
+    /// Lists a job under the nodes that hold something back for it.
+    fn add_claims(&mut self, job: JobId) {
+        for node in self.log.jobs[&job].claimed_nodes() {
+            self.log.claims.entry(node).or_default().insert(job);
+            self.review(node);
+        }
+    }
+
+    fn end_claims(&mut self, job: JobId) {
+        for node in self.log.jobs.get(&job).map(JobView::claimed_nodes).unwrap_or_default() {
+            if let Some(jobs) = self.log.claims.get_mut(&node) {
+                jobs.remove(&job);
+                if jobs.is_empty() {
+                    self.log.claims.remove(&node);
+                }
+            }
+            self.touch_worker(node);
+        }
+    }
+
+    /// Checks whether the unstarted chunks of a worker may still start there.
+    fn review(&mut self, node: NodeId) {
+        if let Some(worker) = self.workers.get_mut(&node) {
+            worker.may_hold_unwanted = true;
+            self.touch_worker(node);
         }
     }
 
     /// Removes a job that has ended or is missing from a snapshot, and sends kills to workers that hold its chunks.
     fn on_job_ended(&mut self, job: JobId) {
+        self.end_claims(job);
         let Some(view) = self.log.jobs.remove(&job) else { return };
-        if view.is_exclusive || view.is_service {
-            self.reserve_workers();
+        view.listed.iter().for_each(|listed| self.indexes.order.remove(listed));
+        let whole = ChunkRange::new(0, view.chunk_count);
+        for node in &view.has_body {
+            if let Some(worker) = self.workers.get_mut(node) {
+                worker.bodies.remove(&job);
+            }
         }
-        let mut holders = Vec::new();
-        for (node, worker) in &mut self.workers {
-            worker.bodies.remove(&job);
+        for node in view.holders.of(whole) {
+            let Some(worker) = self.workers.get_mut(&node) else { continue };
             for held in worker.former.values_mut() {
                 held.remove_job(job);
             }
             worker.former.retain(|_, held| !held.is_empty());
             if worker.held.remove_job(job) {
-                holders.push(*node);
+                self.kill(node, job, whole);
             }
-        }
-        for node in holders {
-            self.kill(node, job, ChunkRange::new(0, view.chunk_count));
+            self.on_holding_less(node);
         }
     }
 
     fn on_node_registered(&mut self, record: &NodeRecord, is_after_grant: bool) {
-        if record.role != Role::Worker || !self.register_boot(record.node, record.boot) {
+        if record.role == Role::Worker && record.has_left {
+            return self.on_worker_left(record.node, record.boot);
+        }
+        if record.role != Role::Worker {
             return;
         }
+        let is_current = self.register_boot(record.node, record.boot);
         let is_primary = self.primary.is_some();
-        self.reserve_workers();
+        self.review(record.node);
         let worker = self.worker(record.node);
-        worker.cpus_milli = record.cpus_milli;
-        worker.memory = record.memory;
-        worker.account = record.account;
+        worker.name = record.name.clone();
+        worker.kind = Rc::new(record.kind());
         worker.is_draining = record.state == NodeState::Draining;
         // A snapshot repeats registrations that the view already had.
         let is_new = record.boot > std::mem::replace(&mut worker.registered, record.boot);
@@ -198,14 +252,17 @@ impl LoadBalancer {
         // its registration: the worker sends no inventory before its `node_welcome`, and the inventory is deferred
         // until the view has reached the index in that welcome. This registration follows the start of our epoch in the
         // log, so an earlier primary that has read it has already stepped down.
-        if is_primary && is_after_grant && is_new {
-            worker.may_hold = false;
+        if is_primary && is_after_grant && is_new && is_current {
+            self.unknown.remove(&record.node);
         }
     }
 
     /// Replaces the view with a snapshot, and requests an inventory from every worker.
     fn apply_snapshot(&mut self, events: &[LogEvent<'_>], index: u64) {
-        let before = std::mem::take(&mut self.log.jobs);
+        let mut before = std::mem::take(&mut self.log.jobs);
+        before.values_mut().for_each(|view| view.listed = None);
+        self.log.claims.clear();
+        self.log.quotas = Quotas::default();
         let epoch_before = self.epoch();
         self.log.index = index;
         self.watch.wants_snapshot = false;
@@ -222,11 +279,18 @@ impl LoadBalancer {
         }
         for job in live {
             self.reconcile_with_snapshot(job);
+            self.add_claims(job);
         }
+        let mut missing: BTreeMap<NodeId, BootNonce> =
+            self.workers.iter().map(|(node, it)| (*node, it.registered)).collect();
         for event in events {
             if let LogEvent::NodeRegistered { node } = event {
+                missing.remove(&node.node);
                 self.on_node_registered(node, keeps_epoch);
             }
+        }
+        for (node, boot) in missing.into_iter().filter(|(_, boot)| *boot != BootNonce::NONE) {
+            self.on_worker_left(node, boot);
         }
         if let Some(grant) = grant {
             self.on_epoch_granted(grant);
@@ -236,6 +300,7 @@ impl LoadBalancer {
             worker.inventory_wanted = Some(worker.next - 1);
             worker.next_inventory_request_at = self.now;
         }
+        self.reset_indexes();
         self.note(format!("applied a snapshot of the log at index {index} with {} live jobs", self.log.jobs.len()));
     }
 
@@ -250,12 +315,16 @@ impl LoadBalancer {
         for event in events {
             match event {
                 LogEvent::JobSnapshot { number, submitted_at: _, owner, frame, ended, attempts, blocked, control } => {
-                    match JobView::new(*number, owner.clone(), frame, self.now) {
+                    match JobView::new(*number, owner.clone(), frame) {
                         Ok((job, mut view)) => {
                             restore_chunks(&mut view, ended, blocked, attempts);
-                            view.control = *control;
-                            view.accepted_in_epoch =
-                                before.get(&job).map_or(accepted_in_epoch, |known| known.accepted_in_epoch);
+                            view.set_control(*control);
+                            view.accepted_in_epoch = accepted_in_epoch;
+                            if let Some(known) = before.get(&job) {
+                                view.accepted_in_epoch = known.accepted_in_epoch;
+                                view.has_body = known.has_body.clone();
+                                view.holders = known.holders.clone();
+                            }
                             self.log.jobs.insert(job, view);
                         }
                         Err(error) => self.note_malformed(&error),
@@ -271,11 +340,17 @@ impl LoadBalancer {
                 }
                 LogEvent::ChunksEnded { job, state: _, ranges } => {
                     let Some(view) = self.log.jobs.get_mut(job) else { continue };
-                    ranges.iter().for_each(|range| view.end_chunks(*range));
+                    for range in ranges {
+                        // Its holders are still needed, to kill the chunks.
+                        view.pending.remove(*range);
+                        view.unheld.remove(*range);
+                        view.attempts.remove(*range);
+                    }
                 }
+                LogEvent::QuotasChanged { quotas } => self.log.quotas = quotas.clone(),
                 LogEvent::JobPlaced { job, nodes, is_exclusive } => {
                     let Some(view) = self.log.jobs.get_mut(job) else { continue };
-                    (view.nodes, view.is_exclusive) = (Some(nodes.iter().copied().collect()), *is_exclusive);
+                    view.place(nodes, *is_exclusive);
                 }
                 LogEvent::JobEnded { job, state: _, at: _ } => drop(self.log.jobs.remove(job)),
                 LogEvent::JobAccepted { .. }
@@ -294,13 +369,14 @@ impl LoadBalancer {
         let view = self.log.jobs.get_mut(&job).expect("the job is in the snapshot");
         let whole = ChunkRange::new(0, view.chunk_count);
         let mut kills = Vec::new();
-        for (node, worker) in &mut self.workers {
+        for node in std::mem::take(&mut view.holders).of(whole) {
+            let Some(worker) = self.workers.get_mut(&node) else { continue };
             for (piece, state) in worker.held.job(job).map(|map| map.iter().collect::<Vec<_>>()).unwrap_or_default() {
                 let pending: Vec<_> = view.pending.ranges_in(piece).collect();
                 if pending.iter().map(|range| u64::from(range.count)).sum::<u64>() < u64::from(piece.count) {
                     worker.held.remove(job, piece);
                     pending.iter().for_each(|range| worker.held.set(job, *range, state));
-                    kills.extend(complement(piece, pending).into_iter().map(|range| (*node, range)));
+                    kills.extend(complement(piece, pending).into_iter().map(|range| (node, range)));
                 }
             }
             for held in worker.former.values_mut() {
@@ -317,7 +393,10 @@ impl LoadBalancer {
             }
             worker.former.retain(|_, held| !held.is_empty());
             for held in worker.all_held() {
-                held.pieces(job, whole).for_each(|(piece, _)| view.unheld.remove(piece));
+                for (piece, _) in held.pieces(job, whole) {
+                    view.unheld.remove(piece);
+                    view.holders.insert(piece, node);
+                }
             }
         }
         kills.into_iter().for_each(|(node, range)| self.kill(node, job, range));
@@ -340,8 +419,11 @@ fn restore_chunks(
     attempts: &[(ChunkRange, u32)],
 ) {
     view.pending = ChunkSet::full(view.chunk_count);
-    for (_, chunks) in ended {
+    for (state, chunks) in ended {
         view.pending.subtract(chunks);
+        if *state == ChunkState::Finished {
+            view.trials.on_success();
+        }
     }
     view.pending.subtract(blocked);
     view.unheld = view.pending.clone();

@@ -4,11 +4,26 @@
 //! primary. Reports of workers are checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
+use wire::credit::ChunkNeed;
 use wire::event::JobOwner;
-use wire::job::{JobBody, JobControl};
+use wire::job::{JobBody, JobControl, JobShape, WorkerKind};
+use wire::quota::Quotas;
 use wire::range_map::RangeMap;
-use wire::{BootNonce, ChunkRange, ChunkSet, DecodeError, Instant, JobId, Message, NodeId};
+use wire::{BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message, NodeId};
+
+use super::holders::ChunkHolders;
+use super::order::WaitingJob;
+use super::reservation::Shortlist;
+use super::trials::Trials;
+use super::worker_view::WorkerView;
+
+/// Number of ranges that are looked at for chunks that have not failed on a worker.
+const UNTRIED_LOOKS_MAX: usize = 64;
+
+/// The last workers on which a chunk has failed or was lost, the latest first.
+type FailedOn = [Option<NodeId>; 3];
 
 /// The log up to `index`.
 #[derive(Debug, Default)]
@@ -21,6 +36,27 @@ pub struct LogView {
     pub delays: BTreeSet<(Instant, JobId)>,
     /// The current primary.
     pub grant: Option<KnownEpoch>,
+    pub quotas: Quotas,
+    /// For each node, the reserved containers and the exclusive jobs that are placed on it.
+    pub claims: BTreeMap<NodeId, BTreeSet<JobId>>,
+}
+
+impl LogView {
+    fn claims_on(&self, node: NodeId) -> impl Iterator<Item = (JobId, &JobView)> {
+        self.claims.get(&node).into_iter().flatten().map(|job| (*job, &self.jobs[job]))
+    }
+
+    /// The reserved containers that are placed on a worker, and that it can run.
+    pub fn services_on<'a>(&'a self, worker: &'a WorkerView) -> impl Iterator<Item = (JobId, &'a JobView)> {
+        let kind = &worker.kind;
+        let fits = move |view: &JobView| kind.runs_containers && kind.total.covers(&view.shape.resources());
+        self.claims_on(worker.node).filter(move |(_, view)| view.is_service && fits(view))
+    }
+
+    /// False if the node is sold to an exclusive job, and jobs of this shape are not placed on it.
+    pub fn admits(&self, node: NodeId, shape: &JobShape) -> bool {
+        shape.placement.is_some() || !self.claims_on(node).any(|(_, view)| view.is_exclusive)
+    }
 }
 
 /// The log entry that made a boot of a load balancer the primary.
@@ -42,13 +78,10 @@ pub struct JobView {
     pub program_length: u64,
     pub num_input_files: u64,
     pub chunk_count: u32,
-    pub cpus_milli: u32,
-    /// True if the job runs in a container image.
-    pub has_image: bool,
+    /// It has the memory of `control`.
+    pub shape: Rc<JobShape>,
     pub control: JobControl,
-    /// The only nodes that may run the job; `None` = all nodes that serve its owner.
-    pub nodes: Option<BTreeSet<NodeId>>,
-    /// True if `nodes` start no other job while this one is live.
+    /// True if the nodes on which it is placed start no other job while it is live.
     pub is_exclusive: bool,
     /// True for a reserved container, whose nodes keep resources free for it.
     pub is_service: bool,
@@ -64,13 +97,22 @@ pub struct JobView {
     pub attempts: RangeMap<u32>,
     /// The epoch of this load balancer in which the job was accepted; 0 = it was accepted before we became primary.
     pub accepted_in_epoch: u64,
-    /// When a chunk was last assigned, or else when the job entered the view. The job's priority rises from then on.
-    pub last_assigned_at: Instant,
+    pub holders: ChunkHolders,
+    /// The workers that may have the job in their `bodies`.
+    pub has_body: BTreeSet<NodeId>,
+    failed_on: RangeMap<FailedOn>,
+    /// Number of its chunks that hold resources, and of those that are prefetched, on all workers.
+    pub holding: u64,
+    pub prefetched: u64,
+    pub trials: Trials,
+    pub shortlist: Shortlist,
+    /// Its entry in the order, while it waits.
+    pub listed: Option<WaitingJob>,
 }
 
 impl JobView {
     /// A new job from the `submit_job` in `frame`.
-    pub fn new(number: u64, owner: JobOwner, frame: &[u8], now: Instant) -> Result<(JobId, JobView), DecodeError> {
+    pub fn new(number: u64, owner: JobOwner, frame: &[u8]) -> Result<(JobId, JobView), DecodeError> {
         let Ok(Message::SubmitJob(fixed, body)) = Message::decode(frame) else {
             return Err(DecodeError::Body { what: "a job in the log is not a submit_job" });
         };
@@ -87,10 +129,8 @@ impl JobView {
             program_length,
             num_input_files,
             chunk_count,
-            cpus_milli: spec.limits.cpus_milli,
-            has_image: spec.inputs.image.is_some(),
+            shape: Rc::new(JobShape::of(&spec)),
             control: spec.control(),
-            nodes: None,
             is_exclusive: false,
             is_service: additions.service.is_some(),
             submitted_time_limit_ms: spec.limits.time_limit_ms,
@@ -99,7 +139,14 @@ impl JobView {
             pending,
             attempts: RangeMap::default(),
             accepted_in_epoch: 0,
-            last_assigned_at: now,
+            holders: ChunkHolders::default(),
+            has_body: BTreeSet::new(),
+            failed_on: RangeMap::default(),
+            holding: 0,
+            prefetched: 0,
+            trials: Trials::default(),
+            shortlist: Shortlist::default(),
+            listed: None,
         };
         Ok((fixed.job_uuid, view))
     }
@@ -112,6 +159,36 @@ impl JobView {
     /// The time limit to send in `worker_request`, in milliseconds.
     pub fn time_limit_ms(&self) -> u64 {
         self.control.time_limit_ms.unwrap_or(u64::MAX)
+    }
+
+    pub fn time_limit(&self) -> Option<Duration> {
+        self.control.time_limit_ms.map(Duration::from_millis)
+    }
+
+    /// The time by which a chunk that starts at `start` has ended. `None` = it has no time limit.
+    pub fn end_after(&self, start: Instant) -> Option<Instant> {
+        self.time_limit().map(|limit| start + limit + self.shape.grace)
+    }
+
+    pub fn need_on(&self, kind: &WorkerKind) -> ChunkNeed {
+        self.shape.need_on(kind, self.owner.account)
+    }
+
+    pub fn set_control(&mut self, control: JobControl) {
+        self.control = control;
+        if self.shape.memory != control.memory {
+            Rc::make_mut(&mut self.shape).memory = control.memory;
+        }
+    }
+
+    pub fn place(&mut self, nodes: &[NodeId], is_exclusive: bool) {
+        Rc::make_mut(&mut self.shape).placement = Some(nodes.iter().copied().collect());
+        self.is_exclusive = is_exclusive;
+    }
+
+    /// The nodes that hold something back for this job. See `LogView::claims`.
+    pub fn claimed_nodes(&self) -> Vec<NodeId> {
+        self.shape.placement.iter().flatten().copied().filter(|_| self.is_exclusive || self.is_service).collect()
     }
 
     /// The pending parts of `range`, each with its current attempt, in any order.
@@ -167,12 +244,50 @@ impl JobView {
         }
     }
 
-    /// Removes and returns the lowest unheld chunks: one range of one attempt, with at most `count_max` chunks.
-    pub fn take_unheld(&mut self, count_max: u32) -> Option<(ChunkRange, u32)> {
-        let run = self.unheld.ranges().next()?;
+    /// Records that the chunks of `range` have failed on a worker, or were lost with it.
+    pub fn on_failed(&mut self, range: ChunkRange, node: NodeId) {
+        let first = self.failed_on.gaps(range).into_iter().map(|gap| (gap, [None; 3]));
+        for (piece, before) in self.failed_on.pieces(range).chain(first).collect::<Vec<_>>() {
+            if !before.contains(&Some(node)) {
+                self.failed_on.insert(piece, [Some(node), before[0], before[1]]);
+            }
+        }
+    }
+
+    /// True if the lowest unheld chunk has failed on this worker.
+    pub fn has_next_failed_on(&self, node: NodeId) -> bool {
+        let failed_on = self.unheld.first().and_then(|chunk| self.failed_on.with(chunk));
+        failed_on.is_some_and(|(_, nodes)| nodes.contains(&Some(node)))
+    }
+
+    /// The unheld chunks in order, as ranges that have failed on the same workers.
+    fn unheld_ranges(&self) -> impl Iterator<Item = (ChunkRange, Option<FailedOn>)> {
+        self.unheld.ranges().flat_map(move |mut rest| {
+            std::iter::from_fn(move || {
+                let (failed_on, end) = Some(self.failed_on.run_at(rest.first)).filter(|_| rest.count > 0)?;
+                let range = ChunkRange::new(rest.first, (end.min(rest.end()) - u64::from(rest.first)) as u32);
+                rest = ChunkRange::new(rest.first + range.count, rest.count - range.count);
+                Some((range, failed_on))
+            })
+        })
+    }
+
+    /// The lowest unheld chunks that have not failed on this worker.
+    pub fn untried_range(&self, node: NodeId) -> Option<ChunkRange> {
+        let mut ranges = self.unheld_ranges().take(UNTRIED_LOOKS_MAX);
+        ranges.find(|(_, nodes)| nodes.is_none_or(|nodes| !nodes.contains(&Some(node)))).map(|(range, _)| range)
+    }
+
+    /// Removes and returns unheld chunks for a worker: one range of one attempt, with at most `count_max` chunks.
+    /// `holding` of the job's chunks are there already. If others are elsewhere, they are left the chunks that have
+    /// failed on this worker.
+    pub fn take_unheld(&mut self, count_max: u64, node: NodeId, holding: u32) -> Option<(ChunkRange, u32)> {
+        let is_choosy = self.holding > u64::from(holding) || self.trials.paused_until(node).is_some();
+        let untried = if is_choosy { self.untried_range(node) } else { None };
+        let run = untried.or_else(|| Some(self.unheld_ranges().next()?.0))?;
         let (attempt, end) = self.attempts.run_at(run.first);
-        let same_attempt = u32::try_from(end - u64::from(run.first)).unwrap_or(u32::MAX);
-        let range = ChunkRange::new(run.first, run.count.min(count_max).min(same_attempt));
+        let count = count_max.min(end - u64::from(run.first)).min(run.count.into());
+        let range = ChunkRange::new(run.first, count as u32);
         self.unheld.remove(range);
         Some((range, attempt.unwrap_or(1)))
     }
@@ -197,5 +312,7 @@ impl JobView {
         self.pending.remove(range);
         self.unheld.remove(range);
         self.attempts.remove(range);
+        self.failed_on.remove(range);
+        self.holders.remove(range);
     }
 }

@@ -1,35 +1,52 @@
 //! The decisions of a load balancer: which worker runs which chunk.
 //!
 //! The log of the masters (`log_view`) records which chunks have not ended and which load balancer is primary. Workers
-//! (`worker_view`) report which chunks they hold and how many more they can take. A load balancer starts without state
+//! (`worker_view`) report which chunks they hold and which resources are free. A load balancer starts without state
 //! and requests both. Until it has them, it assigns only chunks that no worker can hold.
+//!
+//! `dispatch` chooses chunks and workers, with the help of `indexes` that are derived from both views.
 
 #![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 mod dispatch;
 mod epoch;
+mod explain;
+mod holders;
+mod indexes;
 mod invariant;
+mod load;
 mod log_event;
 mod log_view;
 mod master_link;
 mod membership;
+mod order;
+mod prefetch;
 mod report;
+mod reservation;
+mod rooms;
+mod search;
 mod sending;
+mod trials;
 mod watch;
 mod worker_view;
 
-use std::collections::BTreeMap;
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 
+use wire::credit::Credit;
 use wire::{
     BootNonce, ChunkRange, ChunkSet, ClientKey, Contacts, DecodeError, Duration, ErrorCode, FixedPart, Instant, JobId,
     Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToLoadBalancer, error_frame, refusal,
 };
 
+use indexes::Indexes;
 use log_view::LogView;
+use trials::Blames;
 use watch::LogWatch;
 use worker_view::WorkerView;
 
 pub use crate::config::Timings;
+pub use reservation::KeptFor;
 
 /// The identity of this load balancer, its masters, and its timings.
 #[derive(Clone, Debug)]
@@ -91,20 +108,17 @@ enum Timer {
     Heartbeat,
     /// The watch has no answer yet: send it again.
     Watch,
-    /// Send unanswered commands to workers again.
-    Resend,
-    /// Check all workers for silence and for overdue answers.
-    Sweep,
+    /// The first of `LoadBalancer::checks`.
+    Check,
+    /// The grace period has passed, or the leader has not answered the query that follows it.
+    Grace,
     /// Assign chunks. Every event that adds chunks or capacity sets this timer to now, so that a turn of the shell's
     /// loop dispatches once.
     Dispatch,
 }
 
-const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
 /// Time between repeated inventory requests, kills and proposed losses.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// A worker that has been silent for this long gets no new chunks.
-const QUIET_AFTER: Duration = Duration::from_secs(3);
 
 /// The size of the load balancer's state, for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -133,7 +147,7 @@ enum GracePeriod {
     /// Workers may still send their inventories.
     Running,
     /// The period has passed, and the leader was asked for its log index.
-    QueryingIndex { request: u64, again_at: Instant },
+    QueryingIndex { request: u64 },
     /// The view of the log has to reach `index`.
     CatchingUp { index: u64 },
     /// All chunks that no worker is known to hold may be assigned.
@@ -151,6 +165,20 @@ pub struct LoadBalancer {
     watch: LogWatch,
     log: LogView,
     workers: BTreeMap<NodeId, WorkerView>,
+    /// The connection of each worker that has one.
+    peers: BTreeSet<(PeerId, NodeId)>,
+    /// Workers that have a connection and are not silent.
+    connected: BTreeSet<NodeId>,
+    /// Workers that may hold chunks from earlier epochs that no inventory has listed yet.
+    unknown: BTreeSet<NodeId>,
+    /// Workers that may have a deferred report.
+    deferring: BTreeSet<NodeId>,
+    /// The time at which each worker is checked next.
+    checks: BTreeSet<(Instant, NodeId)>,
+    indexes: Indexes,
+    blames: Blames,
+    /// See `LoadBalancer::steps`.
+    steps: Cell<u64>,
     /// Set while this load balancer is primary.
     primary: Option<OwnEpoch>,
     /// Time of the current event.
@@ -163,15 +191,32 @@ impl LoadBalancer {
     pub fn new(config: CoreConfig, now: Instant) -> Self {
         assert!(!config.masters.is_empty(), "a load balancer needs masters");
         let mut timers = TimerTable::default();
-        for timer in [Timer::Heartbeat, Timer::Watch, Timer::Sweep] {
+        for timer in [Timer::Heartbeat, Timer::Watch] {
             timers.set(timer, now);
         }
         let masters = master_link::link(&config, now);
-        let (log, workers) = (LogView::default(), BTreeMap::new());
         // Answers to the previous boot may still arrive, so its numbers must not be used again.
         let next_request = ((config.boot.0 ^ config.boot.0 >> 32) << 32) + 1;
-        let (watch, primary, actions) = (LogWatch::default(), None, Vec::new());
-        Self { config, timers, next_request, masters, watch, log, workers, primary, now, actions }
+        Self {
+            config,
+            timers,
+            next_request,
+            masters,
+            watch: LogWatch::default(),
+            log: LogView::default(),
+            workers: BTreeMap::new(),
+            peers: BTreeSet::new(),
+            connected: BTreeSet::new(),
+            unknown: BTreeSet::new(),
+            deferring: BTreeSet::new(),
+            checks: BTreeSet::new(),
+            indexes: Indexes::default(),
+            blames: Blames::default(),
+            steps: Cell::new(0),
+            primary: None,
+            now,
+            actions: Vec::new(),
+        }
     }
 
     /// Applies one event, and appends the resulting actions in order.
@@ -222,12 +267,33 @@ impl LoadBalancer {
         held.filter_map(|held| held.job(job)).flat_map(|map| map.iter().map(|(range, _)| range)).collect()
     }
 
+    /// The reservation on a worker, unless its job has reached a limit since. For tests and the simulator.
+    pub fn kept_for(&self, worker: NodeId) -> Option<KeptFor> {
+        let kept = self.indexes.reservations.on(worker)?;
+        self.opening(self.workers.get(&worker)?, self.log.jobs.get(&kept.job)?).map(|_| kept)
+    }
+
+    /// The last credit of a worker, and the sequence number that it reflects. For the simulator.
+    pub fn credit_of(&self, worker: NodeId) -> Option<(&Credit, u64)> {
+        let view = self.workers.get(&worker)?;
+        Some((view.credit.as_ref()?, view.acked))
+    }
+
+    /// How many workers, kinds, shapes and jobs all searches have looked at so far. For tests and benchmarks.
+    pub fn steps(&self) -> u64 {
+        self.steps.get()
+    }
+
+    fn count_step(&self) {
+        self.steps.set(self.steps.get() + 1);
+    }
+
     fn on_timer(&mut self, timer: Timer) {
         match timer {
             Timer::Heartbeat => self.send_heartbeat(),
             Timer::Watch => self.on_watch_timeout(),
-            Timer::Resend => self.resend_due(),
-            Timer::Sweep => self.sweep(),
+            Timer::Check => self.check_workers(),
+            Timer::Grace => self.check_grace_period(),
             Timer::Dispatch => self.dispatch(),
         }
     }
@@ -253,6 +319,7 @@ impl LoadBalancer {
             }
             ToLoadBalancer::WatchBatch(batch, _) => self.on_watch_batch(from, frame, &batch),
             ToLoadBalancer::Answer(answer, _) => self.on_answer(from, &answer),
+            ToLoadBalancer::ExplainJob(request, _) => self.on_explain_job(from, &request),
             // This confirms a `lost` request. Its effects arrive as events through the watch.
             ToLoadBalancer::Committed(..) => {}
         }
@@ -296,12 +363,24 @@ impl LoadBalancer {
     fn release(&mut self, job: JobId, ranges: &[ChunkRange]) {
         let Some(view) = self.log.jobs.get_mut(&job) else { return };
         for range in ranges {
-            let mut free: ChunkSet = view.pending.ranges_in(*range).collect();
-            for held in self.workers.values().flat_map(|worker| worker.all_held()) {
+            let mut free = ChunkSet::new();
+            free.insert(*range);
+            let holders = view.holders.of(*range).into_iter().filter_map(|node| self.workers.get(&node));
+            for held in holders.flat_map(|worker| worker.all_held()) {
                 held.pieces(job, *range).for_each(|(piece, _)| free.remove(piece));
             }
-            view.unheld.union_with(&free);
+            for range in free.ranges() {
+                view.holders.remove(range);
+                view.pending.ranges_in(range).for_each(|pending| view.unheld.insert(pending));
+            }
         }
-        self.dispatch_soon();
+        self.touch_job(job);
+    }
+
+    /// The workers whose current boot holds chunks of the job.
+    fn holders_of(&self, job: JobId) -> Vec<NodeId> {
+        let nodes = self.log.jobs.get(&job).map(|view| view.holders.of(ChunkRange::new(0, view.chunk_count)));
+        let holds = |node: &NodeId| self.workers.get(node).is_some_and(|worker| worker.held.job(job).is_some());
+        nodes.into_iter().flatten().filter(holds).collect()
     }
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use wire::credit::CreditReport;
 use wire::range_map::{RangeMap, complement};
 use wire::record::{ChunkItem, holding, records, records_of};
 use wire::{
@@ -13,10 +14,10 @@ use wire::{
     StatusState, WorkerStatus,
 };
 
-use super::worker_view::{Claim, HeldChunks, HeldState, NumberedCommand};
-use super::{LoadBalancer, Timer};
+use super::LoadBalancer;
+use super::worker_view::{Claim, DeferredList, HeldChunks, HeldState, NumberedCommand, NumberedCredit};
 
-/// Maximum number of running ranges that are kept per worker.
+/// Maximum number of running ranges in a heartbeat that are compared with the view.
 const RUNNING_ITEMS_MAX: usize = 1024;
 /// No worker gets so many commands, and as many again can follow without an overflow.
 const SEQUENCE_MAX: u64 = u64::MAX / 4;
@@ -28,51 +29,77 @@ impl LoadBalancer {
             return;
         }
         let (epoch, job) = (status.epoch, status.job_uuid);
-        self.worker(node).is_full = status.is_full;
+        let worker = self.worker(node);
+        if std::mem::replace(&mut worker.is_full, status.is_full) != status.is_full {
+            worker.may_hold_unwanted = true;
+            self.touch_worker(node);
+        }
+        let Some((credit, body)) = self.read_credit(from, node, Kind::WorkerStatus, status.credit_length, body) else {
+            return;
+        };
         if job.is_nil() {
-            if let Ok(items) = records_of::<ChunkItem>(body, status.num_items)
-                && !items.is_empty()
-            {
-                let items = &items[..items.len().min(RUNNING_ITEMS_MAX)];
-                let worker = self.worker(node);
-                worker.running = items.to_vec();
-                // The worker may run chunks that it does not hold in our view, for example because it was considered
-                // lost and they have ended or run elsewhere. Its inventory then shows which ones to kill.
-                let is_held = |item: &ChunkItem| worker.held.pieces(item.job(), item.range()).next().is_some();
-                if let (false, Some(epoch)) = (items.iter().all(is_held), self.epoch()) {
-                    self.request_inventory(node, epoch);
-                }
+            // The worker may run chunks that it does not hold in our view, for example because it was considered lost
+            // and they have ended or run elsewhere. Its inventory then shows which ones to kill.
+            let items = records_of::<ChunkItem>(body, status.num_items).unwrap_or_default();
+            let held = &self.workers[&node].held;
+            let is_held = |item: &ChunkItem| held.pieces(item.job(), item.range()).next().is_some();
+            if let (false, Some(epoch)) = (items.iter().take(RUNNING_ITEMS_MAX).all(is_held), self.epoch()) {
+                self.request_inventory(node, epoch);
             }
         } else if status.state == StatusState::Accepted as u8 && Some(epoch) != self.epoch() && boot != BootNonce::NONE
         {
             let range = ChunkRange::new(status.first, status.count);
             self.on_accepted_in_other_epoch(node, epoch, job, range, status.attempt);
         }
-        if boot != BootNonce::NONE {
-            self.on_acknowledged(node, epoch, status.seen_sequence, status.credit);
+        if let Some(credit) = credit.filter(|_| boot != BootNonce::NONE) {
+            self.on_acknowledged(node, epoch, status.seen_sequence, credit);
         }
         self.request_inventory_if_unknown(node);
     }
 
-    /// The worker has processed our commands up to `seen`, and then had room for `credit` chunks.
-    fn on_acknowledged(&mut self, node: NodeId, epoch: u64, seen: u64, credit: u32) {
+    /// Splits the body of a message into its credit, if it has one, and the rest. Refuses a malformed credit.
+    fn read_credit<'a>(
+        &mut self,
+        from: PeerId,
+        node: NodeId,
+        kind: Kind,
+        length: u32,
+        body: &'a [u8],
+    ) -> Option<(Option<NumberedCredit>, &'a [u8])> {
+        // Most heartbeats repeat the last credit, and only a primary needs it.
+        let is_needed = |report: &CreditReport<'_>| {
+            let worker = self.workers.get(&node).filter(|worker| worker.credit.is_some());
+            kind != Kind::WorkerStatus
+                || self.primary.is_some() && worker.is_none_or(|worker| report.number > worker.credit_number)
+        };
+        let read = CreditReport::split(body, length).and_then(|(report, rest)| {
+            let Some(report) = report else { return Ok((None, rest)) };
+            let credit = is_needed(&report).then(|| report.read(self.now)).transpose()?;
+            Ok((Some(NumberedCredit { number: report.number, credit }), rest))
+        });
+        read.map_err(|error| self.refuse(from, kind, ErrorCode::Malformed, &error.to_string())).ok()
+    }
+
+    /// The worker has processed our commands up to `seen`, and then had this credit.
+    fn on_acknowledged(&mut self, node: NodeId, epoch: u64, seen: u64, credit: NumberedCredit) {
         let is_ours = Some(epoch) == self.epoch();
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
         if !is_ours || worker.inventory_epoch != epoch {
             return;
         }
         let acked_before = worker.acked;
-        worker.acknowledge(seen, credit);
+        let is_news = worker.acknowledge(seen, credit);
         if worker.acked > acked_before {
             // The worker responds, so the wait for the remaining commands starts again.
             worker.resend_wait = self.config.timings.resend_wait;
             worker.resend_at = Some(self.now + worker.resend_wait);
-            self.timers.set_earlier(Timer::Resend, self.now + worker.resend_wait);
         }
         if worker.unanswered.is_empty() && worker.retract.is_none() {
             worker.resend_at = None;
         }
-        self.dispatch_soon();
+        if is_news {
+            self.touch_worker(node);
+        }
     }
 
     /// The worker has accepted chunks from another load balancer or in another epoch: they count as held.
@@ -87,10 +114,17 @@ impl LoadBalancer {
         for piece in view.pending.ranges_in(range).collect::<Vec<_>>() {
             view.unheld.remove(piece);
             worker.held.set(job, piece, HeldState { claim: Claim::Reported, attempt, is_started: false });
+            view.holders.insert(piece, node);
         }
+        worker.may_hold_outdated = true;
+        self.touch_worker(node);
+        self.touch_job(job);
     }
 
     pub(super) fn on_inventory(&mut self, from: PeerId, node: NodeId, inventory: &Inventory, body: &[u8]) {
+        let Some((credit, body)) = self.read_credit(from, node, Kind::Inventory, inventory.credit_length, body) else {
+            return;
+        };
         let Ok(items) = records_of::<ChunkItem>(body, inventory.num_items) else {
             let detail = "the inventory has fewer items than num_items";
             return self.refuse(from, Kind::Inventory, ErrorCode::Malformed, detail);
@@ -118,27 +152,31 @@ impl LoadBalancer {
         let worker = self.worker(node);
         if is_stopped {
             worker.stopped.insert(inventory.boot);
-            (worker.peer, worker.next_loss_at) = (None, now);
+            worker.next_loss_at = now;
+            self.set_peer(node, None);
             return self.propose_loss(node);
         }
-        worker.deferred_inventory.take_if(|(older, _)| age_of(older) <= age_of(inventory));
+        let Some(credit) = credit else {
+            return self.refuse(from, Kind::Inventory, ErrorCode::Malformed, "an inventory needs a credit");
+        };
+        worker.deferred_inventory.take_if(|older| age_of(&older.fixed) <= age_of(inventory));
         // The worker has discarded results that we have not read in the log yet. Defer the inventory, or we would run
         // their chunks again.
         if self.log.index < inventory.confirmed_index {
-            self.worker(node).deferred_inventory.get_or_insert_with(|| (*inventory, items.to_vec()));
+            let deferred = || DeferredList { fixed: *inventory, credit, items: items.to_vec() };
+            self.worker(node).deferred_inventory.get_or_insert_with(deferred);
+            self.deferring.insert(node);
             return;
         }
-        self.apply_inventory(node, inventory, items);
+        self.apply_inventory(node, inventory, credit, items);
         self.request_inventory_if_unknown(node);
     }
 
-    fn apply_inventory(&mut self, node: NodeId, inventory: &Inventory, items: &[ChunkItem]) {
-        let (epoch, seen, credit) = (inventory.epoch, inventory.seen_sequence, inventory.credit);
+    fn apply_inventory(&mut self, node: NodeId, inventory: &Inventory, credit: NumberedCredit, items: &[ChunkItem]) {
+        let (epoch, seen) = (inventory.epoch, inventory.seen_sequence);
+        self.touch_worker(node);
         let own = self.epoch();
         let worker = self.worker(node);
-        worker.cpus_milli = inventory.cpus_milli;
-        worker.memory = inventory.memory;
-        worker.lacks_containers = inventory.has_no_containers;
         let is_own_epoch = own == Some(epoch);
         let is_first_of_epoch = worker.inventory_epoch != epoch;
         let is_outdated = match own {
@@ -161,8 +199,9 @@ impl LoadBalancer {
             worker.acked = seen;
             worker.inventory_epoch = epoch;
         }
-        worker.may_hold = false;
+        worker.may_hold_unwanted = true;
         worker.inventory_wanted = worker.inventory_wanted.filter(|wanted| seen < *wanted);
+        self.unknown.remove(&node);
         self.on_acknowledged(node, epoch, seen, credit);
         if is_first_of_epoch {
             self.send_changed_time_limits(node);
@@ -217,12 +256,15 @@ impl LoadBalancer {
                 ranges.iter().for_each(|range| drop(worker.held.remove(*job, *range)));
             }
         }
+        worker.may_hold_outdated = true;
+        released.extend(listed.keys().map(|job| (*job, Vec::new())));
         for (job, map) in listed {
             let Some(view) = self.log.jobs.get_mut(&job) else { continue };
             for (range, ListedState { attempt, is_started }) in map.iter() {
                 for piece in unassigned(&worker.held, job, range) {
                     worker.held.set(job, piece, HeldState { claim: Claim::Reported, attempt, is_started });
                     view.unheld.remove(piece);
+                    view.holders.insert(piece, node);
                 }
             }
         }
@@ -231,8 +273,11 @@ impl LoadBalancer {
     }
 
     pub(super) fn on_retract_answer(&mut self, from: PeerId, node: NodeId, answer: &RetractAnswer, body: &[u8]) {
-        let Ok(items) = records::<ChunkItem>(body) else {
-            let detail = "the last item of the retract answer is cut off";
+        let Some((credit, body)) = self.read_credit(from, node, Kind::RetractAnswer, answer.credit_length, body) else {
+            return;
+        };
+        let (Some(credit), Ok(items)) = (credit, records::<ChunkItem>(body)) else {
+            let detail = "the retract answer has no credit, or its last item is cut off";
             return self.refuse(from, Kind::RetractAnswer, ErrorCode::Malformed, detail);
         };
         if !self.on_message_from(from, node, answer.boot) {
@@ -243,13 +288,20 @@ impl LoadBalancer {
             return;
         }
         if self.log.index < answer.confirmed_index {
-            worker.deferred_retract_answer = Some((*answer, items.to_vec()));
+            worker.deferred_retract_answer = Some(DeferredList { fixed: *answer, credit, items: items.to_vec() });
+            self.deferring.insert(node);
             return;
         }
-        self.apply_retract_answer(node, answer, items);
+        self.apply_retract_answer(node, answer, credit, items);
     }
 
-    fn apply_retract_answer(&mut self, node: NodeId, answer: &RetractAnswer, items: &[ChunkItem]) {
+    fn apply_retract_answer(
+        &mut self,
+        node: NodeId,
+        answer: &RetractAnswer,
+        credit: NumberedCredit,
+        items: &[ChunkItem],
+    ) {
         let (epoch, seen) = (answer.epoch, answer.seen_sequence);
         if Some(epoch) != self.epoch() {
             return;
@@ -270,8 +322,9 @@ impl LoadBalancer {
                 worker.held.mark_started(retract.job, range);
             }
             self.release(retract.job, &returned);
+            self.touch_worker(node);
         }
-        self.on_acknowledged(node, epoch, seen, answer.credit);
+        self.on_acknowledged(node, epoch, seen, credit);
     }
 
     pub(super) fn on_killed(&mut self, from: PeerId, node: NodeId, killed: &Killed) {
@@ -302,29 +355,32 @@ impl LoadBalancer {
         let Some(worker) = self.workers.get_mut(&node) else { return };
         let is_assignment = matches!(
             worker.unanswered.get(&sequence),
-            Some(NumberedCommand::Assign { job: assigned, .. }) if *assigned == job
+            Some(NumberedCommand::Assign(sent)) if sent.job == job
         );
         // Resend once per sequence number. If that message is lost too, the ordinary resend repeats it.
         if is_assignment && worker.bodies.get(&job) != Some(&sequence) {
             worker.bodies.insert(job, sequence);
             self.resend(node);
+            self.schedule_check(node);
         }
     }
 
     /// Applies the deferred reports that our view of the log has caught up with.
     pub(super) fn apply_deferred(&mut self) {
         let reached = self.log.index;
-        let nodes: Vec<NodeId> = self.workers.keys().copied().collect();
-        for node in nodes {
+        for node in std::mem::take(&mut self.deferring) {
             let worker = self.worker(node);
-            let inventory = worker.deferred_inventory.take_if(|(it, _)| it.confirmed_index <= reached);
-            let answer = worker.deferred_retract_answer.take_if(|(it, _)| it.confirmed_index <= reached);
-            if let Some((inventory, items)) = inventory {
-                self.apply_inventory(node, &inventory, &items);
+            let inventory = worker.deferred_inventory.take_if(|it| it.fixed.confirmed_index <= reached);
+            let answer = worker.deferred_retract_answer.take_if(|it| it.fixed.confirmed_index <= reached);
+            if worker.deferred_inventory.is_some() || worker.deferred_retract_answer.is_some() {
+                self.deferring.insert(node);
+            }
+            if let Some(DeferredList { fixed, credit, items }) = inventory {
+                self.apply_inventory(node, &fixed, credit, &items);
                 self.request_inventory_if_unknown(node);
             }
-            if let Some((answer, items)) = answer {
-                self.apply_retract_answer(node, &answer, &items);
+            if let Some(DeferredList { fixed, credit, items }) = answer {
+                self.apply_retract_answer(node, &fixed, credit, &items);
             }
         }
     }

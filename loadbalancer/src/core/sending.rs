@@ -9,27 +9,36 @@ use content::SealedRange;
 use wire::{ChunkRange, Duration, FixedPart, Hash, JobId, Kill, NodeId, Retract, WorkerRequest};
 
 use super::log_view::JobView;
-use super::worker_view::{Claim, HeldState, KILLS_MAX, NumberedCommand, UnansweredKill, UnansweredRetract, WorkerView};
-use super::{Action, LoadBalancer, REPEAT_INTERVAL, Timer};
+use super::worker_view::{
+    Claim, HeldState, KILLS_MAX, NumberedCommand, SentRange, UnansweredKill, UnansweredRetract, WorkerView,
+};
+use super::{Action, LoadBalancer, REPEAT_INTERVAL};
 
 /// Maximum time until an unanswered command is sent again.
 const RESEND_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl LoadBalancer {
-    /// Assigns an unheld range to a worker that has room for it.
-    pub(super) fn assign(&mut self, node: NodeId, job: JobId, range: ChunkRange, attempt: u32) {
+    /// Assigns at most `count_max` unheld chunks to a worker that has room for them. See `SentRange::behind`.
+    pub(super) fn assign(&mut self, node: NodeId, job: JobId, count_max: u64, behind: Option<u32>) {
         let epoch = self.epoch().expect("only a primary assigns");
         let sealer = self.sealer(node);
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
         let to = worker.peer.expect("the chosen worker is connected");
-        let view = self.log.jobs.get(&job).expect("the chosen job has not ended");
-        assert!(u64::from(range.count) <= worker.room_for(view), "{node} has no room for {range:?}");
-        let sequence = worker.number(NumberedCommand::Assign { job, range, attempt });
+        let view = self.log.jobs.get_mut(&job).expect("the chosen job has not ended");
+        let (range, attempt) = view.take_unheld(count_max, node, worker.load.holding(job)).expect("the job waits");
+        let need = view.need_on(&worker.kind);
+        let room = if behind.is_some() { u64::MAX } else { worker.load.room.count_of(&need) };
+        assert!((1..=room.min(worker.load.chunks)).contains(&range.count.into()), "{node} has no room for {range:?}");
+        let sent = SentRange { job, range, attempt, need, behind, ends_at: view.end_after(self.now) };
+        let sequence = worker.number(NumberedCommand::Assign(sent.clone()));
         worker.held.set(job, range, HeldState { claim: Claim::Assigned { sequence }, attempt, is_started: false });
+        view.holders.insert(range, node);
+        view.has_body.insert(node);
         worker.bodies.entry(job).or_insert(sequence);
-        let frame = request_frame(sealer, worker, epoch, sequence, (job, range, attempt), Some(view));
+        let frame = request_frame(sealer, worker, epoch, sequence, &sent, Some(view));
         self.actions.push(Action::Send { to, frame });
         self.schedule_resend(node);
+        self.touch_job(job);
     }
 
     fn sealer(&self, worker: NodeId) -> Sealer {
@@ -53,20 +62,8 @@ impl LoadBalancer {
 
     fn schedule_resend(&mut self, node: NodeId) {
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
-        let resend_at = *worker.resend_at.get_or_insert(self.now + worker.resend_wait);
-        self.timers.set_earlier(Timer::Resend, resend_at);
-    }
-
-    pub(super) fn resend_due(&mut self) {
-        let is_due = |worker: &WorkerView| worker.resend_at.is_some_and(|at| at <= self.now);
-        let due: Vec<NodeId> =
-            self.workers.iter().filter(|(_, worker)| is_due(worker)).map(|(node, _)| *node).collect();
-        for node in due {
-            self.resend(node);
-        }
-        if let Some(at) = self.workers.values().filter_map(|worker| worker.resend_at).min() {
-            self.timers.set(Timer::Resend, at);
-        }
+        worker.resend_at.get_or_insert(self.now + worker.resend_wait);
+        self.touch_worker(node);
     }
 
     /// Sends all unanswered commands again, and the retract if only its `retract_answer` is missing.
@@ -84,14 +81,14 @@ impl LoadBalancer {
         let mut partly_gone = None;
         for (&sequence, command) in &worker.unanswered {
             match *command {
-                NumberedCommand::Assign { job, range, attempt } => {
+                NumberedCommand::Assign(ref sent @ SentRange { job, range, .. }) => {
                     let own = Claim::Assigned { sequence };
                     let held = worker.held.pieces(job, range).find(|(_, held)| held.claim == own);
                     let view = self.log.jobs.get(&job).filter(|_| held.is_some_and(|(piece, _)| piece == range));
                     if held.is_some() && view.is_none() {
                         partly_gone = Some(sequence);
                     }
-                    send(request_frame(sealer, worker, epoch, sequence, (job, range, attempt), view));
+                    send(request_frame(sealer, worker, epoch, sequence, sent, view));
                 }
                 NumberedCommand::Retract { job, range } => {
                     send(retract_frame(us, worker, epoch, &UnansweredRetract { sequence, job, range }));
@@ -109,8 +106,7 @@ impl LoadBalancer {
 
     /// Sends the time limit of a job to all workers that hold chunks of it.
     pub(super) fn send_time_limit(&mut self, job: JobId) {
-        let holders = self.workers.iter().filter(|(_, worker)| worker.held.job(job).is_some());
-        for node in holders.map(|(node, _)| *node).collect::<Vec<NodeId>>() {
+        for node in self.holders_of(job) {
             self.send_time_limit_to(node, job);
         }
     }
@@ -142,7 +138,7 @@ impl LoadBalancer {
         if worker.kills.len() == KILLS_MAX {
             // The next inventory lists the chunks that still run, and they are killed then.
             worker.inventory_wanted = Some(worker.next - 1);
-            return;
+            return self.schedule_check(node);
         }
         let (index, after, resend_at) = (self.log.index, worker.next - 1, self.now + REPEAT_INTERVAL);
         let kill = UnansweredKill { job, range, index, after, resend_at };
@@ -150,6 +146,7 @@ impl LoadBalancer {
         if let Some(to) = worker.peer {
             self.actions.push(Action::Send { to, frame: kill_frame(self.config.node, epoch, request, &kill) });
         }
+        self.schedule_check(node);
     }
 
     pub(super) fn resend_kills(&mut self, node: NodeId) {
@@ -177,9 +174,10 @@ fn request_frame(
     worker: &WorkerView,
     epoch: u64,
     sequence: u64,
-    (job, range, attempt): (JobId, ChunkRange, u32),
+    sent: &SentRange,
     view: Option<&JobView>,
 ) -> Vec<u8> {
+    let SentRange { job, range, attempt, behind, .. } = *sent;
     let empty = WorkerRequest {
         job_uuid: job,
         first: range.first,
@@ -199,10 +197,10 @@ fn request_frame(
     let mut user_name = [0; 32];
     let name = view.owner.user_name.as_deref().unwrap_or_default().as_bytes();
     user_name[..name.len().min(32)].copy_from_slice(&name[..name.len().min(32)]);
-    let limits = WorkerRequest { memory, time_limit_ms, ..empty };
+    let limits = WorkerRequest { memory, time_limit_ms, account: view.owner.account.padded(), ..empty };
     let of_job =
         WorkerRequest { chunk_count, job_number, user_id: view.owner.user_id.unwrap_or(0), user_name, ..limits };
-    let known = WorkerRequest { count, attempt, seal, ..of_job };
+    let known = WorkerRequest { count, attempt, seal, behind: behind.unwrap_or(0), ..of_job };
     if worker.bodies.get(&job) != Some(&sequence) {
         return known.frame(us, &[]);
     }

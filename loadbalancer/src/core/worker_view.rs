@@ -1,16 +1,21 @@
-//! This load balancer's view of one worker: the chunks it holds, unanswered commands, and its free capacity.
+//! This load balancer's view of one worker: the chunks it holds, unanswered commands, and its credit.
 //!
 //! A view may be stale. A range counts as held from the moment it is sent until the log shows that its chunks ended or
-//! that the worker lost them, or until a newer inventory does not list it. A report of free capacity does not release
+//! that the worker lost them, or until a newer inventory does not list it. A report of credit does not release
 //! any range.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
+use wire::credit::{ChunkNeed, Credit};
+use wire::job::{WorkerFacts, WorkerKind};
 use wire::range_map::RangeMap;
 use wire::record::ChunkItem;
-use wire::{AccountId, BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, RetractAnswer};
+use wire::{BootNonce, ChunkRange, Duration, Instant, Inventory, JobId, NodeId, PeerId, RetractAnswer};
 
+use super::load::{Freeing, WorkerLoad};
 use super::log_view::JobView;
+use super::rooms::ListedRoom;
 
 /// A worker with this many unanswered commands gets no new ones.
 pub const UNANSWERED_MAX: usize = 64;
@@ -121,13 +126,9 @@ impl HeldChunks {
 }
 
 /// A command that was sent with a sequence number.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NumberedCommand {
-    Assign {
-        job: JobId,
-        range: ChunkRange,
-        attempt: u32,
-    },
+    Assign(SentRange),
     Retract {
         job: JobId,
         range: ChunkRange,
@@ -138,14 +139,45 @@ pub enum NumberedCommand {
     },
 }
 
-impl NumberedCommand {
-    /// Chunks that the command adds to the worker.
-    fn chunks(&self) -> u64 {
-        match self {
-            Self::Assign { range, .. } => u64::from(range.count),
-            Self::Retract { .. } | Self::Limit { .. } => 0,
-        }
-    }
+/// An assignment.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SentRange {
+    pub job: JobId,
+    pub range: ChunkRange,
+    pub attempt: u32,
+    pub need: ChunkNeed,
+    /// Set if the chunks are prefetched: the number of the job's chunks that held resources on the worker.
+    pub behind: Option<u32>,
+    /// The time by which a chunk that starts at once has ended; `None` = it has no time limit.
+    pub ends_at: Option<Instant>,
+}
+
+/// A credit that has arrived.
+#[derive(Clone, Debug)]
+pub struct NumberedCredit {
+    /// See `CreditReport::number`.
+    pub number: u64,
+    /// `None` if it is the credit that the view has already.
+    pub credit: Option<Credit>,
+}
+
+/// A message that lists chunks, and that is ahead of our view of the log.
+#[derive(Clone, Debug)]
+pub struct DeferredList<T> {
+    pub fixed: T,
+    pub credit: NumberedCredit,
+    pub items: Vec<ChunkItem>,
+}
+
+/// How long no message of a worker has arrived.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Silence {
+    #[default]
+    No,
+    /// It gets no new chunks.
+    Quiet,
+    /// The grace period has passed.
+    Lost,
 }
 
 /// A retract without a `retract_answer` so far.
@@ -169,15 +201,6 @@ pub struct UnansweredKill {
     pub resend_at: Instant,
 }
 
-/// The resources of a reserved container, which its worker gives to no other job.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Reserved {
-    pub job: JobId,
-    pub cpus_milli: u32,
-    /// Bytes.
-    pub memory: u64,
-}
-
 /// One worker.
 #[derive(Clone, Debug, Default)]
 pub struct WorkerView {
@@ -187,36 +210,38 @@ pub struct WorkerView {
     pub boot: BootNonce,
     /// The newest boot whose registration is in our view of the log.
     pub registered: BootNonce,
-    pub cpus_milli: u32,
-    /// Bytes.
-    pub memory: u64,
-    pub lacks_containers: bool,
-    /// The only account whose jobs the worker runs; `None` = all.
-    pub account: Option<AccountId>,
-    /// True if the worker starts only jobs that were placed on it.
-    pub is_reserved: bool,
-    /// The reserved containers that were placed on the worker.
-    pub services: Vec<Reserved>,
+    /// As it has registered.
+    pub name: String,
+    pub kind: Rc<WorkerKind>,
     /// True if an operator is draining the worker.
     pub is_draining: bool,
     /// True if the worker starts no chunks because its disk is almost full.
     pub is_full: bool,
     /// Time of the last message, or of registration if there was none.
     pub last_received: Instant,
+    pub silence: Silence,
     /// The epoch of the last applied inventory; 0 = this boot has sent none in our epoch.
     pub inventory_epoch: u64,
-    /// True if the worker may hold chunks from earlier epochs that no inventory has listed yet.
-    pub may_hold: bool,
     /// The next sequence number.
     pub next: u64,
     /// The highest sequence number that the worker has processed.
     pub acked: u64,
     /// The commands with the numbers `acked + 1 .. next`.
     pub unanswered: BTreeMap<u64, NumberedCommand>,
-    /// Chunks in `unanswered`: they use up `credit` when the worker processes them.
-    unanswered_chunks: u64,
-    /// Number of chunks that the worker had room for after it processed `acked`.
-    pub credit: u32,
+    /// Its credit after it had processed `acked`; `None` until its first inventory of our epoch.
+    pub credit: Option<Credit>,
+    pub credit_number: u64,
+    /// Derived from `credit` and `unanswered`, like `freeings`.
+    pub load: WorkerLoad,
+    pub freeings: Vec<Freeing>,
+    /// Its entry in the index, while it may get chunks.
+    pub listed: Option<ListedRoom>,
+    /// Its entry in `LoadBalancer::checks`.
+    pub check_at: Option<Instant>,
+    /// True if it may have unstarted chunks that should not start there.
+    pub may_hold_unwanted: bool,
+    /// True if it may hold chunks at an outdated attempt.
+    pub may_hold_outdated: bool,
     pub held: HeldChunks,
     /// Chunks of its earlier boots, until the log shows that they are lost.
     pub former: BTreeMap<BootNonce, HeldChunks>,
@@ -231,9 +256,9 @@ pub struct WorkerView {
     pub inventory_wanted: Option<u64>,
     pub next_inventory_request_at: Instant,
     /// An inventory that is ahead of our view of the log.
-    pub deferred_inventory: Option<(Inventory, Vec<ChunkItem>)>,
+    pub deferred_inventory: Option<DeferredList<Inventory>>,
     /// A retract answer that is ahead of our view of the log.
-    pub deferred_retract_answer: Option<(RetractAnswer, Vec<ChunkItem>)>,
+    pub deferred_retract_answer: Option<DeferredList<RetractAnswer>>,
     /// When unanswered commands are sent again.
     pub resend_at: Option<Instant>,
     /// Current wait before a resend. It doubles with each resend.
@@ -242,8 +267,6 @@ pub struct WorkerView {
     pub stopped: BTreeSet<BootNonce>,
     /// Earliest time at which the leader is next asked to record the worker as lost.
     pub next_loss_at: Instant,
-    /// Running chunks, from its last heartbeat.
-    pub running: Vec<ChunkItem>,
 }
 
 impl WorkerView {
@@ -256,15 +279,17 @@ impl WorkerView {
         self.is_draining || self.is_full
     }
 
-    /// Number of further chunks that may be assigned to the worker.
-    pub fn room(&self) -> u64 {
-        u64::from(self.credit).saturating_sub(self.unanswered_chunks)
+    pub fn has_stopped(&self) -> bool {
+        self.stopped.contains(&self.boot)
     }
 
-    /// Number of further chunks of this job that may be assigned to the worker. Reserved containers do not wait for
-    /// other jobs' chunks.
-    pub fn room_for(&self, job: &JobView) -> u64 {
-        if job.is_service { self.room().max(1) } else { self.room() }
+    pub fn ends_at(&self) -> Option<Instant> {
+        self.credit.as_ref()?.ends_at
+    }
+
+    pub fn facts(&self, now: Instant) -> WorkerFacts<'_> {
+        let time_left = self.ends_at().map(|end| end.since(now));
+        WorkerFacts { node: self.node, name: &self.name, kind: &self.kind, time_left }
     }
 
     /// The chunks of all its boots.
@@ -272,70 +297,39 @@ impl WorkerView {
         std::iter::once(&self.held).chain(self.former.values())
     }
 
-    /// Number of chunks of `cpus_milli` each that the worker runs at once.
-    pub fn slots(&self, cpus_milli: u32) -> u64 {
-        u64::from((self.cpus_milli / cpus_milli.max(1)).max(1))
-    }
-
-    /// True if the worker can run chunks of the job.
-    pub fn fits(&self, job: &JobView) -> bool {
-        self.has_size(job) && !(job.has_image && self.lacks_containers)
-    }
-
     /// True if the worker may run the job: it serves the job's owner, or the job was placed on it. The account that it
     /// serves is taken only from its registration.
     pub fn serves(&self, job: &JobView) -> bool {
-        let is_allowed = match &job.nodes {
+        let is_allowed = match &job.shape.placement {
             Some(nodes) => nodes.contains(&self.node),
-            None => self.account.is_none_or(|only| only == job.owner.account),
+            None => self.kind.account.is_none_or(|only| only == job.owner.account),
         };
         self.registered != BootNonce::NONE && is_allowed
-    }
-
-    /// True if the worker may start the job now. A worker that has just started gets its reserved containers first,
-    /// because other jobs would leave no room for them.
-    pub fn takes(&self, job: &JobView) -> bool {
-        let has_got = |service: &Reserved| {
-            let is_too_large = service.cpus_milli > self.cpus_milli || service.memory > self.memory;
-            self.lacks_containers
-                || is_too_large
-                || self.bodies.contains_key(&service.job)
-                || self.held.job(service.job).is_some()
-        };
-        self.serves(job)
-            && (!self.is_reserved || job.nodes.is_some())
-            && (job.is_service || self.services.iter().all(has_got))
-    }
-
-    /// True if the worker has the CPUs and memory for a chunk of the job, and may start it.
-    pub fn has_size(&self, job: &JobView) -> bool {
-        let of_others = if job.is_service { &[][..] } else { &self.services };
-        let cpus_milli = of_others.iter().map(|service| service.cpus_milli).fold(0, u32::saturating_add);
-        let memory = of_others.iter().map(|service| service.memory).fold(0, u64::saturating_add);
-        self.takes(job)
-            && job.cpus_milli <= self.cpus_milli.saturating_sub(cpus_milli)
-            && job.control.memory.unwrap_or(0) <= self.memory.saturating_sub(memory)
     }
 
     /// Records a command as unanswered, and returns its sequence number.
     pub fn number(&mut self, command: NumberedCommand) -> u64 {
         let sequence = self.next;
         self.next += 1;
-        self.unanswered_chunks += command.chunks();
         self.unanswered.insert(sequence, command);
         sequence
     }
 
-    /// The worker has processed all commands up to `seen`, and then had room for `credit` chunks. Ignores outdated
-    /// reports, and numbers that were never used.
-    pub fn acknowledge(&mut self, seen: u64, credit: u32) {
-        if seen < self.acked || seen >= self.next {
-            return;
+    /// The worker has processed all commands up to `seen`, and then had this credit. Ignores outdated reports, and
+    /// numbers that were never used. Returns false if nothing has changed.
+    pub fn acknowledge(&mut self, seen: u64, report: NumberedCredit) -> bool {
+        let is_outdated = seen < self.acked || report.number < self.credit_number;
+        let is_new = report.number > self.credit_number || self.credit.is_none();
+        if is_outdated || seen >= self.next || is_new && report.credit.is_none() || !is_new && seen == self.acked {
+            return false;
         }
         self.unanswered = self.unanswered.split_off(&(seen + 1));
-        self.unanswered_chunks = self.unanswered.values().map(NumberedCommand::chunks).sum();
         self.acked = seen;
-        self.credit = credit;
+        if is_new {
+            self.credit = report.credit;
+            self.credit_number = report.number;
+        }
+        true
     }
 
     /// Clears everything that belongs to one epoch: sequence numbers, credit, retracts and inventories.
@@ -347,8 +341,8 @@ impl WorkerView {
         self.next = 1;
         self.acked = 0;
         self.unanswered.clear();
-        self.unanswered_chunks = 0;
-        self.credit = 0;
+        self.credit = None;
+        self.credit_number = 0;
         self.retract = None;
         self.inventory_wanted = None;
         self.deferred_inventory = None;

@@ -1,10 +1,13 @@
 //! Scenarios for one load balancer: the test plays the masters' log and the workers, and compares the actions as text.
 
+use std::cell::Cell;
+
 use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
 use wire::NodeNames;
+use wire::credit::{Credit, CreditReport, JobCredit, WorkerRoom};
 use wire::event::{JobOwner, LogEvent};
 use wire::job::{Invocation, JobAdditions, JobBody, JobControl, JobSpec, Service};
-use wire::record::{ChunkItem, NodeRecord, holding, records_bytes, records_of};
+use wire::record::{ChunkItem, NodeRecord, WorkerOffer, holding, records_bytes, records_of};
 use wire::*;
 
 pub const US: NodeId = NodeId([1; 16]);
@@ -62,7 +65,11 @@ pub struct Worker {
     pub epoch: u64,
     pub seen: u64,
     pub confirmed_index: u64,
+    /// Its free CPUs.
     pub credit: u32,
+    /// The jobs that its credit lists.
+    pub jobs: Vec<JobCredit>,
+    credit_number: Cell<u64>,
     pub cpus_milli: u32,
     pub lacks_containers: bool,
     /// The account that it serves; `None` = all.
@@ -80,7 +87,9 @@ impl Worker {
             seen: 0,
             confirmed_index: 0,
             credit: 4,
-            cpus_milli: 2_000,
+            jobs: Vec::new(),
+            credit_number: Cell::new(0),
+            cpus_milli: 4_000,
             lacks_containers: false,
             account: None,
             is_full: false,
@@ -93,15 +102,24 @@ impl Worker {
             epoch: self.epoch,
             seen_sequence: self.seen,
             confirmed_index: self.confirmed_index,
-            credit: self.credit,
             is_full: self.is_full,
             ..WorkerStatus::DEFAULT
         }
     }
 
+    /// A body that starts with the credit, and the length of the credit.
+    fn with_credit(&self, items: &[ChunkItem]) -> (Vec<u8>, u32) {
+        let free = Resources { cpus_milli: u64::from(self.credit) * 1_000, memory: 1 << 30, ..Resources::default() };
+        let room = WorkerRoom::unused(&free, u32::MAX);
+        let record = Credit { room, chunks: u32::MAX, jobs: self.jobs.clone(), ends_at: None }.to_record();
+        self.credit_number.set(self.credit_number.get() + 1);
+        let report = CreditReport { number: self.credit_number.get(), clock: Instant(0), record: &record };
+        report.before(records_bytes(items))
+    }
+
     pub fn heartbeat_running(&self, items: &[ChunkItem]) -> Vec<u8> {
-        let num_items = items.len() as u32;
-        WorkerStatus { num_items, ..self.status() }.frame(self.node, records_bytes(items))
+        let (body, credit_length) = self.with_credit(items);
+        WorkerStatus { num_items: items.len() as u32, credit_length, ..self.status() }.frame(self.node, &body)
     }
 
     pub fn accepted(&self, job: JobId, range: ChunkRange, attempt: u32) -> Vec<u8> {
@@ -117,22 +135,22 @@ impl Worker {
     }
 
     fn inventory(&self, items: &[ChunkItem]) -> Vec<u8> {
+        let (body, credit_length) = self.with_credit(items);
         let inventory = Inventory {
             boot: self.boot,
             epoch: self.epoch,
             seen_sequence: self.seen,
             confirmed_index: self.confirmed_index,
-            credit: self.credit,
-            cpus_milli: self.cpus_milli,
-            memory: 1 << 30,
+            credit_length,
             num_items: items.len() as u32,
-            has_no_containers: self.lacks_containers,
+
             ..Inventory::DEFAULT
         };
-        inventory.frame(self.node, records_bytes(items))
+        inventory.frame(self.node, &body)
     }
 
     pub fn retract_answer(&self, sequence: u64, job: JobId, range: ChunkRange, items: &[ChunkItem]) -> Vec<u8> {
+        let (body, credit_length) = self.with_credit(items);
         let answer = RetractAnswer {
             job_uuid: job,
             first: range.first,
@@ -142,14 +160,14 @@ impl Worker {
             sequence,
             seen_sequence: self.seen,
             confirmed_index: self.confirmed_index,
-            credit: self.credit,
+            credit_length,
             ..RetractAnswer::DEFAULT
         };
-        answer.frame(self.node, records_bytes(items))
+        answer.frame(self.node, &body)
     }
 
     pub fn killed(&self, request: u64) -> Vec<u8> {
-        Killed { request, boot: self.boot, credit: self.credit, ..Killed::DEFAULT }.frame(self.node, &[])
+        Killed { request, boot: self.boot, ..Killed::DEFAULT }.frame(self.node, &[])
     }
 
     /// The refusal of an assignment whose job body the worker does not have.
@@ -166,6 +184,7 @@ impl Worker {
             memory: 1 << 30,
             account: self.account,
             name: "w".into(),
+            offer: WorkerOffer { runs_containers: !self.lacks_containers, ..WorkerOffer::default() },
             ..NodeRecord::new(self.node, Role::Worker)
         }
     }
@@ -302,7 +321,7 @@ impl Scenario {
 
     /// Delivers a heartbeat of the worker.
     pub fn heartbeat(&mut self, worker: &Worker) -> Vec<String> {
-        self.receives(worker.peer, &worker.status().frame(worker.node, &[]))
+        self.receives(worker.peer, &worker.heartbeat_running(&[]))
     }
 
     /// Delivers an inventory of the worker.
@@ -436,8 +455,8 @@ impl Scenario {
         [logged, self.heartbeat(worker)].concat()
     }
 
-    /// Reports that the worker has accepted `range`, has processed the commands up to `seen`, and has room for `credit`
-    /// more chunks.
+    /// Reports that the worker has accepted `range`, has processed the commands up to `seen`, and has `credit`
+    /// free CPUs.
     pub fn accept(
         &mut self,
         worker: &mut Worker,
@@ -447,7 +466,11 @@ impl Scenario {
         range: ChunkRange,
     ) -> Vec<String> {
         (worker.seen, worker.credit) = (seen, credit);
-        self.receives(worker.peer, &worker.accepted(job, range, 1))
+        [
+            self.step(Event::Received { from: worker.peer, frame: &worker.accepted(job, range, 1) }),
+            self.heartbeat(worker),
+        ]
+        .concat()
     }
 
     /// Ranges of the job that the load balancer has on record as held by the worker.
@@ -481,7 +504,8 @@ fn message_text(message: Message<'_>) -> String {
                 (0, limit) => format!("nothing, time limit {limit} ms"),
                 _ => format!("{} attempt {}", chunks(m.job_uuid, m.first, m.count), m.attempt),
             };
-            format!("assign #{} {assigned}{with_body}", m.sequence)
+            let behind = if m.behind > 0 { format!(" behind {}", m.behind) } else { String::new() };
+            format!("assign #{} {assigned}{behind}{with_body}", m.sequence)
         }
         Message::Retract(m, _) => format!("retract #{} {}", m.sequence, chunks(m.job_uuid, m.first, m.count)),
         Message::Kill(m, _) => format!("kill {} index {}", chunks(m.job_uuid, m.first, m.count), m.index),
@@ -501,7 +525,7 @@ fn message_text(message: Message<'_>) -> String {
             format!("hello {name} boot {}", m.boot.0)
         }
         Message::LoadBalancerHeartbeat(m, _) => {
-            format!("heartbeat epoch {} index {} workers {} running {}", m.epoch, m.index, m.workers_seen, m.num_items)
+            format!("heartbeat epoch {} index {} workers {}", m.epoch, m.index, m.workers_seen)
         }
         Message::Watch(m, _) => {
             format!("watch after {}{}", m.after, if m.is_fresh { " fresh" } else { "" })

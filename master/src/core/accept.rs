@@ -7,11 +7,13 @@
 
 use content::SealedRange;
 use ledger::{Admission, Mailbox};
-use wire::job::ChunkLimits;
+use wire::Duration;
+use wire::job::{JobDemand, JobShape, WAIT_HINT, WorkerKind};
+use wire::quota::LimitKind;
 use wire::record::{NodeRecord, Receipt, StoredFile};
 use wire::{
-    AccountId, BootNonce, ChunkSet, ClientKey, ErrorCode, Instant, Kind, Lost, NodeId, Role, StatusState, ToMaster,
-    WallTime, bytes_text,
+    AccountId, BootNonce, ChunkSet, ClientKey, ErrorCode, Instant, Kind, Lost, NodeId, StatusState, ToMaster, WallTime,
+    bytes_text,
 };
 
 use wire::change::{JobStep, MasterStep, NodeStep};
@@ -62,11 +64,11 @@ impl Core {
             }
             LogRequest::Submit(submit) => {
                 reply.job = submit.job;
-                self.check_submit(submit, by.account(), turn.now)
+                self.check_submit(submit, by.account(), turn)
             }
             LogRequest::SubmitGraph(graph) => {
                 reply.job = graph.graph;
-                self.check_graph(graph, by.account(), turn.now)
+                self.check_graph(graph, by.account(), turn)
             }
             LogRequest::Cancel(cancel) => {
                 reply.job = cancel.job;
@@ -117,7 +119,7 @@ impl Core {
                 true => PROPOSE,
                 false => Ok(Some(RequestOutcome::UnknownJob { job: share.job })),
             },
-            LogRequest::ChangeJob(change) => self.check_job_change(*change, turn.now),
+            LogRequest::ChangeJob(change) => self.check_job_change(*change, turn),
             LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) => PROPOSE,
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
@@ -168,7 +170,7 @@ impl Core {
     /// must distinguish them from waiting ones.
     fn stamp_cancel(&self, cancel: &Cancel) -> Option<Vec<u8>> {
         let job = &self.state.jobs[&cancel.job];
-        let mut running = self.presence.running_of(&self.state.epoch, job, cancel.range);
+        let mut running = self.presence.running_of(job, cancel.range);
         running.truncate(CANCEL_RUNNING_MAX);
         (!running.is_empty()).then(|| Cancel { running, ..*cancel }.frame())
     }
@@ -204,19 +206,19 @@ impl Core {
         self.backlog.push(reply, frame);
     }
 
-    fn check_submit(&self, submit: &Submit<'_>, owner: AccountId, now: Instant) -> Check {
+    fn check_submit(&self, submit: &Submit<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
         match self.state.known_job(submit.job, submit.frame) {
             Some(outcome) => Ok(Some(outcome)),
-            None => self.check_job(submit, owner, now),
+            None => self.check_job(submit, owner, turn),
         }
     }
 
-    fn check_graph(&self, graph: &SubmittedGraph<'_>, owner: AccountId, now: Instant) -> Check {
+    fn check_graph(&self, graph: &SubmittedGraph<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
         if let Some(outcome) = self.state.known_graph(graph) {
             return Ok(Some(outcome));
         }
         for submit in graph.submits() {
-            self.check_job(&submit, owner, now).map_err(|error| {
+            self.check_job(&submit, owner, turn).map_err(|error| {
                 let detail = format!("job '{}': {}", bytes_text(&submit.spec.name), error.detail);
                 ErrorReply { detail, ..error }
             })?;
@@ -225,7 +227,7 @@ impl Core {
     }
 
     /// Checks a new job.
-    fn check_job(&self, submit: &Submit<'_>, owner: AccountId, now: Instant) -> Check {
+    fn check_job(&self, submit: &Submit<'_>, owner: AccountId, turn: &Turn<'_>) -> Check {
         if submit.frame.len() > wire::limit::SUBMIT_SIZE_MAX {
             let (size, max) = (submit.frame.len(), wire::limit::SUBMIT_SIZE_MAX);
             return refuse(ErrorCode::TooLarge, format!("the job takes {size} bytes, the limit is {max}"));
@@ -244,33 +246,66 @@ impl Core {
         if let Err(refused) = self.state.payer(&submit.spec) {
             return Ok(Some(refused));
         }
-        self.check_fit(&submit.spec.limits, owner, now)
-    }
-
-    /// Refuses a job that no connected worker can run.
-    fn check_fit(&self, limits: &ChunkLimits, owner: AccountId, now: Instant) -> Check {
-        let is_alive = |node: NodeId| self.presence.is_alive(node, now, self.config.timings.grace_ms);
-        let is_worker = |node: &&NodeRecord| node.role == Role::Worker && node.serves(owner) && is_alive(node.node);
-        let workers = self.state.nodes.values().filter(is_worker);
-        match limits.misfit(workers) {
-            Some(detail) => refuse(ErrorCode::Impossible, detail),
+        let time_limit = self.state.time_limit_for(submit, owner).map(Duration::from_millis);
+        let demand =
+            JobDemand { shape: &JobShape::of(&submit.spec), owner, time_limit, pools: &self.state.quotas.pools };
+        self.check_gpu_and_cpu_limits(demand)?;
+        match self.refusal(demand, turn).filter(|_| !submit.spec.start.waits_for_workers) {
+            Some(why) => refuse(ErrorCode::Impossible, format!("{why}{WAIT_HINT}")),
             None => PROPOSE,
         }
     }
 
-    fn check_job_change(&self, change: JobChange, now: Instant) -> Check {
+    /// Refuses a job of which a single chunk exceeds what its account may hold. It would wait forever.
+    fn check_gpu_and_cpu_limits(&self, demand: JobDemand<'_>) -> Result<(), ErrorReply> {
+        let (owner, need) = (demand.owner, demand.shape.resources());
+        for (kind, need) in [(LimitKind::Cpus, need.cpus_milli), (LimitKind::Gpus, need.gpus_milli)] {
+            if let Some(limit) = self.state.quotas.limit(owner, kind).filter(|limit| *limit < need) {
+                let (limit, need) = (kind.text(limit), kind.text(need));
+                let remedy = "ask for less, or ask an operator (zg user limit)";
+                let detail = format!("the limit '{kind}' of {owner} is {limit}, but a chunk needs {need}: {remedy}");
+                return Err(ErrorReply::new(ErrorCode::NotAllowed, detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Explains why no connected worker can run a job. It looks at one worker of each kind, and at those that the job
+    /// names. Others are needed only if that one is excluded or ends too early.
+    fn refusal(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Option<String> {
+        let is_up = |node: &NodeRecord| {
+            !node.has_left && self.presence.is_alive(node.node, turn.now, self.config.timings.grace_ms)
+        };
+        let names = &demand.shape.requirements.nodes;
+        let named = names.iter().flat_map(|name| self.state.workers_named(name)).filter(|(_, node)| is_up(node));
+        let is_settled = |kind: &WorkerKind| !names.is_empty() || demand.misfits_of(kind).next().is_some();
+        let samples = self.state.worker_kinds().flat_map(|(kind, workers)| {
+            let count = if is_settled(kind) { 1 } else { usize::MAX };
+            workers.filter(|node| is_up(node)).take(count).map(move |node| (kind, node))
+        });
+        demand.refusal(named.chain(samples).map(|(kind, node)| node.facts(kind, turn.wall)))
+    }
+
+    fn check_job_change(&self, change: JobChange, turn: &Turn<'_>) -> Check {
         let Some(job) = self.state.jobs.get(&change.job) else {
             return Ok(Some(RequestOutcome::UnknownJob { job: change.job }));
         };
         match change.step {
             JobStep::SetMemory(memory) => {
-                self.check_fit(&ChunkLimits { memory: Some(memory), ..job.settings.limits }, job.owner, now)
+                let shape = &JobShape { memory: Some(memory), ..job.shape() };
+                let demand = JobDemand { shape, owner: job.owner, time_limit: None, pools: &self.state.quotas.pools };
+                // A job that waits for a worker anyway may be changed.
+                let fits_now = || self.refusal(JobDemand { shape: &job.shape(), ..demand }, turn).is_none();
+                self.refusal(demand, turn)
+                    .filter(|_| fits_now())
+                    .map_or(PROPOSE, |why| refuse(ErrorCode::Impossible, why))
             }
             JobStep::Hold
             | JobStep::Release
             | JobStep::SetPriority(_)
             | JobStep::SetRunningMax(_)
             | JobStep::BeginAt(_)
+            | JobStep::SetUrgent(_)
             | JobStep::SetTimeLimit(_) => PROPOSE,
         }
     }

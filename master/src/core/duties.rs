@@ -1,5 +1,6 @@
 //! Requests that the leader makes itself: registrations, epochs, archived data, expiry, and blocks of the ledger.
 
+use wire::NodeId;
 use wire::record::{NodeRecord, StoredFile};
 use wire::{ChangeJob, ChunkRange, FixedPart, Instant, JobId, Kind, Record, Role, WallTime};
 
@@ -71,7 +72,8 @@ impl Core {
 
     /// Imports the keys in the certificate directory of this master.
     pub(super) fn consider_seeds(&mut self) {
-        if self.is_ready() && !self.is_disk_full && self.state.directory.lacks(&self.config.seeds) {
+        self.are_seeds_imported = self.are_seeds_imported || !self.state.directory.lacks(&self.config.seeds);
+        if self.is_ready() && !self.is_disk_full && !self.are_seeds_imported {
             self.propose_own(RequestKey::Seeds, Kind::ChangeAccess, import_frame(&self.config.seeds));
         }
     }
@@ -112,7 +114,7 @@ impl Core {
         let runs = |job: &&AcceptedJob| {
             let mut nodes = job.placement.iter().flat_map(|placement| &placement.nodes);
             let is_up = |node| self.presence.is_alive(node, now, self.config.timings.grace_ms);
-            nodes.any(|node| is_up(*node) && self.presence.running_on(*node).any(|(id, ..)| id == job.job))
+            nodes.any(|node| is_up(*node) && self.presence.running_on(*node).any(|run| run.job == job.job))
         };
         let active = ledger.active_workloads().filter_map(|workload| self.state.jobs.get(&JobId(workload.job)));
         active.filter(runs).map(|job| job.job).collect()
@@ -126,9 +128,9 @@ impl Core {
         let is_up = |node: &NodeRecord| {
             node.role == Role::Worker && self.presence.is_alive(node.node, now, self.config.timings.grace_ms)
         };
-        let up: Vec<&NodeRecord> = self.state.nodes.values().filter(|node| is_up(node)).collect();
         let serves = |(name, bound): &(ledger::Name, Option<[u8; 16]>)| {
-            up.iter().any(|node| Some(node.node.0) == *bound || node.account.map(ledger::Name::of) == Some(*name))
+            let bound = bound.and_then(|node| self.state.nodes.get(&NodeId(node)));
+            bound.into_iter().chain(self.state.workers_of(|owner| ledger::Name::of(owner) == *name)).any(is_up)
         };
         ledger.market_nodes().filter(serves).map(|(name, _)| name).collect()
     }
@@ -156,7 +158,7 @@ impl Core {
         if !self.is_ready() || self.is_disk_full {
             return;
         }
-        let nodes = self.state.nodes.values().filter(|node| node.role == Role::Storage && !node.endpoint.is_empty());
+        let nodes = self.state.listed_nodes().filter(|node| node.role == Role::Storage && !node.endpoint.is_empty());
         let nodes: Vec<NodeRecord> = nodes.map(|node| self.with_bulk_token(turn.node, node.clone())).collect();
         if nodes.is_empty() {
             return;

@@ -12,6 +12,7 @@ use raft::eraftpb::{Entry, EntryType};
 use wire::change::{AccessChange, JobStep, MasterStep, NamedUser, NewMaster, PinStep};
 use wire::graph::GraphBody;
 use wire::job::JobBody;
+use wire::quota::QuotaChange;
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Placement, StoredFile, records, records_bytes, records_of};
 use wire::run::{ResultBody, decode_batch};
 use wire::{
@@ -263,7 +264,7 @@ impl<'a> LogRequest<'a> {
                 Ok(Self::Adopt(Adoption { job: fixed.job_uuid, earlier }))
             }
             ToMaster::WorkerStatus(fixed, body) => ResultBatch::parse(&fixed, body).map(Self::Results),
-            ToMaster::NodeHello(fixed, body) => Ok(Self::Register(record_of_hello(&fixed, body)?)),
+            ToMaster::NodeHello(fixed, body) => Ok(Self::Register(Box::new(record_of_hello(&fixed, body)?))),
             ToMaster::Lost(fixed, body) => Ok(Self::Lost(fixed, records_of(body, fixed.num_items)?)),
             ToMaster::ChangeMaster(fixed, body) => Ok(Self::ChangeMaster(MasterChange::parse(&fixed, body)?)),
             ToMaster::Error(..)
@@ -276,6 +277,8 @@ impl<'a> LogRequest<'a> {
             | ToMaster::ChunkRequeued(..)
             | ToMaster::SessionRequest(..)
             | ToMaster::SessionReply(..)
+            | ToMaster::ExplainJob(..)
+            | ToMaster::JobExplained(..)
             | ToMaster::OutputRead(..) => {
                 Err(RequestError::Rule(format!("{} does not change the log", message.kind().name())))
             }
@@ -345,6 +348,7 @@ fn check_access_change(change: &AccessChange) -> Result<(), String> {
             let is_plain = url.len() <= URL_SIZE_MAX && url.bytes().all(|byte| byte.is_ascii_graphic());
             return if is_plain && url.starts_with("http") { Ok(()) } else { Err("the address is not a URL".into()) };
         }
+        AccessChange::SetQuotas { changes } => return changes.iter().try_for_each(QuotaChange::check),
         AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
         AccessChange::Remove { account, .. } | AccessChange::SetUnixUser { account, .. } if account.is_operators() => {
             return Err("the name of the account is missing".into());
@@ -514,7 +518,8 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
     let Some(sandbox) = SandboxLevel::from_number(fixed.sandbox) else {
         return Err(RequestError::Rule(format!("unknown sandbox level {}", fixed.sandbox)));
     };
-    let NodeNames { name, endpoint, bulk_endpoint, failure_domain } = Record::from_record(body)?;
+    let NodeNames { name, endpoint, bulk_endpoint, failure_domain, offer } = Record::from_record(body)?;
+    offer.check().map_err(RequestError::Rule)?;
     for text in [&name, &endpoint, &bulk_endpoint, &failure_domain] {
         check_length("a name, endpoint or failure domain", text.as_bytes())?;
     }
@@ -530,6 +535,7 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         name,
         endpoint,
         bulk_endpoint,
+        offer,
         ..NodeRecord::new(fixed.subject, role)
     })
 }
@@ -556,7 +562,7 @@ pub(super) fn hello_frame(record: &NodeRecord) -> Vec<u8> {
         name: record.name.clone(),
         endpoint: record.endpoint.clone(),
         bulk_endpoint: record.bulk_endpoint.clone(),
-        failure_domain: String::new(),
+        ..NodeNames::default()
     };
     fixed.frame(record.node, &names.to_record())
 }

@@ -202,6 +202,7 @@ impl Turn<'_> {
             LogEvent::EpochGranted { load_balancer, epoch, .. } => {
                 format!("epoch {epoch} granted to load balancer {load_balancer}")
             }
+            LogEvent::NodeRegistered { node } if node.has_left => format!("worker {} has left", node.name),
             LogEvent::NodeRegistered { node: NodeRecord { name, role, node, boot, .. } } => {
                 format!("{role} {name} registered: node {node}, boot {}", boot.start_counter())
             }
@@ -211,6 +212,7 @@ impl Turn<'_> {
             | LogEvent::ChunksReleased { .. }
             | LogEvent::JobChanged { .. }
             | LogEvent::JobPlaced { .. }
+            | LogEvent::QuotasChanged { .. }
             | LogEvent::JobSnapshot { .. } => return,
         };
         self.log(LogLevel::Info, line);

@@ -59,7 +59,7 @@ impl FileSync {
         if state.files.short.is_empty() {
             return Vec::new();
         }
-        let storages = state.nodes.values().filter(|other| other.role == Role::Storage);
+        let storages = state.listed_nodes().filter(|other| other.role == Role::Storage);
         let receivers = storages.filter(|other| other.state != NodeState::Draining && is_alive(other.node));
         let receivers: Vec<NodeId> = receivers.map(|other| other.node).collect();
         // One of the nodes that have a file copies it, preferably one that is not drained.

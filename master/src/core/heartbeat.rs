@@ -1,6 +1,6 @@
 //! Handles heartbeats. The replies identify the leader and announce changes.
 
-use wire::record::{ChunkItem, holding};
+use wire::record::{ChunkItem, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
     BootNonce, ChunkRange, ErrorCode, FixedPart, JobId, Kind, LeaderHeartbeat, LoadBalancerHeartbeat, NodeId, PeerId,
@@ -17,17 +17,9 @@ impl Core {
     /// Handles the heartbeat of a node that is not a load balancer. A worker's heartbeat contains the chunks that run.
     pub(super) fn on_heartbeat(&mut self, from: PeerId, fixed: &WorkerStatus, body: &[u8], turn: &mut Turn<'_>) {
         let (node, boot) = (fixed.header.sender(), fixed.boot);
-        self.presence.on_contact(&self.state, node, boot, turn.now);
-        // The status of a single chunk is for load balancers. Here it only shows that the worker is alive.
-        if fixed.job_uuid.is_nil() && self.presence.is_current(node, boot) {
-            self.presence.on_inputs(&self.state, fixed);
-            self.presence.set_full(node, fixed.is_full);
+        if let Some(running) = self.note_heartbeat(fixed, body, turn) {
             self.outputs.on_contact(node, from);
-            if let Ok(running) = decode_running(body, fixed.num_items) {
-                let running: Vec<RunningChunk> = running.take(STARTS_MAX).collect();
-                self.forgive_survivors(node, &running);
-                self.presence.on_running(node, running.into_iter(), turn.wall);
-            }
+            self.forgive_survivors(node, &running);
         }
         self.answer_heartbeat(from, Kind::WorkerStatus, node, boot, turn);
         let is_alive = |node| self.presence.is_alive(node, turn.now, self.config.timings.grace_ms);
@@ -35,19 +27,38 @@ impl Core {
         messages.into_iter().for_each(|frame| turn.send(from, frame));
     }
 
+    /// Records a heartbeat, and returns the chunks that the node runs. `None` if the message tells nothing about the
+    /// node's current boot. Followers call this too, so that a new leader knows at once what runs.
+    pub(super) fn note_heartbeat(
+        &mut self,
+        fixed: &WorkerStatus,
+        body: &[u8],
+        turn: &Turn<'_>,
+    ) -> Option<Vec<RunningChunk>> {
+        let (node, boot) = (fixed.header.sender(), fixed.boot);
+        let record = self.state.nodes.get(&node)?;
+        self.presence.on_contact(&self.state, node, boot, turn.now);
+        // The status of a single chunk is for load balancers. Here it only shows that the worker is alive.
+        if !fixed.job_uuid.is_nil() || !self.presence.is_current(node, boot) {
+            return None;
+        }
+        self.presence.on_inputs(&self.state, fixed);
+        self.presence.set_full(node, fixed.is_full);
+        // A worker of another account could claim to run any chunk.
+        let is_served = |run: &RunningChunk| self.state.jobs.get(&run.job).is_some_and(|job| job.is_served_by(record));
+        let listed = decode_running(body, fixed.num_items).into_iter().flatten();
+        let running: Vec<RunningChunk> = listed.take(STARTS_MAX).filter(is_served).collect();
+        self.presence.on_running(node, &running, turn.now, turn.wall);
+        Some(running)
+    }
+
     /// A worker that was declared lost may come back with its runs still going. Their chunks have not crashed it.
     fn forgive_survivors(&mut self, worker: NodeId, running: &[RunningChunk]) {
-        let Some(record) = self.state.nodes.get(&worker).filter(|_| !self.is_disk_full) else { return };
-        let has_survived = |run: &&RunningChunk| {
-            let job = self.state.jobs.get(&run.job).filter(|job| job.has_survived(run.chunk, run.attempt));
-            job.is_some_and(|job| {
-                record.serves(job.owner) || job.placement.as_ref().is_some_and(|it| it.nodes.contains(&worker))
-            })
-        };
+        let has_survived = |run: &&RunningChunk| self.state.jobs[&run.job].has_survived(run.chunk, run.attempt);
         let item =
             |run: &RunningChunk| ChunkItem::new(run.job, ChunkRange::one(run.chunk), run.attempt, holding::RUNNING);
         let items: Vec<ChunkItem> = running.iter().filter(has_survived).map(item).collect();
-        if !items.is_empty() {
+        if !items.is_empty() && !self.is_disk_full {
             self.propose_own(RequestKey::Survived { worker }, Kind::WorkerStatus, survived_frame(&items));
         }
     }
@@ -61,7 +72,10 @@ impl Core {
     ) {
         let kind = Kind::LoadBalancerHeartbeat;
         match self.presence.on_balancer_heartbeat(&self.state, fixed, body, turn.now) {
-            Ok(true) => self.consider_epoch(turn.now),
+            Ok(true) => {
+                self.outputs.on_contact(fixed.header.sender(), from);
+                self.consider_epoch(turn.now);
+            }
             Ok(false) => {}
             Err(error) => {
                 let reply = ErrorReply::new(ErrorCode::Malformed, error.to_string());
@@ -78,21 +92,28 @@ impl Core {
             let reply = ErrorReply::new(ErrorCode::UnknownNode, format!("node {node} is not registered in this boot"));
             return turn.refuse(to, kind, 0, JobId::NIL, &reply);
         }
-        self.send_heartbeat(to, turn);
+        self.send_heartbeat(node, to, turn);
     }
 
-    /// Notifies all known workers and storage nodes that the node list has changed. This cannot wait for their next
+    /// Notifies all connected nodes that the node list has changed. This cannot wait for their next
     /// heartbeats: all masters that a node knows may have been replaced by then.
     pub(super) fn announce_nodes(&self, turn: &mut Turn<'_>) {
-        self.outputs.peers().into_iter().for_each(|peer| self.send_heartbeat(peer, turn));
+        self.outputs.peers().for_each(|(node, peer)| self.send_heartbeat(node, peer, turn));
     }
 
-    fn send_heartbeat(&self, to: PeerId, turn: &mut Turn<'_>) {
+    /// Notifies the load balancers and storage nodes that the keys have changed.
+    pub(super) fn announce_keys(&self, turn: &mut Turn<'_>) {
+        for NodeRecord { node, .. } in self.state.listed_nodes() {
+            self.outputs.peer_of(*node).into_iter().for_each(|peer| self.send_heartbeat(*node, peer, turn));
+        }
+    }
+
+    fn send_heartbeat(&self, node: NodeId, to: PeerId, turn: &mut Turn<'_>) {
         let fixed = LeaderHeartbeat {
             term: self.raft.term(),
             index: self.state.index,
             epoch: self.state.epoch.number,
-            nodes_version: self.state.nodes_version,
+            nodes_version: self.state.welcome_version(node),
             is_leader: true,
             ..LeaderHeartbeat::DEFAULT
         };

@@ -127,8 +127,7 @@ impl Core {
         }
         let mut list = NodeList::default();
         let mut size = 0;
-        let is_listed = |role: Role| matches!(role, Role::Master | Role::LoadBalancer | Role::Storage);
-        for record in self.state.nodes.values().filter(|record| is_listed(record.role)) {
+        for record in self.state.listed_nodes() {
             // With thousands of storage nodes, the list does not fit. The node fetches the rest with a query.
             if size >= wire::limit::BLOCK_SIZE {
                 break;
@@ -148,7 +147,7 @@ impl Core {
             index: self.state.index,
             term: self.raft.term(),
             epoch: self.state.epoch.number,
-            nodes_version: self.state.nodes_version,
+            nodes_version: self.state.welcome_version(node),
             copies: self.config.copies,
             num_keys,
             seal_key: if role == Role::LoadBalancer { content::seal_key(&self.config.receipt_key) } else { Hash::NIL },

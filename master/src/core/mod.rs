@@ -41,6 +41,9 @@ use std::collections::BTreeSet;
 
 use ::ledger::Mailbox;
 use ::raft::eraftpb::EntryType;
+use wire::JobExplained;
+use wire::WorkerStatus;
+use wire::event::LogEvent;
 use wire::record::NodeRecord;
 use wire::{
     ChunkRequeued, ClientKey, ErrorCode, Instant, JobId, Kind, OutputRead, PeerId, Role, SessionReply, TimerTable,
@@ -101,6 +104,11 @@ pub struct Core {
     watchers: Watchers,
     timers: TimerTable<Timer>,
     last_ticket: Ticket,
+    started_at: Instant,
+    /// Index of the last log entry when this master started.
+    index_at_start: u64,
+    /// True once the state has all keys of the certificate directory.
+    are_seeds_imported: bool,
     is_disk_full: bool,
     is_disk_low: bool,
     /// Time at which this master became leader and had applied all earlier entries. `None` if it does not lead.
@@ -144,6 +152,7 @@ impl Core {
         timers.set(Timer::Tick, now + config.timings.tick_ms);
         let (index, term) = (state.index, log.term_of(state.index).unwrap_or(0));
         let mut core = Self {
+            index_at_start: log.last(),
             raft: Raft::new(config.node, log, config.seed),
             snapshots: Snapshots::new(index),
             peers,
@@ -153,6 +162,8 @@ impl Core {
             watchers: Watchers::new(index, config.limits.event_bytes_max, config.limits.watches_max),
             timers,
             last_ticket: Ticket::default(),
+            started_at: now,
+            are_seeds_imported: false,
             is_disk_full: false,
             is_disk_low: false,
             leading_since: None,
@@ -309,6 +320,7 @@ impl Core {
                     self.consider_seeds();
                     self.consider_begins(turn.wall);
                     self.expire_output_reads(turn);
+                    self.presence.expire_runs(turn.now, self.config.timings.grace_ms);
                 }
                 Timer::Flush => {}
                 Timer::Watch => {
@@ -373,7 +385,7 @@ impl Core {
     fn apply(&mut self, entry: &Entry, topics: &mut BTreeSet<Topic>, turn: &mut Turn<'_>) {
         let (data, index) = (entry::payload(entry), entry.index);
         let members = (entry.entry_type != EntryType::EntryNormal).then(|| self.state.members.clone());
-        let nodes_version = self.state.nodes_version;
+        let (nodes_version, keys_version) = (self.state.nodes_version, self.state.keys_version);
         let applied = self.state.apply(index, data);
         if let Some(before) = members {
             self.on_members_changed(&before, turn);
@@ -384,10 +396,17 @@ impl Core {
         }
         self.hashes.on_applied(&self.state, turn);
         self.snapshots.log_bytes += data.len();
-        applied.events.iter().for_each(|event| turn.log_event(event));
+        for event in &applied.events {
+            turn.log_event(event);
+            if let LogEvent::NodeRegistered { node: NodeRecord { node, has_left: true, .. } } = event {
+                self.presence.forget(*node);
+            }
+        }
         self.watchers.push(index, &applied.events, topics);
         if self.is_ready() && self.state.nodes_version != nodes_version {
             self.announce_nodes(turn);
+        } else if self.is_ready() && self.state.keys_version != keys_version {
+            self.announce_keys(turn);
         }
         if self.is_ready() {
             self.archiver.on_events(&applied.events, &self.state, self.config.limits.segment_chunks);
@@ -418,6 +437,10 @@ impl Core {
             if let ToMaster::LoadBalancerHeartbeat(fixed, body) = message {
                 // Ignore a decoding error: the message is redirected below in any case.
                 let _ = self.presence.on_balancer_heartbeat(&self.state, &fixed, body, turn.now);
+            } else if let ToMaster::WorkerStatus(fixed @ WorkerStatus { num_runs: 0, .. }, body) = message
+                && access::admit(&self.state, received.sender(&self.state, turn.wall), &message).is_ok()
+            {
+                self.note_heartbeat(&fixed, body, turn);
             }
             return self.redirect(received, turn);
         }
@@ -460,6 +483,14 @@ impl Core {
             }
             ToMaster::SessionReply(fixed, body) => {
                 self.outputs.on_answer(from, fixed.request, |request| SessionReply { request, ..fixed }, body, turn);
+            }
+            ToMaster::ExplainJob(fixed, _) => {
+                if let Err(error) = self.outputs.on_explain(from, by, fixed, &self.state, turn) {
+                    turn.refuse(from, Kind::ExplainJob, fixed.request, fixed.job_uuid, &error);
+                }
+            }
+            ToMaster::JobExplained(fixed, body) => {
+                self.outputs.on_answer(from, fixed.request, |request| JobExplained { request, ..fixed }, body, turn);
             }
             // A master expects no replies on this socket, so it ignores errors.
             ToMaster::Error(..) => {}
@@ -519,8 +550,9 @@ impl Core {
     /// Fails the requests for output that a worker has not answered in time.
     fn expire_output_reads(&mut self, turn: &mut Turn<'_>) {
         while let Some(read) = self.outputs.pop_expired(turn.now) {
-            let name = self.state.nodes.get(&read.worker).map_or(String::new(), |node| format!(" {}", node.name));
-            let error = ErrorReply::new(ErrorCode::NotReady, format!("worker{name} does not answer"));
+            let node = self.state.nodes.get(&read.worker);
+            let name = node.map_or("the worker".into(), |node| format!("{} {}", node.role, node.name));
+            let error = ErrorReply::new(ErrorCode::NotReady, format!("{name} does not answer"));
             turn.refuse(read.from, read.kind, read.request, read.job, &error);
         }
     }

@@ -1,12 +1,14 @@
 //! Forwards requests for the output of running chunks to their workers, and the answers to the clients. Sessions
 //! (commands that users run next to a running chunk) and requests to requeue a chunk take the same path.
+//! So does the question why a job waits, which goes to the primary load balancer.
 //!
 //! The leader stores no output. If a request or answer is lost, for example because the leader changed, the client asks
 //! again. The leader's view of the running chunks may be slightly stale, so requests name the attempt.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wire::limit::OUTPUT_READ_SIZE_MAX;
+use wire::{ChunkRange, ExplainJob};
 use wire::{
     ChunkRequeued, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, OutputRead, OutputStream, PeerId,
     ReadOutput, RequeueChunk, SessionReply, SessionRequest,
@@ -101,6 +103,8 @@ impl ChunkRequest {
 #[derive(Debug, Default)]
 pub(super) struct OutputRelay {
     workers: BTreeMap<NodeId, PeerId>,
+    /// The reverse of `workers`.
+    by_peer: BTreeSet<(PeerId, NodeId)>,
     /// Keyed by the request number sent to the worker. Numbers increase, so the oldest request is first.
     reads: BTreeMap<u64, ForwardedRead>,
     shares: Shares,
@@ -124,15 +128,24 @@ pub(super) struct ForwardedRead {
 impl OutputRelay {
     /// Records the connection of a node.
     pub(super) fn on_contact(&mut self, node: NodeId, peer: PeerId) {
-        self.workers.insert(node, peer);
+        if let Some(before) = self.workers.insert(node, peer) {
+            self.by_peer.remove(&(before, node));
+        }
+        self.by_peer.insert((peer, node));
     }
 
-    pub(super) fn peers(&self) -> Vec<PeerId> {
-        self.workers.values().copied().collect()
+    pub(super) fn peers(&self) -> impl Iterator<Item = (NodeId, PeerId)> {
+        self.workers.iter().map(|(node, peer)| (*node, *peer))
+    }
+
+    pub(super) fn peer_of(&self, node: NodeId) -> Option<PeerId> {
+        self.workers.get(&node).copied()
     }
 
     pub(super) fn on_peer_gone(&mut self, peer: PeerId) {
-        self.workers.retain(|_, worker| *worker != peer);
+        for (_, node) in self.by_peer.extract_if((peer, NodeId::NIL)..=(peer, NodeId([u8::MAX; 16])), |_| true) {
+            self.workers.remove(&node);
+        }
     }
 
     /// Forwards a request to the worker that runs the chunk. If none does, answers it without output.
@@ -167,33 +180,49 @@ impl OutputRelay {
         {
             return invalid(format!("unknown output stream {}", read.stream));
         }
-        let run = if job.open.contains(chunk) { presence.run_of(state, job, chunk) } else { None };
-        let run = run.filter(|(_, attempt)| request.is_for(*attempt));
-        let found = run.and_then(|(worker, attempt)| Some((worker, attempt, *self.workers.get(&worker)?)));
+        let run = presence.runs_of(job, ChunkRange::one(chunk)).into_values().find(|run| request.is_for(run.attempt));
+        let found = run.and_then(|run| Some((run.worker, run.attempt, *self.workers.get(&run.worker)?)));
         let Some((worker, attempt, to)) = found else {
             turn.send(from, request.not_running(turn.node));
             return Ok(());
         };
-        let owner = by.into();
-        if !self.shares.has_room(owner, 1, READS_MAX) {
+        let (kind, deadline) = (request.kind(), turn.now + WORKER_TIMEOUT);
+        let read =
+            ForwardedRead { from, kind, request: request.number(), job: id, worker, owner: by.into(), to, deadline };
+        let number = self.keep(read)?;
+        turn.send(to, request.forwarded(turn.node, number, attempt, body));
+        Ok(())
+    }
+
+    /// Forwards the question why a job waits to the primary load balancer.
+    pub(super) fn on_explain(
+        &mut self,
+        from: PeerId,
+        by: Caller,
+        fixed: ExplainJob,
+        state: &State,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), ErrorReply> {
+        let ExplainJob { request, job_uuid: job, .. } = fixed;
+        state.jobs.get(&job).filter(|job| may_see(by, job)).ok_or_else(|| ErrorReply::unknown_job(job))?;
+        let worker = state.epoch.load_balancer;
+        let to = self.workers.get(&worker).copied();
+        let to = to.ok_or_else(|| ErrorReply::new(ErrorCode::NotReady, "no primary load balancer is connected"))?;
+        let (kind, deadline) = (Kind::ExplainJob, turn.now + WORKER_TIMEOUT);
+        let request = self.keep(ForwardedRead { from, kind, request, job, worker, owner: by.into(), to, deadline })?;
+        turn.send(to, ExplainJob { request, ..fixed }.frame(turn.node, b""));
+        Ok(())
+    }
+
+    /// Remembers a request until it is answered, and returns the number under which to forward it.
+    fn keep(&mut self, read: ForwardedRead) -> Result<u64, ErrorReply> {
+        if !self.shares.has_room(read.owner, 1, READS_MAX) {
             return Err(ErrorReply::new(ErrorCode::Busy, "too many requests for output are waiting for workers"));
         }
-        self.shares.take(owner, 1);
+        self.shares.take(read.owner, 1);
         self.last_number += 1;
-        let deadline = turn.now + WORKER_TIMEOUT;
-        let forwarded = ForwardedRead {
-            from,
-            kind: request.kind(),
-            request: request.number(),
-            job: id,
-            worker,
-            owner,
-            to,
-            deadline,
-        };
-        self.reads.insert(self.last_number, forwarded);
-        turn.send(to, request.forwarded(turn.node, self.last_number, attempt, body));
-        Ok(())
+        self.reads.insert(self.last_number, read);
+        Ok(self.last_number)
     }
 
     /// Forwards a worker's answer to the client. Ignores answers that are late or were not requested. `renumbered`

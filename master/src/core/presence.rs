@@ -5,36 +5,59 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wire::record::{InputCounts, NodeInputs, RunningItem, records_of};
+use wire::record::{InputCounts, NodeInputs, RunLoad};
 use wire::running::RunningChunk;
 use wire::{
-    BootNonce, ChunkRange, DecodeError, Duration, Instant, JobId, LoadBalancerHeartbeat, NodeId, Role, WallTime,
-    WorkerStatus,
+    BootNonce, ChunkRange, DecodeError, Duration, Instant, JobId, LoadBalancerHeartbeat, NodeId, Reader, Role,
+    WallTime, WorkerStatus,
 };
 
 use super::entry::RunningRange;
 use super::state::{AcceptedJob, Epoch, State};
 
-/// Maximum number of running ranges that are kept per load balancer.
-const RUNNING_ITEMS_MAX: usize = 1024;
-/// Maximum number of running chunks per worker whose start time is kept.
-pub(super) const STARTS_MAX: usize = 1024;
+/// Maximum number of running chunks of one worker, so that a hostile one cannot fill the memory.
+pub(super) const STARTS_MAX: usize = 1 << 15;
 
 /// The latest heartbeats. Contains only nodes that are or were registered.
 #[derive(Debug, Default)]
 pub(super) struct Presence {
     contacts: BTreeMap<NodeId, Contact>,
     load_balancers: BTreeMap<NodeId, BalancerView>,
-    /// The chunks that run on each worker.
-    starts: BTreeMap<NodeId, Starts>,
+    workers: BTreeMap<NodeId, WorkerRuns>,
+    /// The workers that run chunks, by the time of their last heartbeat.
+    busy: BTreeSet<(Instant, NodeId)>,
+    /// For each job with running chunks, their number on each worker.
+    jobs: BTreeMap<JobId, BTreeMap<NodeId, u64>>,
     /// Each worker's statistics on input files.
     inputs: BTreeMap<NodeId, InputCounts>,
     /// Workers and storage nodes whose disks are full.
     full: BTreeSet<NodeId>,
 }
 
-/// Attempt and start time of running chunks.
-type Starts = BTreeMap<(JobId, u32), (u32, WallTime)>;
+/// The last heartbeat of a worker.
+#[derive(Debug, Default)]
+struct WorkerRuns {
+    at: Instant,
+    runs: BTreeMap<(JobId, u32), ReportedRun>,
+}
+
+/// A chunk that runs, according to its worker.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ReportedRun {
+    pub job: JobId,
+    pub chunk: u32,
+    pub attempt: u32,
+    pub worker: NodeId,
+    pub started_at: WallTime,
+    pub load: Option<RunLoad>,
+}
+
+impl ReportedRun {
+    /// False if the chunk has ended, or was given to another worker since.
+    pub(super) fn is_current(&self, job: &AcceptedJob) -> bool {
+        job.open.contains(self.chunk) && job.tries.of(self.chunk).attempt == self.attempt
+    }
+}
 
 /// The last message from a node.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +75,8 @@ pub(super) struct BalancerView {
     pub index: u64,
     /// Number of workers that are connected to it.
     pub workers_seen: u32,
-    running: Vec<RunningItem>,
+    /// The workers on which several jobs fail that succeed elsewhere.
+    pub suspects: BTreeSet<NodeId>,
 }
 
 impl Presence {
@@ -91,17 +115,52 @@ impl Presence {
 
     /// Records the chunks that run on a worker. A chunk's start time is computed from the first heartbeat that lists
     /// it, and then kept: later heartbeats would only make it jitter with the network delay.
-    pub(super) fn on_running(&mut self, node: NodeId, running: impl Iterator<Item = RunningChunk>, wall: WallTime) {
-        let before = self.starts.remove(&node).unwrap_or_default();
-        let start = |run: RunningChunk| {
-            let started_at = WallTime(wall.0.saturating_sub(u64::try_from(run.age.as_micros()).unwrap_or(u64::MAX)));
-            let known = before.get(&(run.job, run.chunk)).filter(|(attempt, _)| *attempt == run.attempt);
-            ((run.job, run.chunk), (run.attempt, known.map_or(started_at, |(_, at)| *at)))
-        };
-        let starts: Starts = running.map(start).collect();
-        if !starts.is_empty() {
-            self.starts.insert(node, starts);
+    pub(super) fn on_running(&mut self, worker: NodeId, running: &[RunningChunk], now: Instant, wall: WallTime) {
+        let before = self.take_runs(worker);
+        let mut runs = BTreeMap::new();
+        for &RunningChunk { job, chunk, attempt, age, load } in running {
+            let started_at = WallTime(wall.0.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)));
+            let known = before.get(&(job, chunk)).filter(|known| known.attempt == attempt);
+            let started_at = known.map_or(started_at, |known| known.started_at);
+            if runs.insert((job, chunk), ReportedRun { job, chunk, attempt, worker, started_at, load }).is_none() {
+                *self.jobs.entry(job).or_default().entry(worker).or_default() += 1;
+            }
         }
+        if !runs.is_empty() {
+            self.busy.insert((now, worker));
+        }
+        self.workers.insert(worker, WorkerRuns { at: now, runs });
+    }
+
+    fn take_runs(&mut self, worker: NodeId) -> BTreeMap<(JobId, u32), ReportedRun> {
+        let WorkerRuns { at, runs } = self.workers.remove(&worker).unwrap_or_default();
+        self.busy.remove(&(at, worker));
+        for (job, _) in runs.keys() {
+            if self.jobs.get_mut(job).is_some_and(|workers| workers.remove(&worker).is_some() && workers.is_empty()) {
+                self.jobs.remove(job);
+            }
+        }
+        runs
+    }
+
+    /// Forgets the runs of workers that have been silent for `silence_max`.
+    pub(super) fn expire_runs(&mut self, now: Instant, silence_max: Duration) {
+        while let Some((_, worker)) = self.busy.first().copied().filter(|(at, _)| now.since(*at) >= silence_max) {
+            self.take_runs(worker);
+        }
+    }
+
+    /// Forgets a worker that has left.
+    pub(super) fn forget(&mut self, worker: NodeId) {
+        self.take_runs(worker);
+        self.contacts.remove(&worker);
+        self.inputs.remove(&worker);
+        self.full.remove(&worker);
+    }
+
+    /// True if a heartbeat of this worker has told which chunks it runs.
+    pub(super) fn knows_runs(&self, worker: NodeId) -> bool {
+        self.workers.contains_key(&worker)
     }
 
     /// Records the heartbeat of a load balancer. Returns false if it is not registered in this boot. Followers call
@@ -114,14 +173,13 @@ impl Presence {
         now: Instant,
     ) -> Result<bool, DecodeError> {
         let (node, boot) = (fixed.header.sender(), fixed.boot);
-        let items = records_of::<RunningItem>(body, fixed.num_items)?;
-        let running = items[..items.len().min(RUNNING_ITEMS_MAX)].to_vec();
+        let suspects = Reader::new(body).slice::<NodeId>(fixed.num_suspects as usize)?.iter().copied().collect();
         self.on_contact(state, node, boot, now);
         let is_registered =
             state.nodes.get(&node).is_some_and(|known| known.role == Role::LoadBalancer && known.boot == boot);
         if is_registered {
             let (epoch, index, workers_seen) = (fixed.epoch, fixed.index, fixed.workers_seen);
-            self.load_balancers.insert(node, BalancerView { boot, epoch, index, workers_seen, running });
+            self.load_balancers.insert(node, BalancerView { boot, epoch, index, workers_seen, suspects });
         }
         Ok(is_registered)
     }
@@ -151,15 +209,19 @@ impl Presence {
         self.last_contact(node).is_some_and(|at| now.since(at) < silence_max)
     }
 
-    /// Number of chunks that run on a worker, according to its last heartbeat.
-    pub(super) fn running_count(&self, worker: NodeId) -> u64 {
-        self.starts.get(&worker).map_or(0, |starts| starts.len() as u64)
+    /// Number of a job's chunks that run, according to the last heartbeats.
+    pub(super) fn running_count(&self, job: JobId) -> u64 {
+        self.jobs.get(&job).map_or(0, |workers| workers.values().sum())
     }
 
-    /// The chunks that run on a worker, with attempt and start time, those of the newest jobs first.
-    pub(super) fn running_on(&self, worker: NodeId) -> impl Iterator<Item = (JobId, u32, u32, WallTime)> {
-        let starts = self.starts.get(&worker).into_iter().flatten().rev();
-        starts.map(|((job, chunk), (attempt, started_at))| (*job, *chunk, *attempt, *started_at))
+    /// The jobs that have running chunks.
+    pub(super) fn running_jobs(&self) -> impl Iterator<Item = JobId> {
+        self.jobs.keys().copied()
+    }
+
+    /// The chunks that run on a worker, those of the newest jobs first.
+    pub(super) fn running_on(&self, worker: NodeId) -> impl Iterator<Item = &ReportedRun> {
+        self.workers.get(&worker).into_iter().flat_map(|known| known.runs.values().rev())
     }
 
     /// The last heartbeat from this boot of a load balancer.
@@ -172,69 +234,22 @@ impl Presence {
         self.balancer(epoch.load_balancer, epoch.boot).filter(|view| view.epoch == epoch.number)
     }
 
-    /// The ranges of a job that run according to the primary, with attempt and worker.
-    pub(super) fn reported_runs(&self, epoch: &Epoch, job: JobId) -> impl Iterator<Item = (ChunkRange, u32, NodeId)> {
-        let items = self.primary(epoch).map_or(&[][..], |view| &view.running);
-        let of_job = items.iter().filter(move |item| item.job_uuid == job.0);
-        of_job.map(|item| (ChunkRange::new(item.first, item.count), item.attempt, NodeId(item.worker_uuid)))
+    /// The chunks of a job that run at their current attempt, by chunk. If two workers report one, the first counts.
+    pub(super) fn runs_of(&self, job: &AcceptedJob, within: ChunkRange) -> BTreeMap<u32, ReportedRun> {
+        let keys = (job.job, within.first)..(job.job, u32::try_from(within.end()).unwrap_or(u32::MAX));
+        let workers = self.jobs.get(&job.job).into_iter().flat_map(BTreeMap::keys).rev();
+        let runs = workers.flat_map(|worker| self.workers[worker].runs.range(keys.clone()));
+        runs.filter(|(_, run)| run.is_current(job)).map(|(_, run)| (run.chunk, *run)).collect()
     }
 
-    /// The chunks of a job that run at their current attempt, sorted. The primary's report may be slightly old and name
-    /// a chunk for two workers. Such a chunk is returned once.
-    pub(super) fn running_of(&self, epoch: &Epoch, job: &AcceptedJob, within: ChunkRange) -> Vec<RunningRange> {
-        let mut running = Vec::new();
-        for (range, attempt, worker) in self.reported_runs(epoch, job.job) {
-            let Some(range) = range.within(within).and_then(|range| range.within(job.range())) else { continue };
-            for (range, _) in job.tries.pieces(range).into_iter().filter(|(_, tries)| tries.attempt == attempt) {
-                let unknown = RunningRange { range, attempt, worker, started_at: None };
-                self.split_by_start(unknown, job.job, &mut running);
-            }
-        }
-        running.sort_by_key(|item| item.range.first);
-        let mut end = 0;
-        running.retain_mut(|item| {
-            let first = u64::from(item.range.first).max(end);
-            let is_new = first < item.range.end();
-            if is_new {
-                item.range = ChunkRange::new(first as u32, (item.range.end() - first) as u32);
-                end = item.range.end();
-            }
-            is_new
-        });
-        running
-    }
-
-    /// Splits a range into parts with the same start time.
-    fn split_by_start(&self, running: RunningRange, job: JobId, parts: &mut Vec<RunningRange>) {
-        let RunningRange { range, attempt, worker, .. } = running;
-        let mut at = u64::from(range.first);
-        let mut push = |first: u64, end: u64, started_at: Option<WallTime>| {
-            if first < end {
-                let range = ChunkRange::new(first as u32, (end - first) as u32);
-                parts.push(RunningRange { range, started_at, ..running });
-            }
+    /// The same as `runs_of`, in the form of the log.
+    pub(super) fn running_of(&self, job: &AcceptedJob, within: ChunkRange) -> Vec<RunningRange> {
+        let range = |ReportedRun { chunk, attempt, worker, started_at, .. }| RunningRange {
+            range: ChunkRange::one(chunk),
+            attempt,
+            worker,
+            started_at: Some(started_at),
         };
-        let keys = (job, range.first)..(job, u32::try_from(range.end()).unwrap_or(u32::MAX));
-        let starts = self.starts.get(&worker).into_iter().flat_map(|starts| starts.range(keys.clone()));
-        for ((_, chunk), (_, started_at)) in starts.filter(|(_, (of, _))| *of == attempt) {
-            push(at, (*chunk).into(), None);
-            push((*chunk).into(), u64::from(*chunk) + 1, Some(*started_at));
-            at = u64::from(*chunk) + 1;
-        }
-        push(at, range.end(), None);
-    }
-
-    /// The worker that runs a chunk at its current attempt, and the attempt. The primary's report has a limited length.
-    /// If it omits the chunk, the workers' heartbeats are searched.
-    pub(super) fn run_of(&self, state: &State, job: &AcceptedJob, chunk: u32) -> Option<(NodeId, u32)> {
-        if let Some(run) = self.running_of(&state.epoch, job, ChunkRange::one(chunk)).first() {
-            return Some((run.worker, run.attempt));
-        }
-        let attempt = job.tries.of(chunk).attempt;
-        let runs_it = |starts: &Starts| starts.get(&(job.job, chunk)).is_some_and(|(of, _)| *of == attempt);
-        // A worker of another account could claim to run it.
-        let serves = |worker: &NodeId| state.nodes.get(worker).is_some_and(|node| node.serves(job.owner));
-        let (worker, _) = self.starts.iter().find(|(worker, starts)| runs_it(starts) && serves(worker))?;
-        Some((*worker, attempt))
+        self.runs_of(job, within).into_values().map(range).collect()
     }
 }

@@ -5,6 +5,7 @@ mod jobs;
 mod nodes;
 mod page;
 mod select;
+mod usage;
 
 use std::cmp::Reverse;
 
@@ -14,6 +15,7 @@ use wire::query::{
     AnyQuestion, CheckReadable, CheckShown, ClusterSecret, FileVerdicts, JournalPart, LedgerAnswer, ListFiles, Page,
     Paging, Question, TokenAccount,
 };
+use wire::record::NodeRecord;
 use wire::record::{AccountRecord, EventRecord, FileRecord};
 use wire::{
     AccountId, Answer, Duration, ErrorCode, FileId, FixedPart, Hash, Instant, JobId, Kind, NodeId, PeerId, Query,
@@ -28,7 +30,7 @@ use page::{after_previous, by_position, numbered, page_of};
 
 /// A single record may exceed the page size, but must fit into a message.
 const ANSWER_SIZE_MAX: usize = FRAME_SIZE_MAX - KIB;
-/// How long a new leader waits for the primary's report of running chunks before it answers queries without it.
+/// How long a master that has just started waits for the heartbeats of workers before it answers queries without them.
 const BLIND_MAX: Duration = Duration::from_secs(2);
 
 /// Who asks, and when.
@@ -132,11 +134,12 @@ impl Core {
         self.send_answer(to, request, &JournalPart { bytes: bytes.to_vec() }.to_record(), turn);
     }
 
-    /// True if this master leads but does not know yet which chunks run, because the primary has not reported them.
+    /// True if this master does not know yet which chunks run, because it has just started.
     fn is_blind(&self, now: Instant) -> bool {
-        let is_new = self.leading_since.is_some_and(|since| now.since(since) < BLIND_MAX);
-        let epoch = &self.state.epoch;
-        is_new && epoch.number > 0 && !self.state.jobs_live.is_empty() && self.presence.primary(epoch).is_none()
+        let is_unheard = |node: &NodeRecord| !node.has_left && !self.presence.knows_runs(node.node);
+        now.since(self.started_at) < BLIND_MAX
+            && self.state.jobs_live.iter().any(|job| self.state.jobs[job].index <= self.index_at_start)
+            && self.state.worker_kinds().any(|(_, mut workers)| workers.any(is_unheard))
     }
 
     fn files(&self, account: AccountId, list: &ListFiles) -> Page<FileRecord> {
@@ -173,11 +176,14 @@ impl Core {
     fn accounts(&self, by: Caller, paging: Paging) -> Page<AccountRecord> {
         let directory = &self.state.directory;
         let others = (by == Caller::Operator).then(|| directory.records());
-        by_position(directory.record(by.account()).into_iter().chain(others.into_iter().flatten()), paging)
+        let records = directory.record(by.account()).into_iter().chain(others.into_iter().flatten());
+        let held = self.held_by_accounts();
+        by_position(records.map(|record| self.with_uses(record, &held)), paging)
     }
 
     fn own_account(&self, by: Caller) -> Result<AccountRecord, ErrorReply> {
         let record = self.state.directory.record(by.account());
+        let record = record.map(|record| self.with_uses(record, &self.held_by_accounts()));
         record.ok_or_else(|| ErrorReply::new(ErrorCode::NotAllowed, "this account was removed"))
     }
 

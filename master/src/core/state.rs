@@ -18,7 +18,9 @@ mod graphs;
 mod job;
 mod job_settings;
 mod ledger;
+mod limits;
 mod masters;
+mod node_index;
 mod nodes;
 mod outcome;
 mod results;
@@ -32,11 +34,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ::ledger::Name;
 use wire::event::{JobOwner, LogEvent};
+use wire::quota::Quotas;
 use wire::record::{ChunkItem, NodeRecord, Totals};
 use wire::run::Alike;
 use wire::{
-    AccountId, Audience, ChunkRange, ClientKey, FileClass, FileId, Hash, JobId, Lost, NodeId, Role, StatusState,
-    WallTime, log,
+    AccountId, Audience, ChunkRange, ClientKey, FileClass, FileId, Hash, JobId, Lost, NodeId, StatusState, WallTime,
+    log,
 };
 
 use wire::change::{AccessChange, JobStep, NewInvitation, Sharing};
@@ -56,6 +59,8 @@ use forget::DeletedJobs;
 pub use graphs::JobGraph;
 pub use job::{AcceptedJob, JobPlacement, event_ranges};
 use job::{BillingClock, ChunkHolder, EndedChunks, JobChanges};
+use limits::JobTallies;
+use node_index::NodeIndex;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
 pub use results::AcceptedResult;
@@ -104,8 +109,17 @@ pub struct State {
     /// Version of the node list that `node_welcome` contains: masters, load balancers and storage nodes.
     #[bilrost(10)]
     pub nodes_version: u64,
+    /// Version of the keys that `node_welcome` contains. Workers get none.
+    #[bilrost(23)]
+    pub keys_version: u64,
     #[bilrost(11)]
     pub nodes: BTreeMap<NodeId, NodeRecord>,
+    #[bilrost(ignore)]
+    pub(crate) node_index: NodeIndex,
+    #[bilrost(22)]
+    pub quotas: Quotas,
+    #[bilrost(ignore)]
+    pub(crate) tallies: JobTallies,
     #[bilrost(12)]
     pub directory: AccountDirectory,
     #[bilrost(13)]
@@ -130,6 +144,12 @@ pub struct State {
     /// Ended jobs, ordered by the time of their end.
     #[bilrost(ignore)]
     pub(crate) jobs_ended: BTreeSet<(WallTime, JobId)>,
+    /// Those of `jobs_ended` that have remains.
+    #[bilrost(ignore)]
+    pub(crate) with_remains: BTreeSet<(WallTime, JobId)>,
+    /// Live jobs that request redundancy.
+    #[bilrost(ignore)]
+    pub(crate) redundant: BTreeSet<JobId>,
     #[bilrost(18)]
     pub(crate) forgotten: DeletedJobs,
     /// For each live job, the jobs that wait for its end.
@@ -242,7 +262,7 @@ impl State {
             LogRequest::Cancel(cancel) => self.cancel(&cancel, applied).into(),
             LogRequest::RecordFile(recorded) => self.record_file(&recorded, by.account()).into(),
             LogRequest::Results(results) => self.results(&results, applied).into(),
-            LogRequest::Register(record) => RequestOutcome::Changed { changed: self.register(record, applied) },
+            LogRequest::Register(record) => RequestOutcome::Changed { changed: self.register(*record, applied) },
             LogRequest::Lost(lost, items) => self.lost(&lost, items, applied).into(),
             LogRequest::Survived(items) => {
                 let mut forgive = |item: &ChunkItem| {
@@ -266,7 +286,7 @@ impl State {
             LogRequest::Adopt(adoption) => self.adopt(&adoption, applied).into(),
             LogRequest::ImportKeys(seeds) => {
                 let changed = self.directory.import(seeds, self.stamp);
-                self.nodes_version += changed;
+                self.keys_version += changed;
                 RequestOutcome::Changed { changed }
             }
             LogRequest::Command(command) => {
@@ -369,6 +389,7 @@ impl State {
         }
         let maker = Some(sender).filter(|key| *key != ClientKey::default());
         let changed = match (change, self.caller(sender)) {
+            (AccessChange::SetQuotas { changes }, _) => return self.set_quotas(changes, applied),
             (AccessChange::Invite(invited), _) => self.directory.invite(&invited, maker, stamp)?,
             (AccessChange::Join { key, node }, Caller::Invited(invitation)) => {
                 self.directory.join(invitation, key, node, stamp)?
@@ -403,7 +424,7 @@ impl State {
             }
         };
         // Keys are distributed with the node list, so a new version makes storage nodes fetch them.
-        self.nodes_version += changed;
+        self.keys_version += changed;
         Ok(changed)
     }
 
@@ -479,6 +500,7 @@ impl State {
             }
         }
         self.release_files(id, &unused);
+        self.note_remains(id);
         Ok(self.finish_changes(id, changes, applied) + remains)
     }
 
@@ -499,8 +521,8 @@ impl State {
 
     /// Memory of the largest worker that runs jobs of this account, in bytes.
     fn memory_max(&self, account: AccountId) -> u64 {
-        let serves = |node: &&NodeRecord| node.role == Role::Worker && node.serves(account);
-        self.nodes.values().filter(serves).map(|node| node.memory).max().unwrap_or(0)
+        let kinds = self.worker_kinds().filter(|(kind, _)| kind.account.is_none_or(|only| only == account));
+        kinds.map(|(kind, _)| kind.total.memory).max().unwrap_or(0)
     }
 
     fn lost(&mut self, lost: &Lost, items: &[ChunkItem], applied: &mut AppliedEntry<'_>) -> Changed {
@@ -605,6 +627,8 @@ impl State {
             return;
         }
         self.jobs_ended.insert((known.ended_at(), job));
+        self.tallies.end(known);
+        self.redundant.remove(&job);
         let inputs = known.input_files().to_vec();
         if let Some(at) = known.control.begin_at {
             self.begins.remove(&(at, job));
@@ -621,6 +645,7 @@ impl State {
             self.forget_dependent(parent, job);
         }
         self.release_files(job, &inputs);
+        self.note_remains(job);
         let ended = self.jobs.get_mut(&job).expect("the job exists");
         ended.close();
         self.definitions.insert(ended);
@@ -632,7 +657,9 @@ impl State {
     fn drop_definition(&mut self, job: JobId) {
         let job = self.jobs.get_mut(&job).expect("it is in the state");
         self.definitions.remove(job);
+        self.tallies.remove(job);
         job.drop_definition();
+        self.tallies.add(job);
     }
 
     /// Replaces the definition of an ended job with a reference to the stored file, if the file's content matches.
@@ -666,6 +693,14 @@ impl State {
 
     pub(super) fn find_graph_numbers(&self) -> BTreeMap<u64, JobId> {
         self.graphs.values().map(|graph| (graph.number, graph.graph)).collect()
+    }
+
+    pub(super) fn find_remains(&self) -> BTreeSet<(WallTime, JobId)> {
+        self.jobs_ended.iter().copied().filter(|(_, job)| !self.jobs[job].remains.is_empty()).collect()
+    }
+
+    pub(super) fn find_redundant(&self) -> BTreeSet<JobId> {
+        self.jobs_live.iter().copied().filter(|job| self.jobs[job].settings.redundancy.is_some()).collect()
     }
 
     pub(super) fn find_begins(&self) -> BTreeSet<(WallTime, JobId)> {
@@ -706,6 +741,9 @@ impl State {
         assert_eq!((&self.dependents, &self.begins), (&self.find_dependents(), &self.find_begins()));
         assert_eq!((&self.shared_files, &self.paid), (&self.find_shared_files(), &self.find_paid()));
         assert_eq!(self.definitions, Definitions::of(self.jobs.values()));
+        assert_eq!((&self.with_remains, &self.redundant), (&self.find_remains(), &self.find_redundant()));
+        assert_eq!(self.tallies, JobTallies::of(self.jobs.values()));
+        assert_eq!(self.node_index, NodeIndex::of(self.nodes.values()));
         let record_bytes: u64 = self.jobs.values().map(AcceptedJob::record_bytes).sum();
         assert_eq!(self.record_bytes, record_bytes, "record_bytes is the sum over all jobs");
         let mut segments = self.jobs.values().flat_map(|job| job.segments.iter());

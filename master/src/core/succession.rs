@@ -54,7 +54,7 @@ impl Succession {
         let silence_max = timings.load_balancer_silence_ms;
         let workers_of =
             |record: &NodeRecord| presence.balancer(record.node, record.boot).map_or(0, |view| view.workers_seen);
-        let candidates = state.nodes.values().filter(|record| {
+        let candidates = state.listed_nodes().filter(|record| {
             record.role == Role::LoadBalancer
                 && !is_primary(record)
                 && presence.boot(record.node) == record.boot

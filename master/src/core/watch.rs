@@ -324,15 +324,14 @@ fn parts<'a>(events: &'a [&'a [u8]]) -> Vec<&'a [&'a [u8]]> {
 /// Everything that a newly started load balancer needs.
 fn dispatch_snapshot(state: &State) -> Vec<LogEvent<'_>> {
     let mut events: Vec<_> = state.nodes.values().map(|node| LogEvent::NodeRegistered { node: node.clone() }).collect();
+    events.push(LogEvent::QuotasChanged { quotas: state.quotas.clone() });
     let Epoch { number: epoch, load_balancer, boot } = state.epoch;
     if epoch > 0 {
         events.push(LogEvent::EpochGranted { load_balancer, boot, epoch });
     }
-    let live = state.jobs_by_number.values().filter(|job| state.jobs_live.contains(job));
-    events.extend(live.flat_map(|job| {
-        let job = &state.jobs[job];
-        job_snapshot(state, job, &job.frame)
-    }));
+    let mut live: Vec<&AcceptedJob> = state.jobs_live.iter().map(|job| &state.jobs[job]).collect();
+    live.sort_unstable_by_key(|job| job.number);
+    events.extend(live.into_iter().flat_map(|job| job_snapshot(state, job, &job.frame)));
     events
 }
 

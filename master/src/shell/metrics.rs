@@ -21,10 +21,11 @@ pub(super) fn write(core: &Core, log_writes: &Histogram, to: &mut Metrics) {
     let jobs = jobs.map(|(state, jobs)| (labels(&[("state", &state)]), jobs));
     to.gauges("master_jobs", "Jobs that are not deleted.", jobs);
     if is_leader {
-        // Only the leader receives reports of running chunks.
         let chunks = [("waiting", status.chunks_waiting), ("running", status.chunks_running)];
         let chunks = chunks.map(|(state, chunks)| (labels(&[("state", &state)]), chunks));
         to.gauges("master_chunks", "Chunks of live jobs.", chunks);
+        let help = "Workers on which several jobs fail that succeed elsewhere.";
+        to.gauge("master_workers_suspect", help, status.workers_suspect);
     }
     to.totals(&status.totals);
     to.gauge("master_record_bytes", "Memory used by results that are not archived.", state.record_bytes);

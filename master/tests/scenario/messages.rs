@@ -3,9 +3,7 @@
 use wire::change::{AccessChange, JobStep, NewInvitation, NodeStep, PinStep, Sharing};
 use wire::graph::GraphBody;
 use wire::job::{JobAdditions, JobBody, JobSpec};
-use wire::record::{
-    ChunkItem, InputCounts, NodeRecord, Receipt, RunningItem, Seal, StoredFile, holding, records_bytes,
-};
+use wire::record::{ChunkItem, InputCounts, NodeRecord, Receipt, Seal, StoredFile, holding, records_bytes};
 use wire::result::ChunkResult;
 use wire::run::{Run, encode_results};
 use wire::running::encode_running;
@@ -97,6 +95,7 @@ pub fn a_finished_chunk(chunk: u32, result: ChunkResult) -> wire::record::ChunkR
         started_at: None,
         finished_at: None,
         result,
+        load: None,
     }
 }
 
@@ -172,7 +171,7 @@ pub fn heartbeat(worker: NodeId, boot: BootNonce) -> Vec<u8> {
 pub fn heartbeat_running(worker: NodeId, boot: BootNonce, items: &[ChunkItem], ages: &[Duration]) -> Vec<u8> {
     let num_items = items.len() as u32;
     WorkerStatus { boot, num_items, ..WorkerStatus::DEFAULT }
-        .frame(worker, &encode_running(items, ages.iter().copied()))
+        .frame(worker, &encode_running(items, ages.iter().map(|age| (*age, None))))
 }
 
 /// A worker's heartbeat with statistics about inputs.
@@ -229,8 +228,8 @@ pub fn hello(request: u64, record: &NodeRecord) -> Vec<u8> {
         subject: record.node,
         ..NodeHello::DEFAULT
     };
-    let NodeRecord { name, endpoint, bulk_endpoint, placement, .. } = record.clone();
-    let names = NodeNames { name, endpoint, bulk_endpoint, failure_domain: placement.failure_domain };
+    let NodeRecord { name, endpoint, bulk_endpoint, placement, offer, .. } = record.clone();
+    let names = NodeNames { name, endpoint, bulk_endpoint, failure_domain: placement.failure_domain, offer };
     fixed.frame(record.node, &names.to_record())
 }
 
@@ -249,15 +248,15 @@ pub fn record_file(request: u64, file: &StoredFile) -> Vec<u8> {
     RecordFile { request, ..RecordFile::DEFAULT }.frame(CLIENT, &body.bytes)
 }
 
-pub fn balancer_heartbeat(boot: BootNonce, epoch: u64, items: &[RunningItem]) -> Vec<u8> {
+pub fn balancer_heartbeat(boot: BootNonce, epoch: u64, suspects: &[NodeId]) -> Vec<u8> {
     let fixed = LoadBalancerHeartbeat {
         boot,
         epoch,
         workers_seen: 1,
-        num_items: items.len() as u32,
+        num_suspects: suspects.len() as u32,
         ..LoadBalancerHeartbeat::DEFAULT
     };
-    fixed.frame(BALANCER, records_bytes(items))
+    fixed.frame(BALANCER, &Writer::new().plain(suspects).bytes)
 }
 
 pub fn change_job(job: JobId, step: JobStep) -> Vec<u8> {

@@ -11,7 +11,7 @@ use master::core::{Action, Core, Event, Recovered, Ticket};
 use master::{CoreConfig, Limits};
 use wire::event::LogEvent;
 use wire::query::{LedgerAnswer, Question};
-use wire::record::{NodeRecord, RunningItem};
+use wire::record::NodeRecord;
 use wire::{
     ClientKey, Duration, ErrorCode, Instant, JobId, Message, NodeId, PeerId, Reader, Record, Role, WallTime,
     WatchBatch, bytes_text,
@@ -274,17 +274,20 @@ impl Scenario {
         self.runs_all(&[(job, first, count, worker)]);
     }
 
+    /// Delivers a heartbeat of each of the two workers, with the chunks that it has just started.
     pub fn runs_all(&mut self, runs: &[(JobId, u32, u32, NodeId)]) {
-        let epoch = self.core.state().epoch;
-        let item = |(job, first, count, worker): &(JobId, u32, u32, NodeId)| RunningItem {
-            job_uuid: job.0,
-            first: *first,
-            count: *count,
-            attempt: 1,
-            worker_uuid: worker.0,
-        };
-        let items: Vec<_> = runs.iter().map(item).collect();
-        self.receives(BALANCER_PEER, balancer_heartbeat(epoch.boot, epoch.number, &items));
+        for (worker, peer) in [(W1, W1_PEER), (W2, W2_PEER)] {
+            let own = runs.iter().filter(|(.., node)| *node == worker);
+            let items: Vec<_> = own.map(|(job, first, count, _)| an_item(*job, *first, *count, 1)).collect();
+            if items.is_empty() {
+                continue;
+            }
+            if !self.core.state().nodes.contains_key(&worker) {
+                self.registers(peer, &a_node(worker, Role::Worker, 1));
+            }
+            let ages = vec![Duration::ZERO; items.iter().map(|item| item.count as usize).sum()];
+            self.receives(peer, heartbeat_running(worker, boot(1), &items, &ages));
+        }
     }
 }
 
@@ -355,6 +358,7 @@ pub fn event_word(event: &LogEvent<'_>) -> String {
         LogEvent::ChunksReleased { ranges, .. } => format!("released {}", ranges[0].first),
         LogEvent::JobChanged { control, .. } => format!("changed to priority {}", control.priority),
         LogEvent::JobPlaced { nodes, .. } => format!("placed on {} nodes", nodes.len()),
+        LogEvent::QuotasChanged { .. } => "quotas".into(),
         LogEvent::JobSnapshot { number, ended, attempts, .. } => {
             format!("job {number} with {} sets, {} attempts", ended.len(), attempts.len())
         }

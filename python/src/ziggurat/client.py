@@ -216,11 +216,18 @@ class Client:
         submitted = self.request("POST", "/jobs", definition)
         return Job(self, submitted["id"], submitted["number"])
 
-    def count_slots(self, cpus: float = 1) -> int:
-        """The number of processes with so many CPUs that the workers can run at a time, and at least 1."""
+    def count_slots(self, cpus: float = 1, gpus: float = 0) -> int:
+        """The number of processes with so many CPUs and GPUs that the workers can run at a time, and at least 1."""
+
+        def slots(node: dict[str, Any]) -> int:
+            by_cpus = int(node["cpus"] / cpus)
+            if gpus == 0:
+                return by_cpus
+            return min(by_cpus, node["gpus"] * int(1 / gpus) if gpus < 1 else int(node["gpus"] / gpus))
+
         query: dict[str, Any] = {"limit": 1000}
         workers = [node for node in self.request("GET", "/nodes", query=query) if node["role"] == "worker"]
-        return max(1, sum(int(node["cpus"] / cpus) for node in workers if node["state"] == "up"))
+        return max(1, sum(slots(node) for node in workers if node["state"] == "up"))
 
     def job(self, job: Union[int, str]) -> Job:
         """Finds a job by its number, its UUID, or as `last`."""

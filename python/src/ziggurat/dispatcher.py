@@ -209,7 +209,8 @@ class Dispatcher:
         if not self._waiting:
             return False
         if time.monotonic() - self._counted_at > _COUNT_SECONDS:
-            self._slots = self._persist(lambda: self.client.count_slots(float(self.project.flags.get("cpus", 1))))
+            cpus, gpus = float(self.project.flags.get("cpus", 1)), float(self.project.flags.get("gpus", 0))
+            self._slots = self._persist(lambda: self.client.count_slots(cpus, gpus))
             self._counted_at = time.monotonic()
         with self._changed:
             outstanding = [batch for running in self._waves for batch in running.batches.values()]

@@ -46,7 +46,8 @@ class Executor(concurrent.futures.Executor):
     `time_limit`, in seconds or as in `"10m"`, fails with `CallError`.
 
     `python` names an interpreter on the workers, to use instead of this one. Further options are those of `zg submit`,
-    and apply to each process: `cpus=2`, `mem="4GiB"`, `input=["data.csv"]`, `env={"A": "1"}`, `image="box.tar"`.
+    and apply to each process: `cpus=2`, `mem="4GiB"`, `gpus=1`, `input=["data.csv"]`, `env={"A": "1"}`,
+    `image="box.tar"`.
     """
 
     def __init__(

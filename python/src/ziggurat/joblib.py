@@ -38,7 +38,8 @@ class ZigguratBackend(AutoBatchingMixin, ParallelBackendBase):
         if n_jobs is not None and n_jobs > 0:
             return n_jobs
         # With 1, joblib would run the calls on this machine.
-        return max(2, self._client().count_slots(float(self._options.get("cpus", 1))))
+        cpus, gpus = float(self._options.get("cpus", 1)), float(self._options.get("gpus", 0))
+        return max(2, self._client().count_slots(cpus, gpus))
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
         self.parallel, self._n_jobs = parallel, n_jobs if n_jobs is not None and n_jobs > 0 else None

@@ -11,12 +11,12 @@ use master::core::state::State;
 use wire::event::LogEvent;
 use wire::record::{ChunkItem, ChunkRecord};
 use wire::{
-    BootNonce, ChunkRange, ChunkSet, ChunkState, Duration, ErrorCode, FileId, Instant, JobId, Kind, Message, NodeId,
-    Role, StatusState, log,
+    BootNonce, ChunkRange, ChunkSet, ChunkState, ErrorCode, FileId, Instant, JobId, Kind, Message, NodeId, Role,
+    StatusState, log,
 };
 
-use super::metering;
 use super::records::RecordChecker;
+use super::{GRACE, metering};
 use crate::machine::Machine;
 use crate::network::Host;
 use crate::process::{Ending, RunJournal};
@@ -24,8 +24,6 @@ use crate::role::Process;
 use crate::shell::MasterShell;
 use crate::trace;
 
-/// The leader considers a worker alive for this long after its last message.
-const GRACE: Duration = Duration::from_secs(5);
 /// Number of entries between two comparisons of the states. They are also compared after each start of a master.
 const ENTRIES_PER_COMPARISON: u64 = 256;
 /// A failure lists at most this many of the jobs that have not ended.

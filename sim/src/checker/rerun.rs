@@ -8,17 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wire::record::holding;
-use wire::{BootNonce, ChunkRange, ChunkState, Duration, Instant, JobId, Message, WorkerRequest};
+use wire::{BootNonce, ChunkRange, ChunkState, Instant, JobId, Message, WorkerRequest};
 
+use super::GRACE;
 use super::history::{Effect, History};
 use crate::machine::Machine;
 use crate::network::Host;
 use crate::process::{RunEntry, RunJournal};
 use crate::role::Process;
 use crate::shell::{LoadBalancerShell, WorkerShell};
-
-/// A worker that is silent for this long may be declared lost.
-const GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub struct Reruns {

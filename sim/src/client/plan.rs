@@ -2,8 +2,9 @@
 
 use wire::job::{Input, JobBody, JobSpec};
 use wire::record::StoredFile;
-use wire::{ArraySpec, Duration, FixedPart, JobId, NodeId, SubmitJob};
+use wire::{AccountId, ArraySpec, Duration, FixedPart, JobId, NodeId, SubmitJob};
 
+use crate::hardware::{CLUSTER_POOL, GIB, WORKER_POOL};
 use crate::process::Behaviour;
 use crate::random::Random;
 
@@ -14,11 +15,12 @@ pub struct JobPlan {
     /// The job's other options. Its `array` and `arguments` are overwritten from `chunk_count` and `behaviour`.
     pub spec: JobSpec,
     pub input: Option<StoredFile>,
+    pub owner: AccountId,
 }
 
 impl JobPlan {
     pub fn new(chunk_count: u32, behaviour: Behaviour) -> Self {
-        Self { chunk_count, behaviour, spec: JobSpec::default(), input: None }
+        Self { chunk_count, behaviour, spec: JobSpec::default(), input: None, owner: AccountId::Operators }
     }
 
     /// One chunk that takes this long, fails at its first attempt, and is retried once.
@@ -28,8 +30,8 @@ impl JobPlan {
         plan
     }
 
-    /// A random job, as users might submit it.
-    pub fn random(files: &[StoredFile], random: &mut Random) -> Self {
+    /// A random job, as users might submit it. So many jobs in a hundred have long chunks.
+    pub fn random(files: &[StoredFile], long_per_cent: u64, random: &mut Random) -> Self {
         let size = random.between(0, 100);
         let (low, high) = match size {
             0..55 => (1, 5),
@@ -37,7 +39,7 @@ impl JobPlan {
             _ => (31, 201),
         };
         let chunk_count = random.between(low, high) as u32;
-        let is_long = size < 5;
+        let is_long = size < long_per_cent;
         let (duration_min_us, duration_max_us) = if is_long { (200_000, 1_500_000) } else { (500, 25_000) };
         let behaviour = Behaviour {
             duration_min_us,
@@ -61,6 +63,28 @@ impl JobPlan {
             plan.input = Some(random.pick(files).clone());
         }
         plan
+    }
+
+    /// Gives the job random needs.
+    pub fn draw_needs(&mut self, random: &mut Random) {
+        let JobSpec { limits, requirements, start, .. } = &mut self.spec;
+        start.waits_for_workers = true;
+        limits.cpus_milli = *random.pick(&[250, 1_000, 1_000, 1_000, 2_000, 4_000]);
+        limits.memory = *random.pick(&[None, None, Some(GIB / 2), Some(3 * GIB)]);
+        limits.grace_ms = *random.pick(&[100, 100, 2_000]);
+        if limits.time_limit_ms.is_none() && random.happens(700) {
+            limits.time_limit_ms = Some(self.behaviour.duration_max_us / 1_000 + random.between(50, 500));
+        }
+        match random.between(0, 20) {
+            0..3 => requirements.gpus_milli = *random.pick(&[300, 500, 1_000, 2_000]),
+            3 => requirements.named = [(WORKER_POOL.into(), random.between(1, 3))].into(),
+            4 => requirements.named = [(CLUSTER_POOL.into(), random.between(1, 3))].into(),
+            5 => requirements.labels = ["disk=ssd".into()].into(),
+            6 => requirements.nodes = ["w1".into(), "w2".into()].into(),
+            7 => requirements.excluded_nodes = ["w2".into()].into(),
+            8 => requirements.is_exclusive = true,
+            _ => {}
+        }
     }
 
     pub(super) fn frame(&self, sender: NodeId, job: JobId, request: u64) -> Vec<u8> {

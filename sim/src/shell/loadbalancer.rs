@@ -1,7 +1,7 @@
 //! The simulated shell of a load balancer, which has no durable state.
 
 use loadbalancer::core::{Action, CoreConfig, Event, LoadBalancer, Timings};
-use wire::PeerId;
+use wire::{Duration, PeerId};
 
 use crate::context::{SimSettings, TurnContext};
 use crate::network;
@@ -15,6 +15,11 @@ pub struct LoadBalancerShell {
 
 impl LoadBalancerShell {
     pub fn start(identity: &SimSettings, context: &TurnContext<'_>) -> Self {
+        let mut timings = Timings::default();
+        if identity.is_random {
+            // A job that is left to a broken worker must end within the run.
+            timings.pause_max = Duration::from_millis(100);
+        }
         let config = CoreConfig {
             node: identity.node,
             boot: identity.boot,
@@ -23,7 +28,7 @@ impl LoadBalancerShell {
             public_key: identity.key,
             pid: 1,
             masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
-            timings: Timings::default(),
+            timings,
         };
         Self { core: LoadBalancer::new(config, context.now), notes: Vec::new() }
     }

@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use wire::job::Input;
-use wire::record::NodeRecord;
+use wire::record::{NodeRecord, WorkerOffer};
 use wire::result::Bundle;
-use wire::{Duration, FileClass, FixedPart, Instant, JobId, PeerId, Role, SessionReply, ToClient, WallTime};
+use wire::{
+    AccountId, Duration, FileClass, FixedPart, Instant, JobId, PeerId, Resources, Role, SessionReply, ToClient,
+    WallTime,
+};
 use worker::core::{
     Action, CoreConfig, Event, JobDetails, Parcel, RunEnd, ServerAddress, StartTrouble, Take, Usage, Worker,
 };
@@ -53,6 +56,15 @@ struct SimProgram {
     started_at: Instant,
 }
 
+/// What a run takes, according to its job and the action that started it.
+#[derive(Debug)]
+pub struct SimUse {
+    pub account: AccountId,
+    pub resources: Resources,
+    /// The positions of its GPUs.
+    pub devices: Vec<u32>,
+}
+
 /// The inputs of a job that are being fetched.
 #[derive(Debug)]
 struct Staging {
@@ -67,6 +79,8 @@ pub struct WorkerShell {
     identity: SimSettings,
     jobs: BTreeMap<JobId, JobDetails>,
     programs: BTreeMap<u64, SimProgram>,
+    /// By run, from its start until its program has ended.
+    pub uses: BTreeMap<u64, SimUse>,
     /// The runs whose last start has failed.
     unstarted: BTreeMap<u64, SimStart>,
     delayed: BTreeMap<u64, Delayed>,
@@ -88,14 +102,20 @@ pub struct WorkerShell {
 impl WorkerShell {
     pub fn start(identity: &SimSettings, context: &TurnContext<'_>) -> Self {
         let server = |host: &Host| ServerAddress { endpoint: network::endpoint(*host), key: None };
+        let hardware = &identity.hardware;
+        let ends_at = hardware.ends_at.filter(|end| context.now < *end);
+        let wall_time = |at: Instant| WallTime(context.wall.0 + (at.0 - context.now.0));
         let settings = CoreConfig {
             name: identity.name.clone(),
             public_key: identity.key,
             masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
             load_balancers: identity.load_balancers.iter().map(server).collect(),
             receipt_age_max: LEASE / 2,
-            grace_max: Duration::from_secs(2),
-            ..CoreConfig::new(identity.node, identity.boot, identity.slots)
+            grace_max: if identity.is_random { Duration::from_secs(2) } else { Duration::from_secs(120) },
+            memory: hardware.memory,
+            offer: WorkerOffer { ends_at: ends_at.map(wall_time), ..hardware.offer.clone() },
+            ends_at,
+            ..CoreConfig::new(identity.node, identity.boot, hardware.cpus)
         };
         let settings =
             if identity.is_random { CoreConfig { save_interval: SAVE_INTERVAL, ..settings } } else { settings };
@@ -104,6 +124,7 @@ impl WorkerShell {
             identity: identity.clone(),
             jobs: BTreeMap::new(),
             programs: BTreeMap::new(),
+            uses: BTreeMap::new(),
             unstarted: BTreeMap::new(),
             delayed: BTreeMap::new(),
             delayed_count: 0,
@@ -148,6 +169,11 @@ impl WorkerShell {
     pub fn tick(&mut self, context: &mut TurnContext<'_>) {
         self.continue_transfers(context);
         self.step(Event::Tick { at: WallTime(context.wall.0) }, context);
+        if self.core.is_over() {
+            // Another process takes its place, as in the next allocation of a batch system.
+            self.stop(context);
+            context.crashes_machine = true;
+        }
     }
 
     pub fn reconnected(&mut self, server: Host, context: &mut TurnContext<'_>) {
@@ -169,7 +195,6 @@ impl WorkerShell {
 
     pub fn check_invariants(&self) {
         self.core.check_invariants();
-        assert!(self.programs.len() <= self.identity.slots as usize, "more programs than slots are running");
     }
 
     pub fn crash(self, context: &mut TurnContext<'_>) {
@@ -215,7 +240,15 @@ impl WorkerShell {
                 self.jobs.remove(&job);
                 self.staging.remove(&job);
             }
-            Action::Start { run, job, chunk, attempt, slot: _, memory: _, cpus: _ } => {
+            Action::Start { run, job, chunk, attempt, slot: _, memory, cpus: _, cpus_milli, gpus } => {
+                let JobDetails { spec, account, .. } = &self.jobs[&job];
+                let resources = Resources {
+                    cpus_milli: cpus_milli.into(),
+                    memory: memory.unwrap_or(self.identity.hardware.offer.default_memory),
+                    gpus_milli: spec.requirements.gpus_milli,
+                    named: spec.requirements.named.clone(),
+                };
+                self.uses.insert(run, SimUse { account: *account, resources, devices: gpus });
                 self.try_start(run, SimStart { job, chunk, attempt }, context);
             }
             Action::StartAgain { run, slot: _ } => {
@@ -236,6 +269,7 @@ impl WorkerShell {
             }
             Action::Collect { run, take, slot: _ } => {
                 self.unstarted.remove(&run);
+                self.uses.remove(&run);
                 let is_kept = match take {
                     Take::Everything | Take::Remains | Take::Streams | Take::Heads => self.kept.contains_key(&run),
                     Take::Nothing => {
@@ -293,7 +327,10 @@ impl WorkerShell {
         let SimStart { job, chunk, attempt } = start;
         let details = self.jobs.get(&job).expect("the core sent the job first");
         assert!(chunk < details.chunk_count, "job {job} has no chunk {chunk}");
-        let behaviour = Behaviour::parse(&details.spec.command.arguments).expect("the job's body is intact");
+        let behaviour = match Behaviour::parse(&details.spec.command.arguments).expect("the job's body is intact") {
+            _ if self.identity.hardware.is_broken => Behaviour { fail_per_mille: 1_000, ..Behaviour::default() },
+            behaviour => behaviour,
+        };
         context.note(&mut self.notes, || format!("starts {}[{chunk}], attempt {attempt}", wire::hex(&job.0[12..])));
         let number = context.journal.start(RunEntry {
             host: self.identity.host,
@@ -315,7 +352,7 @@ impl WorkerShell {
         let program = SimProgram { number, job, chunk, behaviour, started_at: context.now };
         self.programs.insert(run, program);
         let end = RunEnd::Code(if fails { 3 } else { 0 });
-        self.delay_by(behaviour.duration(context.random), Delayed::Exited { run, end }, context);
+        self.delay_by(behaviour.duration(chunk, context.random), Delayed::Exited { run, end }, context);
     }
 
     fn exited(&mut self, run: u64, end: RunEnd, context: &mut TurnContext<'_>) {

@@ -179,7 +179,7 @@ impl World {
             masters: masters.iter().copied().take(if is_master { usize::MAX } else { named }).collect(),
             nodes,
             load_balancers: load_balancers.clone(),
-            slots: self.settings.slots,
+            hardware: machine.hardware.clone(),
             event_bytes_max: self.settings.event_bytes_max,
             copies: self.settings.copies,
             is_random: self.settings.workload.is_some(),

@@ -22,6 +22,7 @@ pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
         ..NodeHello::DEFAULT
     };
     let names = NodeNames {
+        offer: Default::default(),
         name: config.name.clone(),
         endpoint: config.endpoint.clone(),
         bulk_endpoint: config.bulk_endpoint.clone(),

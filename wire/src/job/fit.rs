@@ -1,79 +1,323 @@
-//! Checks whether any worker can run a job. Clients check before they upload inputs; masters check every submit.
+//! Decides whether a job may run on a worker, and if not, why. Every role asks `JobDemand::misfits`.
 
-use super::ChunkLimits;
-use crate::record::NodeRecord;
+use std::collections::{BTreeMap, BTreeSet};
 
-impl ChunkLimits {
-    /// Explains why none of `workers` can run such a chunk. `None` if one can, or if there are no workers yet.
-    pub fn misfit<'a>(&self, workers: impl DoubleEndedIterator<Item = &'a NodeRecord> + Clone) -> Option<String> {
-        let memory = self.memory.unwrap_or(0);
-        if workers.clone().any(|worker| worker.cpus_milli >= self.cpus_milli && worker.memory >= memory) {
-            return None;
+use super::{JobSpec, Requirements};
+use crate::credit::ChunkNeed;
+use crate::record::{NodeRecord, WorkerOffer};
+use crate::resources::{NamedAmounts, ResourceName, WHOLE, exact_size_text, thousandths_text};
+use crate::{AccountId, Duration, NodeId, Resources, WallTime};
+
+/// Follows `JobDemand::refusal` when a new job is refused.
+pub const WAIT_HINT: &str = "; to wait for one, use --wait-for-workers";
+
+/// What each chunk of a job needs from a worker. Many jobs have the same shape. Shapes are ordered by their CPUs first.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct JobShape {
+    /// Thousandths of a CPU.
+    pub cpus_milli: u64,
+    /// Bytes; `None` = the chunk shares the memory that nobody has reserved.
+    pub memory: Option<u64>,
+    pub requirements: Requirements,
+    pub has_image: bool,
+    /// Time from SIGTERM to SIGKILL.
+    pub grace: Duration,
+    /// The only nodes that may run the job; `None` = all that serve its owner.
+    pub placement: Option<BTreeSet<NodeId>>,
+}
+
+/// What workers of the same build have in common: everything but name and end. Kinds are ordered by account first.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct WorkerKind {
+    /// The only account whose jobs they run; `None` = all.
+    pub account: Option<AccountId>,
+    pub total: Resources,
+    pub labels: BTreeMap<String, String>,
+    pub runs_containers: bool,
+    /// Bytes that a chunk without a memory limit counts as.
+    pub default_memory: u64,
+}
+
+/// One worker.
+#[derive(Clone, Copy, Debug)]
+pub struct WorkerFacts<'a> {
+    pub node: NodeId,
+    pub name: &'a str,
+    pub kind: &'a WorkerKind,
+    /// Time until its end; `None` = it has none.
+    pub time_left: Option<Duration>,
+}
+
+/// One job.
+#[derive(Clone, Copy, Debug)]
+pub struct JobDemand<'a> {
+    pub shape: &'a JobShape,
+    pub owner: AccountId,
+    pub time_limit: Option<Duration>,
+    /// The sizes of the cluster's pools.
+    pub pools: &'a NamedAmounts,
+}
+
+/// A reason why a job may not run on a worker.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Misfit {
+    /// The worker serves another account, or the job was placed elsewhere.
+    Account,
+    /// `--node` or `--exclude-node`.
+    Name,
+    /// This rule of `--require`.
+    Label(String),
+    Containers,
+    /// The worker has too little of this, even when it is idle.
+    Size(ResourceName),
+    /// The worker ends before the time limit.
+    End,
+}
+
+impl JobShape {
+    /// The shape of a job that was not placed.
+    pub fn of(spec: &JobSpec) -> Self {
+        Self {
+            cpus_milli: spec.limits.cpus_milli.into(),
+            memory: spec.limits.memory,
+            requirements: spec.requirements.clone(),
+            has_image: spec.inputs.image.is_some(),
+            grace: Duration::from_millis(spec.limits.grace_ms),
+            placement: None,
         }
+    }
+
+    /// The least that a chunk holds on any worker.
+    pub fn resources(&self) -> Resources {
+        Resources {
+            cpus_milli: self.cpus_milli,
+            memory: self.memory.unwrap_or(0),
+            gpus_milli: self.requirements.gpus_milli,
+            named: self.requirements.named.clone(),
+        }
+    }
+
+    /// What a chunk holds on a worker of this kind.
+    pub fn need_on(&self, kind: &WorkerKind, account: AccountId) -> ChunkNeed {
+        let mut resources = self.resources();
+        resources.memory = self.memory.unwrap_or(kind.default_memory.min(kind.total.memory));
+        if self.requirements.is_exclusive {
+            resources.cpus_milli = resources.cpus_milli.max(kind.total.cpus_milli);
+        }
+        ChunkNeed { resources, is_memory_reserved: self.memory.is_some(), account }
+    }
+}
+
+impl WorkerKind {
+    pub fn new(cpus_milli: u32, memory: u64, account: Option<AccountId>, offer: &WorkerOffer) -> Self {
+        let gpus_milli = u64::from(offer.gpus) * WHOLE;
+        Self {
+            account,
+            total: Resources { cpus_milli: cpus_milli.into(), memory, gpus_milli, named: offer.pools.clone() },
+            labels: offer.labels.clone(),
+            runs_containers: offer.runs_containers,
+            default_memory: offer.default_memory,
+        }
+    }
+
+    /// True if the labels satisfy a rule of `Requirements::labels`.
+    fn satisfies(&self, rule: &str) -> bool {
+        rule.split('|').any(|choice| match choice.split_once('=') {
+            Some((key, value)) => self.labels.get(key).is_some_and(|known| known == value),
+            None => self.labels.iter().any(|(key, value)| key == choice || value == choice),
+        })
+    }
+}
+
+impl NodeRecord {
+    pub fn kind(&self) -> WorkerKind {
+        WorkerKind::new(self.cpus_milli, self.memory, self.account, &self.offer)
+    }
+
+    /// The facts of this worker at the time `now`. `kind` is its kind.
+    pub fn facts<'a>(&'a self, kind: &'a WorkerKind, now: WallTime) -> WorkerFacts<'a> {
+        let time_left = self.offer.ends_at.map(|end| Duration::from_micros(end.0.saturating_sub(now.0)));
+        WorkerFacts { node: self.node, name: &self.name, kind, time_left }
+    }
+}
+
+impl<'a> JobDemand<'a> {
+    /// All reasons why the job may not run on this worker. If there is none, a chunk can start once it has room.
+    pub fn misfits(&self, worker: WorkerFacts<'a>) -> impl Iterator<Item = Misfit> + use<'a> {
+        let Requirements { nodes, excluded_nodes, .. } = &self.shape.requirements;
+        let is_elsewhere = self.shape.placement.as_ref().is_some_and(|nodes| !nodes.contains(&worker.node));
+        let is_unwanted = excluded_nodes.contains(worker.name) || !nodes.is_empty() && !nodes.contains(worker.name);
+        let ends_early = worker.time_left.is_some_and(|left| left <= self.time_limit.unwrap_or_default());
+        let own = [(Misfit::Account, is_elsewhere), (Misfit::Name, is_unwanted), (Misfit::End, ends_early)];
+        own.into_iter().filter(|(_, applies)| *applies).map(|(misfit, _)| misfit).chain(self.misfits_of(worker.kind))
+    }
+
+    pub fn fits(&self, worker: WorkerFacts<'a>) -> bool {
+        self.misfits(worker).next().is_none()
+    }
+
+    /// Those of `misfits` that apply to all workers of a kind.
+    pub fn misfits_of(&self, kind: &'a WorkerKind) -> impl Iterator<Item = Misfit> + use<'a> {
+        let Self { shape, owner, pools, .. } = *self;
+        let (Requirements { gpus_milli, named, labels, .. }, total) = (&shape.requirements, &kind.total);
+        let fixed = [
+            (Misfit::Account, shape.placement.is_none() && kind.account.is_some_and(|only| only != owner)),
+            (Misfit::Containers, shape.has_image && !kind.runs_containers),
+            (Misfit::Size(ResourceName::Cpus), total.cpus_milli < shape.cpus_milli),
+            (Misfit::Size(ResourceName::Memory), total.memory < shape.memory.unwrap_or(0)),
+            (Misfit::Size(ResourceName::Gpus), total.gpus_milli < *gpus_milli),
+        ];
+        let is_short = move |(name, amount): &(&String, &u64)| {
+            let sizes = [total.named.get(*name), pools.get(*name)];
+            sizes.into_iter().flatten().min().is_none_or(|size| size < amount)
+        };
+        let fixed = fixed.into_iter().filter(|(_, applies)| *applies).map(|(misfit, _)| misfit);
+        let named = named.iter().filter(is_short).map(|(name, _)| Misfit::Size(ResourceName::Named(name.clone())));
+        let labels = labels.iter().filter(|rule| !kind.satisfies(rule)).map(|rule| Misfit::Label(rule.clone()));
+        fixed.chain(named).chain(labels)
+    }
+
+    /// Explains why the job may run on none of `workers`. `None` if it may run on one, or if none serves its owner.
+    pub fn refusal(&self, workers: impl IntoIterator<Item = WorkerFacts<'a>>) -> Option<String> {
+        let mut judged = Vec::new();
+        for worker in workers {
+            let misfits: BTreeSet<Misfit> = self.misfits(worker).collect();
+            if misfits.is_empty() {
+                return None;
+            }
+            if !misfits.contains(&Misfit::Account) {
+                judged.push((worker, misfits));
+            }
+        }
+        // If some workers are wanted by name, only they are of interest.
+        let is_named = |(_, misfits): &(WorkerFacts<'_>, BTreeSet<Misfit>)| !misfits.contains(&Misfit::Name);
+        let is_narrowed = judged.iter().any(is_named) && !judged.iter().all(is_named);
+        judged.retain(|judged| !is_narrowed || is_named(judged));
+        let nobody = if is_narrowed { "no worker that the job allows" } else { "no worker" };
+        let (_, first) = judged.first()?;
+        let Some(common) = first.iter().find(|misfit| judged.iter().all(|(_, misfits)| misfits.contains(misfit)))
+        else {
+            let all: BTreeSet<&Misfit> = judged.iter().flat_map(|(_, misfits)| misfits).collect();
+            let needs: Vec<String> = all.into_iter().map(|misfit| self.need_text(misfit)).collect();
+            let both = if needs.len() == 2 { "both" } else { "all of" };
+            return Some(format!("{nobody} has {both} {}", needs.join(" and ")));
+        };
+        let remark = self.remark(common, judged.iter().map(|(worker, _)| *worker));
+        Some(format!("{nobody} has {}{remark}", self.need_text(common)))
+    }
+
+    /// Names what the job needs, as the object of "has".
+    fn need_text(&self, misfit: &Misfit) -> String {
+        let Requirements { gpus_milli, named, nodes, excluded_nodes, .. } = &self.shape.requirements;
+        let list = |names: &BTreeSet<String>| names.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        match misfit {
+            Misfit::Account => format!("the right to run jobs of {}", self.owner),
+            Misfit::Name if nodes.is_empty() => format!("a name other than {}", list(excluded_nodes)),
+            Misfit::Name if nodes.len() == 1 && excluded_nodes.is_empty() => format!("the name {}", list(nodes)),
+            Misfit::Name => format!("one of the names {} that is not excluded", list(nodes)),
+            Misfit::Label(rule) => format!("the label {rule}"),
+            Misfit::Containers => "a container runtime".into(),
+            Misfit::Size(ResourceName::Cpus) => format!("{} cpus", thousandths_text(self.shape.cpus_milli)),
+            Misfit::Size(ResourceName::Memory) => {
+                format!("{} of memory", exact_size_text(self.shape.memory.unwrap_or(0)))
+            }
+            Misfit::Size(ResourceName::Gpus) => format!("{} gpus", thousandths_text(*gpus_milli)),
+            Misfit::Size(ResourceName::Named(name)) => format!("{} of the resource '{name}'", named[name]),
+            Misfit::End => match self.time_limit {
+                Some(limit) => format!("{} s left before its end", thousandths_text(limit.as_millis() as u64)),
+                None => "time left before its end".into(),
+            },
+        }
+    }
+
+    /// Names the worker that comes closest, or the way to mend the lack.
+    fn remark(&self, misfit: &Misfit, workers: impl DoubleEndedIterator<Item = WorkerFacts<'a>>) -> String {
+        let name = match misfit {
+            Misfit::Size(name) => name,
+            Misfit::Containers => return " (install crun, or set docker_socket)".into(),
+            Misfit::Account | Misfit::Name | Misfit::Label(_) | Misfit::End => return String::new(),
+        };
+        let amount = |Resources { cpus_milli, memory, gpus_milli, named }: &Resources| match name {
+            ResourceName::Cpus => *cpus_milli,
+            ResourceName::Memory => *memory,
+            ResourceName::Gpus => *gpus_milli,
+            ResourceName::Named(name) => named.get(name).copied().unwrap_or(0),
+        };
         // Ties go to the first worker, so that the text is deterministic.
-        let largest = workers.clone().rev().max_by_key(|worker| worker.cpus_milli)?;
-        if largest.cpus_milli < self.cpus_milli {
-            let (asked, has) = (cpus_text(self.cpus_milli), cpus_text(largest.cpus_milli));
-            return Some(format!("no worker has {asked} cpus (largest: {}, {has})", largest.name));
-        }
-        let largest = workers.rev().max_by_key(|worker| worker.memory)?;
-        let (asked, has) = (size_text(memory), size_text(largest.memory));
-        if largest.memory < memory {
-            return Some(format!("no worker has {asked} of memory (largest: {}, {has})", largest.name));
-        }
-        Some(format!("no worker has both {} cpus and {asked} of memory", cpus_text(self.cpus_milli)))
+        let largest = workers.rev().max_by_key(|worker| amount(&worker.kind.total)).expect("there is a worker");
+        let has = amount(&largest.kind.total);
+        let text = match name {
+            ResourceName::Named(name) if let Some(size) = self.pools.get(name) => {
+                return format!(" (the pool of the cluster has {size})");
+            }
+            _ if has == 0 => return String::new(),
+            ResourceName::Cpus | ResourceName::Gpus => thousandths_text(has),
+            ResourceName::Memory => exact_size_text(has),
+            ResourceName::Named(_) => has.to_string(),
+        };
+        format!(" (largest: {}, {text})", largest.name)
     }
-}
-
-/// Formats thousandths: 64000 is `64`, 1500 is `1.5`.
-fn cpus_text(cpus_milli: u32) -> String {
-    let text = format!("{}.{:03}", cpus_milli / 1_000, cpus_milli % 1_000);
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
-/// Formats bytes in the largest unit that divides them.
-fn size_text(bytes: u64) -> String {
-    let units = ["bytes", "KiB", "MiB", "GiB", "TiB"];
-    let (mut amount, mut unit) = (bytes, 0);
-    while amount >= 1024 && amount.is_multiple_of(1024) && unit + 1 < units.len() {
-        (amount, unit) = (amount / 1024, unit + 1);
-    }
-    format!("{amount} {}", units[unit])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{BootNonce, ClientKey, NodeId, Role};
+    use crate::Role;
 
-    fn a_worker(name: &str, cpus: u32, memory: u64) -> NodeRecord {
-        NodeRecord {
-            boot: BootNonce(1),
-            public_key: ClientKey([0; 32]),
-            pid: 1,
-            cpus_milli: cpus * 1_000,
-            memory,
-            name: name.into(),
-            ..NodeRecord::new(NodeId([1; 16]), Role::Worker)
-        }
+    fn a_worker(name: &str, cpus: u32, memory: u64, gpus: u32) -> NodeRecord {
+        let labels = [("size".to_owned(), format!("c{cpus}"))].into();
+        let offer = WorkerOffer { gpus, labels, ..WorkerOffer::default() };
+        let record = NodeRecord::new(NodeId([1; 16]), Role::Worker);
+        NodeRecord { cpus_milli: cpus * 1_000, memory, name: name.into(), offer, ..record }
+    }
+
+    fn refusal(change: impl FnOnce(&mut JobShape)) -> String {
+        let workers = [a_worker("w1", 2, 4 << 30, 2), a_worker("w2", 8, 1 << 30, 0), a_worker("w3", 8, 1 << 30, 0)];
+        let kinds = workers.each_ref().map(NodeRecord::kind);
+        let mut shape = JobShape::of(&JobSpec::default());
+        change(&mut shape);
+        let pools = [("licence".to_owned(), 2)].into();
+        let demand = JobDemand { shape: &shape, owner: AccountId::Operators, time_limit: None, pools: &pools };
+        assert_eq!(demand.refusal([]), None);
+        let facts = workers.iter().zip(&kinds).map(|(worker, kind)| worker.facts(kind, WallTime(0)));
+        demand.refusal(facts).unwrap_or_default()
     }
 
     #[test]
-    fn the_explanation_names_the_largest_worker() {
-        let workers = [a_worker("w1", 2, 4 << 30), a_worker("w2", 8, 1 << 30), a_worker("w3", 8, 1 << 30)];
-        let told = |cpus_milli, memory| {
-            ChunkLimits { cpus_milli, memory: Some(memory), ..ChunkLimits::default() }.misfit(workers.iter())
+    fn the_refusal_names_the_largest_worker() {
+        assert_eq!(refusal(|shape| shape.cpus_milli = 8_000), "");
+        assert_eq!(refusal(|shape| shape.cpus_milli = 64_000), "no worker has 64 cpus (largest: w2, 8)");
+        assert_eq!(refusal(|shape| shape.memory = Some(1 << 40)), "no worker has 1 TiB of memory (largest: w1, 4 GiB)");
+        assert_eq!(refusal(|shape| shape.requirements.gpus_milli = 4_000), "no worker has 4 gpus (largest: w1, 2)");
+        let both = |shape: &mut JobShape| {
+            shape.cpus_milli = 8_000;
+            shape.memory = Some(2 << 30);
         };
-        assert_eq!(told(8_000, 1 << 30), None);
-        assert_eq!(told(64_000, 0).as_deref(), Some("no worker has 64 cpus (largest: w2, 8)"));
-        assert_eq!(told(1_500, 1 << 40).as_deref(), Some("no worker has 1 TiB of memory (largest: w1, 4 GiB)"));
-        assert_eq!(told(8_000, 2 << 30).as_deref(), Some("no worker has both 8 cpus and 2 GiB of memory"));
-        assert_eq!(ChunkLimits { cpus_milli: 64_000, ..ChunkLimits::default() }.misfit([].iter()), None);
+        assert_eq!(refusal(both), "no worker has both 8 cpus and 2 GiB of memory");
     }
 
     #[test]
-    fn amounts_are_formatted_briefly() {
-        assert_eq!((cpus_text(64_000), cpus_text(1_500), cpus_text(10)), ("64".into(), "1.5".into(), "0.01".into()));
-        assert_eq!((size_text(3 << 40), size_text(1025)), ("3 TiB".into(), "1025 bytes".into()));
+    fn labels_match_by_pair_key_or_value() {
+        let require = |rule: &str| refusal(|shape| shape.requirements.labels = [rule.to_owned()].into());
+        assert_eq!(["size=c8", "size", "c2", "size=c4|size=c2"].map(require), ["", "", "", ""]);
+        assert_eq!(require("size=c4"), "no worker has the label size=c4");
+    }
+
+    #[test]
+    fn a_named_worker_must_be_large_enough_itself() {
+        let on_w1 = |shape: &mut JobShape| {
+            shape.cpus_milli = 8_000;
+            shape.requirements.nodes = ["w1".to_owned()].into();
+        };
+        assert_eq!(refusal(on_w1), "no worker that the job allows has 8 cpus (largest: w1, 2)");
+        assert_eq!(refusal(|shape| shape.requirements.nodes = ["w9".to_owned()].into()), "no worker has the name w9");
+    }
+
+    #[test]
+    fn a_resource_comes_from_the_cluster_or_from_the_worker() {
+        let take = |name: &str, amount| refusal(|shape| shape.requirements.named = [(name.to_owned(), amount)].into());
+        assert_eq!(take("licence", 2), "");
+        assert_eq!(take("licence", 3), "no worker has 3 of the resource 'licence' (the pool of the cluster has 2)");
+        assert_eq!(take("other", 1), "no worker has 1 of the resource 'other'");
     }
 }

@@ -1,10 +1,12 @@
 //! The rules for jobs. Clients check them before they send a job; masters check every submit.
 
+use super::Requirements;
 use super::{
     CHUNK_FILES_PATH, FactorRows, JobBody, JobSpec, PlaceholderError, ROOT_PATH, ResultInput, TableFactor,
     check_placeholders,
 };
 use crate::chunk::Repetition;
+use crate::resources::{WHOLE, check_word, thousandths_text};
 use crate::tree::check_name;
 use crate::{JobId, bytes_text, limit};
 
@@ -55,6 +57,8 @@ pub enum SpecError {
     NotUsed { job: JobId },
     #[error("a chunk needs more than 0 cpus")]
     NoCpu,
+    #[error("{0}")]
+    Requirement(String),
     #[error("{number} is not a signal from 1 to 31")]
     Signal { number: u8 },
     #[error("a program in a container image cannot get a signal before its time limit")]
@@ -74,6 +78,7 @@ impl JobSpec {
             Some(_) | None => {}
         }
         self.check_amounts()?;
+        self.requirements.check().map_err(SpecError::Requirement)?;
         for path in self.command.submit_dir.iter().chain(&self.outputs.patterns) {
             no_nul("path", path)?;
         }
@@ -239,6 +244,34 @@ impl JobSpec {
             }
         }
         Ok(())
+    }
+}
+
+impl Requirements {
+    fn check(&self) -> Result<(), String> {
+        if self.gpus_milli > WHOLE && !self.gpus_milli.is_multiple_of(WHOLE) {
+            let gpus = thousandths_text(self.gpus_milli);
+            return Err(format!("a chunk cannot have {gpus} gpus: use a whole number, or a fraction below 1"));
+        }
+        let names = self.nodes.len() + self.excluded_nodes.len();
+        if self.named.len() + self.labels.len() > limit::LABELS_MAX || names > limit::NAMED_NODES_MAX {
+            let (labels, nodes) = (limit::LABELS_MAX, limit::NAMED_NODES_MAX);
+            return Err(format!("a job can name at most {labels} resources and labels, and {nodes} nodes"));
+        }
+        for (name, amount) in &self.named {
+            check_word("the name of a resource", name)?;
+            if *amount == 0 {
+                return Err(format!("the amount of the resource '{name}' must be at least 1"));
+            }
+        }
+        for choice in self.labels.iter().flat_map(|rule| rule.split('|')) {
+            choice.splitn(2, '=').try_for_each(|word| check_word("part of a label", word))?;
+        }
+        let is_invalid = |name: &&String| name.is_empty() || name.len() > limit::NAME_SIZE_MAX;
+        match self.nodes.iter().chain(&self.excluded_nodes).find(is_invalid) {
+            Some(name) => Err(format!("'{name}' cannot be the name of a node")),
+            None => Ok(()),
+        }
     }
 }
 

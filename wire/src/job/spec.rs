@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ChunkValues, JobTable, Project, TemplateNames};
+use crate::resources::NamedAmounts;
 use crate::{AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, WallTime};
 
 /// Everything about a job except the bytes of its program and the uuids of its inputs.
@@ -39,6 +40,8 @@ pub struct JobSpec {
     pub table: JobTable,
     #[bilrost(14)]
     pub project: Project,
+    #[bilrost(15)]
+    pub requirements: Requirements,
 }
 
 /// A job of one chunk, without a command.
@@ -58,6 +61,7 @@ impl Default for JobSpec {
             redundancy: None,
             table: JobTable::default(),
             project: Project::default(),
+            requirements: Requirements::default(),
         }
     }
 }
@@ -79,18 +83,20 @@ impl JobSpec {
             begin_at: self.start.begin_at,
             time_limit_ms: self.limits.time_limit_ms,
             memory: self.limits.memory,
+            is_urgent: self.start.is_urgent,
         }
     }
 
     /// Replaces the settings that can be changed later.
     pub fn set_control(&mut self, control: JobControl) {
-        let JobControl { is_held, priority, running_max, begin_at, time_limit_ms, memory } = control;
+        let JobControl { is_held, priority, running_max, begin_at, time_limit_ms, memory, is_urgent } = control;
         self.start.is_held = is_held;
         self.start.priority = priority;
         self.array.running_max = running_max;
         self.start.begin_at = begin_at;
         self.limits.time_limit_ms = time_limit_ms;
         self.limits.memory = memory;
+        self.start.is_urgent = is_urgent;
     }
 
     /// The names that are replaced in the arguments.
@@ -275,6 +281,29 @@ impl Default for ChunkLimits {
     }
 }
 
+/// What a chunk needs from its worker, besides CPUs and memory.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, bilrost::Message)]
+pub struct Requirements {
+    /// Thousandths of a GPU: a part of one device, or whole devices.
+    #[bilrost(1)]
+    pub gpus_milli: u64,
+    /// Amounts from the pools of the worker or of the cluster.
+    #[bilrost(2)]
+    pub named: NamedAmounts,
+    /// Rules that the worker's labels must all satisfy. A rule lists choices, separated by `|`. A choice is
+    /// `KEY=VALUE`, or a word that is the key or the value of a label.
+    #[bilrost(3)]
+    pub labels: BTreeSet<String>,
+    /// The names of the workers that may run the job; empty = all.
+    #[bilrost(4)]
+    pub nodes: BTreeSet<String>,
+    #[bilrost(5)]
+    pub excluded_nodes: BTreeSet<String>,
+    /// A chunk holds all CPUs of its worker.
+    #[bilrost(6)]
+    pub is_exclusive: bool,
+}
+
 /// A signal that a program gets before its time limit, so that it can save its state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct EarlySignal {
@@ -340,7 +369,7 @@ impl RetryOn {
 /// When the chunks of a job may start.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct StartRules {
-    /// Jobs with a higher priority run first.
+    /// Among the jobs of one account, those with a higher priority run first.
     #[bilrost(1)]
     pub priority: i32,
     /// Jobs that have to end before this one starts.
@@ -352,6 +381,12 @@ pub struct StartRules {
     /// Start nothing before this time.
     #[bilrost(4)]
     pub begin_at: Option<WallTime>,
+    /// The job is served before those of all accounts. Only operators may set this.
+    #[bilrost(5)]
+    pub is_urgent: bool,
+    /// Accept the job even if no present worker can run it.
+    #[bilrost(6)]
+    pub waits_for_workers: bool,
 }
 
 /// A job that has to end before another one starts.
@@ -394,4 +429,7 @@ pub struct JobControl {
     /// memory.
     #[bilrost(6)]
     pub memory: Option<u64>,
+    /// See `StartRules::is_urgent`.
+    #[bilrost(7)]
+    pub is_urgent: bool,
 }

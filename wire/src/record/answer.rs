@@ -1,7 +1,12 @@
 //! The records in answers to queries: nodes, jobs, chunks, files and the status.
 
-use crate::job::JobControl;
+use std::collections::BTreeMap;
+
+use crate::job::{JobControl, Requirements};
+use crate::limit::{GPUS_MAX, LABELS_MAX};
+use crate::quota::LimitKind;
 use crate::record::{AdmittedKey, Totals};
+use crate::resources::{NamedAmounts, Resources, check_word};
 use crate::result::ChunkResult;
 use crate::{
     AccountId, ArraySpec, BootNonce, ChunkSet, ChunkState, ClientKey, DecodeError, DependencyKind, FileClass, FileId,
@@ -54,6 +59,84 @@ pub struct NodeRecord {
     pub account: Option<AccountId>,
     #[bilrost(18)]
     pub health: NodeHealth,
+    #[bilrost(19)]
+    pub offer: WorkerOffer,
+    /// True for a worker that has shut down and holds no chunks. Only drained workers keep their record then.
+    #[bilrost(20)]
+    pub has_left: bool,
+}
+
+/// What a worker offers besides CPUs and memory. Other nodes have the default.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct WorkerOffer {
+    /// Number of GPUs.
+    #[bilrost(1)]
+    pub gpus: u32,
+    /// The sizes of its own pools.
+    #[bilrost(2)]
+    pub pools: NamedAmounts,
+    #[bilrost(3)]
+    pub labels: BTreeMap<String, String>,
+    #[bilrost(4)]
+    pub runs_containers: bool,
+    /// Bytes that a chunk without a memory limit counts as.
+    #[bilrost(5)]
+    pub default_memory: u64,
+    /// The time at which it stops; `None` = never.
+    #[bilrost(6)]
+    pub ends_at: Option<WallTime>,
+    /// True if control groups limit the memory of programs.
+    #[bilrost(7)]
+    pub limits_memory: bool,
+    /// True if control groups limit their CPU time.
+    #[bilrost(8)]
+    pub limits_cpus: bool,
+}
+
+impl WorkerOffer {
+    /// Returns the rule that the offer breaks, if any.
+    pub fn check(&self) -> Result<(), String> {
+        if self.gpus > GPUS_MAX || self.pools.len() + self.labels.len() > LABELS_MAX {
+            return Err(format!("a worker can have at most {GPUS_MAX} GPUs, and {LABELS_MAX} resources and labels"));
+        }
+        self.pools.keys().try_for_each(|name| check_word("the name of a resource", name))?;
+        self.labels
+            .iter()
+            .flat_map(|(key, value)| [key, value])
+            .try_for_each(|word| check_word("part of a label", word))
+    }
+}
+
+/// The CPU time and memory that programs are using.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct RunLoad {
+    /// Thousandths of a CPU, as the mean since the last measurement.
+    #[bilrost(1)]
+    pub cpus_milli: u64,
+    /// Bytes, without cached files.
+    #[bilrost(2)]
+    pub memory: u64,
+}
+
+impl RunLoad {
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            cpus_milli: self.cpus_milli.saturating_add(other.cpus_milli),
+            memory: self.memory.saturating_add(other.memory),
+        }
+    }
+}
+
+/// What an account uses of one of its limits. `LimitKind` gives the unit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct AccountUse {
+    #[bilrost(1)]
+    pub kind: LimitKind,
+    /// `None` for the weight and the time.
+    #[bilrost(2)]
+    pub used: Option<u64>,
+    #[bilrost(3)]
+    pub limit: Option<u64>,
 }
 
 impl NodeRecord {
@@ -83,6 +166,8 @@ impl NodeRecord {
             placement: Placement::default(),
             account: None,
             health: NodeHealth::default(),
+            offer: WorkerOffer::default(),
+            has_left: false,
         }
     }
 }
@@ -99,7 +184,7 @@ pub struct Placement {
 }
 
 /// Current condition of a node, as the leader sees it. It is not replicated, so all fields are zero in the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct NodeHealth {
     /// Lower bound on the time since the last heartbeat, in milliseconds.
     #[bilrost(1)]
@@ -110,6 +195,15 @@ pub struct NodeHealth {
     /// Workers: number of running chunks.
     #[bilrost(3)]
     pub chunks_running: u64,
+    /// Workers: what the running chunks have asked for.
+    #[bilrost(4)]
+    pub held: Resources,
+    /// Workers: what they use; `None` = it is not measured.
+    #[bilrost(5)]
+    pub load: Option<RunLoad>,
+    /// Workers: true if several jobs fail there that succeed elsewhere.
+    #[bilrost(6)]
+    pub is_suspect: bool,
 }
 
 /// The nodes in a `node_welcome`.
@@ -248,6 +342,11 @@ pub struct JobRecord {
     /// Numbers of this job's copies. The copies run instead of the job, and their outputs are compared.
     #[bilrost(tag(23), encoding(packed))]
     pub copies: Vec<u64>,
+    #[bilrost(24)]
+    pub requirements: Requirements,
+    /// What its running chunks use together; `None` = it is not measured.
+    #[bilrost(25)]
+    pub load: Option<RunLoad>,
 }
 
 impl JobRecord {
@@ -277,6 +376,8 @@ impl JobRecord {
             payer: None,
             covered: None,
             copies: Vec::new(),
+            requirements: Requirements::default(),
+            load: None,
         }
     }
 }
@@ -299,6 +400,8 @@ pub struct AccountRecord {
     /// Its keys and open invitations.
     #[bilrost(5)]
     pub keys: Vec<KeyRecord>,
+    #[bilrost(6)]
+    pub uses: Vec<AccountUse>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -366,6 +469,9 @@ pub struct ChunkRecord {
     /// The accepted result, if there is one. `started_at` and `finished_at` are then those of the result.
     #[bilrost(8)]
     pub result: Option<ChunkResult>,
+    /// What a running chunk uses; `None` = it is not measured.
+    #[bilrost(9)]
+    pub load: Option<RunLoad>,
 }
 
 /// The masters' record of a file.
@@ -443,6 +549,15 @@ pub struct StatusRecord {
     /// The addresses of the gateways, the one that started last first. Some may have stopped since.
     #[bilrost(19)]
     pub gateways: Vec<String>,
+    /// The pools of the cluster: their sizes, and what running chunks hold of them.
+    #[bilrost(20)]
+    pub pools: BTreeMap<String, (u64, u64)>,
+    /// The limits of accounts that have no settings of their own.
+    #[bilrost(21)]
+    pub default_limits: BTreeMap<LimitKind, u64>,
+    /// Number of workers on which several jobs fail that succeed elsewhere.
+    #[bilrost(22)]
+    pub workers_suspect: u64,
 }
 
 /// The chunks of a job in one state.

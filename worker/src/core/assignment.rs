@@ -20,13 +20,14 @@ use super::Worker;
 use super::event::{Action, JobDetails};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
-use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
+use super::settings::{JOBS_MAX, KILLS_MAX, QUEUED_RANGES_MAX, UNCONFIRMED_MAX};
 use super::slots::{SlotRun, StopReason};
 
+/// A bound on the credit of `JOBS_MAX` jobs in 4,096 slots, in bytes, unless they name many resources.
+const CREDIT_SIZE_MAX: usize = 128 * wire::limit::KIB;
 /// An inventory fits into one frame even if every chunk that the credit allows needs a separate item.
 const _: () = assert!(
-    (UNCONFIRMED_MAX + QUEUED_CHUNKS_MAX as usize) * size_of::<ChunkItem>() + size_of::<Inventory>()
-        <= wire::limit::FRAME_SIZE_MAX
+    UNCONFIRMED_MAX * size_of::<ChunkItem>() + CREDIT_SIZE_MAX + size_of::<Inventory>() <= wire::limit::FRAME_SIZE_MAX
 );
 
 /// Progress of the commands from load balancers.
@@ -94,7 +95,8 @@ impl Worker {
                     self.set_limits(request, now);
                     let seal = Seal { first: range.first.into(), count: range.count.into(), mac: request.seal };
                     let origin = Origin { epoch, seal };
-                    self.accept(Queued { job, range, attempt: request.attempt, origin }, now, actions);
+                    let queued = Queued { job, range, attempt: request.attempt, origin, since: now };
+                    self.accept(queued, Some(request.behind).filter(|behind| *behind > 0), now, actions);
                 }
                 self.assignment.seen = sequence;
             }
@@ -108,6 +110,8 @@ impl Worker {
             ..self.status()
         };
         self.send_to_load_balancers(accepted, &[], actions);
+        // One credit at the end of the turn acknowledges all its commands.
+        self.reported.is_known_to_all = false;
     }
 
     /// Adds the job if it is unknown. Returns an error if that is impossible or if the range is not in the job.
@@ -147,10 +151,10 @@ impl Worker {
     /// Applies the memory limit and the time limit of a request to its job. The time limit also applies to chunks that
     /// are already running.
     fn set_limits(&mut self, request: &WorkerRequest, now: Instant) {
-        let Some(job) = self.jobs.at_mut(request.job_uuid) else { return };
         if request.memory > 0 {
-            job.need.memory = request.memory;
+            self.set_memory(request.job_uuid, request.memory);
         }
+        let Some(job) = self.jobs.at_mut(request.job_uuid) else { return };
         let time_limit = match request.time_limit_ms {
             0 => return,
             u64::MAX => None,
@@ -168,11 +172,11 @@ impl Worker {
     }
 
     /// Queues the chunks of a range that this worker does not hold yet. Chunks that it already holds get the new
-    /// attempt number if it is higher.
-    pub(super) fn accept(&mut self, queued: Queued, now: Instant, actions: &mut Vec<Action>) {
-        let Queued { job: id, range, attempt, origin } = queued;
+    /// attempt number if it is higher. `behind` is set if the chunks are prefetched: see `WorkerRequest::behind`.
+    pub(super) fn accept(&mut self, queued: Queued, behind: Option<u32>, now: Instant, actions: &mut Vec<Action>) {
+        let Queued { job: id, range, attempt, origin, since: _ } = queued;
         let job = self.jobs.at(id).expect("the caller has added the job");
-        let (need, is_service) = (job.need, job.is_service);
+        let can_run = self.can_ever_run(job);
         if job.held.count_in(range) > 0 {
             self.queue.raise_attempt(id, range, attempt, origin);
             self.slots.raise_attempt(id, range, attempt, origin);
@@ -184,17 +188,14 @@ impl Worker {
         missing.insert(range);
         missing.subtract(&job.held);
         job.held.insert(range);
+        let count = missing.len() as u32;
+        let more = behind.map_or(count, |behind| behind.saturating_sub(job.holding).min(count));
+        job.holding = job.holding.saturating_add(more);
         for range in missing.ranges() {
-            match is_service {
-                true => self.queue.push_first(Queued { range, ..queued }),
-                false => self.queue.push(Queued { range, ..queued }),
-            }
+            self.queue.push(Queued { range, ..queued });
         }
-        if !self.slots.can_ever_fit(need) {
+        if !can_run {
             return self.fail_queued(id, Cause::Policy, now, actions);
-        }
-        if is_service {
-            self.slots.keep(id, need);
         }
         self.stage(id, actions);
     }
@@ -219,7 +220,8 @@ impl Worker {
             let range = item.range().within(range)?;
             Some(ChunkItem::new(job, range, item.attempt, item.state))
         }));
-        if !fits_frame::<RetractAnswer>(&items) {
+        let (body, credit_length) = self.body_with_credit(records_bytes(&items), now);
+        if !fits_frame::<RetractAnswer>(&body) {
             return;
         }
         let answer = RetractAnswer {
@@ -231,15 +233,16 @@ impl Worker {
             sequence,
             seen_sequence: self.assignment.seen,
             confirmed_index: self.assignment.confirmed_index,
-            credit: self.credit(),
+            credit_length,
             ..RetractAnswer::DEFAULT
         };
-        self.send(from, answer, records_bytes(&items), actions);
+        self.send(from, answer, &body, actions);
     }
 
     fn remove_queued(&mut self, job: JobId, range: ChunkRange, now: Instant) {
         for removed in self.queue.remove(job, range) {
             self.jobs.release(job, removed.range, now);
+            self.trim_holding(job);
         }
     }
 
@@ -250,9 +253,6 @@ impl Worker {
             return;
         }
         self.remove_queued(job, range, now);
-        if self.slots.within(job, range).next().is_none() {
-            self.slots.stop_keeping(job);
-        }
         // Outputs of killed chunks are still uploaded and reported, because the masters record them too.
         self.results.drop_range(job, range, |ended| ended.kept.is_none(), &mut self.jobs, now, actions);
         self.end_runs(|run| run.job == job && range.contains(run.chunk), StopReason::Canceled, now, actions);
@@ -273,27 +273,27 @@ impl Worker {
         });
         self.assignment.kills = pending;
         for kill in done {
-            let killed =
-                Killed { request: kill.request, boot: self.settings.boot, credit: self.credit(), ..Killed::DEFAULT };
+            let killed = Killed { request: kill.request, boot: self.settings.boot, ..Killed::DEFAULT };
             self.send(kill.from, killed, &[], actions);
         }
     }
 
-    pub(super) fn on_inventory_request(&mut self, from: PeerId, epoch: u64, actions: &mut Vec<Action>) {
+    pub(super) fn on_inventory_request(&mut self, from: PeerId, epoch: u64, now: Instant, actions: &mut Vec<Action>) {
         // Adopt the epoch first, so that the inventory reports the sequence number of the new epoch.
         if self.accepts_epoch(from, Kind::InventoryRequest, 0, JobId::NIL, epoch, actions) {
-            self.send_inventory(from, actions);
+            self.send_inventory(from, now, actions);
         }
     }
 
     /// Sends a list of all chunks that this worker holds. If the worker has not registered with the masters yet, the
     /// list is sent after registration.
-    pub(super) fn send_inventory(&mut self, to: PeerId, actions: &mut Vec<Action>) {
+    pub(super) fn send_inventory(&mut self, to: PeerId, now: Instant, actions: &mut Vec<Action>) {
         if !self.may_send_inventory(to) {
             return;
         }
         let items = merged(self.held_items());
-        if !fits_frame::<Inventory>(&items) {
+        let (body, credit_length) = self.body_with_credit(records_bytes(&items), now);
+        if !fits_frame::<Inventory>(&body) {
             return;
         }
         let inventory = Inventory {
@@ -301,14 +301,11 @@ impl Worker {
             epoch: self.assignment.epoch,
             seen_sequence: self.assignment.seen,
             confirmed_index: self.assignment.confirmed_index,
-            credit: self.credit(),
-            cpus_milli: self.slots.total().cpus_milli,
-            memory: self.slots.total().memory,
+            credit_length,
             num_items: items.len() as u32,
-            has_no_containers: self.settings.containers.is_none(),
             ..Inventory::DEFAULT
         };
-        self.send(to, inventory, records_bytes(&items), actions);
+        self.send(to, inventory, &body, actions);
     }
 
     /// Returns false if a command is addressed to an earlier boot of this worker. The sender gets the current boot
@@ -360,7 +357,7 @@ impl Worker {
     pub(super) fn running_body(&self, now: Instant) -> (u32, Vec<u8>) {
         let runs = || self.slots.runs().map(|(_, run)| run).filter(|run| !self.jobs.is_seed(run.job));
         let items = merged(runs().map(running_item));
-        (items.len() as u32, encode_running(&items, runs().map(|run| now.since(run.started_at))))
+        (items.len() as u32, encode_running(&items, runs().map(|run| (now.since(run.started_at), run.load))))
     }
 }
 
@@ -368,10 +365,10 @@ fn running_item(run: &SlotRun) -> ChunkItem {
     ChunkItem::new(run.job, ChunkRange::one(run.chunk), run.attempt, holding::RUNNING)
 }
 
-/// Whether a message with these items fits into one frame. It always does unless a load balancer has ignored the
+/// Whether a message with this body fits into one frame. It always does unless a load balancer has ignored the
 /// credit. In that case the message is not sent.
-fn fits_frame<T>(items: &[ChunkItem]) -> bool {
-    size_of_val(items) + size_of::<T>() <= wire::limit::FRAME_SIZE_MAX
+fn fits_frame<T>(body: &[u8]) -> bool {
+    body.len() + size_of::<T>() <= wire::limit::FRAME_SIZE_MAX
 }
 
 /// Merges adjacent items that form one range.

@@ -1,34 +1,31 @@
-//! Credit: how many more chunks load balancers may assign to this worker.
-//!
-//! The queue is sized to hold about 100 ms of work, estimated from the durations of earlier chunks. With a shorter
-//! queue, slots would be idle during a round trip to the load balancer. With a longer one, the last chunks of a job
-//! would wait here while other workers are idle.
+//! Computes the worker's credit (see `wire::credit`), and decides when the load balancers get it.
 
-use wire::Duration;
+use std::collections::BTreeMap;
 
-use super::settings::{QUEUED_CHUNKS_MAX, UNCONFIRMED_MAX};
+use wire::credit::{CREDIT_CHUNKS_MAX, Credit, CreditReport, JobCredit, PREFETCH_TIME};
+use wire::{Duration, Instant, JobId, Record};
 
-/// Target length of the queue, as run time per slot.
-const QUEUED_TIME: Duration = Duration::from_millis(100);
-/// Minimum number of queued chunks per slot, however long they take.
-const QUEUED_PER_SLOT_MIN: u32 = 2;
+use super::event::Action;
+use super::settings::UNCONFIRMED_MAX;
+use super::{Timer, Worker};
+
+/// A queue of prefetched chunks is reported at once when it has shrunk by this part of its window.
+const QUEUE_STEP_DIVISOR: u64 = 4;
 /// Smoothing divisors of the moving average. The average rises fast and falls slowly, because an estimate that is too
 /// high only idles a slot for one round trip, while one that is too low queues hundreds of long chunks here.
 const SLOWER_WEIGHT: u64 = 2;
 const FASTER_WEIGHT: u64 = 32;
 
-/// The measured duration of chunks.
+/// The measured duration of a job's successful chunks.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
-    /// Moving average; `None` until a chunk has ended.
+    /// Moving average; `None` until a chunk has succeeded.
     chunk_time_us: Option<u64>,
-    /// The credit last sent to load balancers.
-    pub(super) credit_sent: u32,
 }
 
 impl Pace {
     /// Records the time from a chunk's start until its slot was free again.
-    pub(super) fn on_chunk(&mut self, took: Duration) {
+    pub(super) fn on_success(&mut self, took: Duration) {
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
         let mean = self.chunk_time_us.map_or(took, |mean| match took > mean {
             true => mean + (took - mean) / SLOWER_WEIGHT,
@@ -37,63 +34,124 @@ impl Pace {
         self.chunk_time_us = Some(mean.max(1));
     }
 
-    /// Maximum length of the queue, in chunks.
-    pub(super) fn queue_max(&self, slots: u32) -> u32 {
-        let least = slots.saturating_mul(QUEUED_PER_SLOT_MIN).min(QUEUED_CHUNKS_MAX);
-        let Some(chunk_time_us) = self.chunk_time_us else { return least };
-        let per_slot = QUEUED_TIME.as_micros() as u64 / chunk_time_us;
-        let wanted = per_slot.saturating_mul(slots.into()).min(QUEUED_CHUNKS_MAX.into());
-        (wanted as u32).max(least)
-    }
-
-    /// The credit when `live` chunks are queued or running and `unconfirmed` chunks have ended.
-    pub(super) fn credit(&self, slots: u32, live: u64, unconfirmed: usize, takes_more: bool) -> u32 {
-        if !takes_more {
-            return 0;
-        }
-        let room = (u64::from(slots) + u64::from(self.queue_max(slots))).saturating_sub(live);
-        let result_room = (UNCONFIRMED_MAX as u64).saturating_sub(live + unconfirmed as u64);
-        room.min(result_room) as u32
-    }
-
-    /// The smallest increase of credit that is sent without delay.
-    pub(super) fn credit_step(&self, slots: u32) -> u32 {
-        (self.queue_max(slots) / 8).max(1)
+    pub(super) fn has_succeeded(&self) -> bool {
+        self.chunk_time_us.is_some()
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The credit that was last put into a message.
+#[derive(Debug, Default)]
+pub(super) struct ReportedCredit {
+    credit: Credit,
+    number: u64,
+    /// False if not all load balancers got it, or if commands have been processed since.
+    pub(super) is_known_to_all: bool,
+}
 
-    #[test]
-    fn an_unmeasured_worker_queues_two_chunks_for_each_slot() {
-        let pace = Pace::default();
-        assert_eq!(pace.credit(2, 0, 0, true), 2 + 4);
-        assert_eq!(pace.credit(2, 5, 0, true), 1);
-        assert_eq!(pace.credit(2, 9, 0, true), 0);
-        assert_eq!(pace.credit_step(2), 1);
+impl Worker {
+    /// The resources that no chunk holds, and what each job holds.
+    pub fn credit(&self, now: Instant) -> Credit {
+        let mut room = self.slots.room();
+        let mut jobs = BTreeMap::<JobId, JobCredit>::new();
+        let mut long_runs = BTreeMap::<JobId, u32>::new();
+        for (_, run) in self.slots.runs() {
+            let (job, credit) = (self.jobs.at(run.job).expect("it has chunks"), jobs.entry(run.job).or_default());
+            credit.held.add(&self.slots.need_of(run.run).resources, 1);
+            let has_ended = run.result.is_some();
+            credit.ends_at.extend(if has_ended {
+                Some(run.started_at)
+            } else {
+                run.deadline.or(job.end_after(run.started_at))
+            });
+            if now.since(run.started_at) > PREFETCH_TIME {
+                *long_runs.entry(run.job).or_default() += 1;
+            }
+        }
+        // The first chunks of a job in the queue are those that hold resources.
+        let mut waiting = BTreeMap::<JobId, u32>::new();
+        for queued in self.queue.entries() {
+            let (job, credit) = (self.jobs.at(queued.job).expect("it has chunks"), jobs.entry(queued.job).or_default());
+            let left = waiting.entry(queued.job).or_insert(job.holding - job.running);
+            let holding = queued.range.count.min(*left);
+            *left -= holding;
+            let can_start = u64::from(holding) <= room.count_of(&job.need) && self.ends_in_time(job, now);
+            room.take(&job.need, holding);
+            credit.held.add(&job.need.resources, holding.into());
+            credit.ends_at.extend(std::iter::repeat_n(job.end_after(queued.since), holding as usize).flatten());
+            credit.prefetched += queued.range.count - holding;
+            if holding < queued.range.count || !can_start {
+                credit.queued_at.get_or_insert(queued.since);
+            }
+        }
+        let listed = self.jobs.all().filter(|(_, job)| !job.held.is_empty() && job.seed_peer.is_none());
+        let jobs = listed.map(|(id, job)| JobCredit {
+            job: id,
+            holding: job.holding,
+            chunk_time_us: job
+                .pace
+                .chunk_time_us
+                .filter(|_| long_runs.get(&id).is_none_or(|long| long * 2 <= job.running)),
+            failures: job.failures,
+            has_succeeded: job.pace.has_succeeded(),
+            ..jobs.remove(&id).unwrap_or_default()
+        });
+        Credit { room, chunks: self.chunks_accepted(), jobs: jobs.collect(), ends_at: self.settings.ends_at }
     }
 
-    #[test]
-    fn short_chunks_make_a_longer_queue() {
-        let mut pace = Pace::default();
-        pace.on_chunk(Duration::from_micros(500));
-        assert_eq!(pace.queue_max(2), 400);
-        pace.on_chunk(Duration::from_micros(1));
-        (0..200).for_each(|_| pace.on_chunk(Duration::from_micros(1)));
-        assert_eq!(pace.queue_max(2), QUEUED_CHUNKS_MAX);
-        pace.on_chunk(Duration::from_millis(500));
-        assert_eq!(pace.queue_max(2), 4, "the first long chunk shortens the queue");
-        (0..10).for_each(|_| pace.on_chunk(Duration::from_micros(1)));
-        assert_eq!(pace.queue_max(2), 4, "short chunks lengthen it slowly");
+    /// Number of further chunks that the worker accepts.
+    pub(super) fn chunks_accepted(&self) -> u32 {
+        if !self.jobs.has_room() || !self.starts_chunks() {
+            return 0;
+        }
+        let held = self.queued_count() + (self.running_count() + self.results.len()) as u64;
+        (UNCONFIRMED_MAX as u64).saturating_sub(held).min(CREDIT_CHUNKS_MAX.into()) as u32
     }
 
-    #[test]
-    fn unconfirmed_results_reduce_the_credit() {
-        let pace = Pace::default();
-        assert_eq!(pace.credit(2, 0, UNCONFIRMED_MAX - 1, true), 1);
-        assert_eq!(pace.credit(2, 1, UNCONFIRMED_MAX - 1, true), 0);
-        assert_eq!(pace.credit(2, 0, 0, false), 0);
+    /// Returns a body that starts with the current credit and continues with `rest`, and the length of the credit.
+    pub(super) fn body_with_credit(&mut self, rest: &[u8], now: Instant) -> (Vec<u8>, u32) {
+        let credit = self.credit(now);
+        if credit != self.reported.credit {
+            self.reported = ReportedCredit { credit, number: self.reported.number + 1, is_known_to_all: false };
+        }
+        let record = self.reported.credit.to_record();
+        CreditReport { number: self.reported.number, clock: now, record: &record }.before(rest)
     }
+
+    /// Sends the credit to all load balancers, with the `num_items` running ranges that `running` lists.
+    pub(super) fn send_credit(&mut self, num_items: u32, running: &[u8], now: Instant, actions: &mut Vec<Action>) {
+        let (body, credit_length) = self.body_with_credit(running, now);
+        self.send_to_load_balancers(
+            wire::WorkerStatus { credit_length, ..self.idle_status(num_items) },
+            &body,
+            actions,
+        );
+        self.reported.is_known_to_all = true;
+        self.timers.stop(Timer::Credit);
+    }
+
+    /// Sends a changed credit at the end of a turn: at once if it can make a load balancer act, otherwise after a delay.
+    pub(super) fn send_credit_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        // Such a load balancer may know only the original protocol, and none has sent a numbered command.
+        if self.assignment.epoch == 0 {
+            return;
+        }
+        let credit = self.credit(now);
+        if !self.reported.is_known_to_all || is_news(&self.reported.credit, &credit) {
+            self.send_credit(0, &[], now, actions);
+        } else if credit != self.reported.credit {
+            self.timers.set_earlier(Timer::Credit, now + self.settings.room_delay);
+        }
+    }
+}
+
+fn is_news(before: &Credit, after: &Credit) -> bool {
+    let is_job_news = |job: &JobCredit| {
+        let Ok(position) = before.jobs.binary_search_by_key(&job.job, |known| known.job) else { return true };
+        let known = &before.jobs[position];
+        let missing = |job: &JobCredit| job.prefetch_window(job.holding).saturating_sub(job.prefetched.into());
+        let step = (job.prefetch_window(job.holding) / QUEUE_STEP_DIVISOR).max(1);
+        (known.holding, known.failures, known.has_succeeded) != (job.holding, job.failures, job.has_succeeded)
+            || missing(job) >= missing(known) + step
+    };
+    before.room != after.room || before.chunks < after.chunks || after.jobs.iter().any(is_job_news)
 }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use wire::AccountId;
 use wire::job::{EarlySignal, JobAdditions, JobBody, JobSpec};
 use wire::query::AnyQuestion;
+use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
 use wire::result::Bundle;
 use wire::{
@@ -45,6 +47,8 @@ impl RunEnd {
 pub enum StartTrouble {
     /// The machine lacks memory, processes or file descriptors.
     NoResources,
+    /// Chunks without a memory limit have grown into the memory of this one since they were last measured.
+    MemoryInUse,
     /// The Docker Engine is unavailable.
     EngineAway,
     /// The inputs are not mounted.
@@ -110,6 +114,7 @@ pub struct JobDetails {
     pub inputs: Vec<FileId>,
     pub spec: JobSpec,
     pub additions: JobAdditions,
+    pub account: AccountId,
     /// Unix user id that programs run as if this worker runs as root; `None` = the worker's own user.
     pub user_id: Option<u32>,
     /// Name of this Unix user. `None` if the id was assigned to the job's account and is not a user of the machine.
@@ -127,6 +132,7 @@ impl JobDetails {
             inputs: Vec::new(),
             spec,
             additions: JobAdditions::default(),
+            account: AccountId::Operators,
             user_id: None,
             user_name: None,
         }
@@ -168,6 +174,7 @@ impl JobDetails {
             inputs: parts.inputs.to_vec(),
             spec,
             additions,
+            account: AccountId::from_padded(&request.account).ok_or("the name of the account is invalid")?,
             user_id: Some(request.user_id).filter(|id| *id != 0),
             user_name: Some(user_name).filter(|name| !name.is_empty()),
         })
@@ -264,6 +271,10 @@ pub enum Event<'a> {
     FailedOnFullDisk {
         run: u64,
         usage: &'a DiskUsage,
+    },
+    /// What the programs of some runs are using.
+    Measured {
+        loads: &'a BTreeMap<u64, RunLoad>,
     },
     /// Send a query to the masters. The shell chooses the request number.
     Ask {
@@ -362,6 +373,10 @@ pub enum Action {
         memory: Option<u64>,
         /// The numbers of the CPUs that the program may use.
         cpus: Vec<u32>,
+        /// Its share of them, in thousandths of a CPU.
+        cpus_milli: u32,
+        /// The positions of its GPUs among those of the worker.
+        gpus: Vec<u32>,
     },
     /// Retry a start that has failed. Answered like `Start`.
     StartAgain {

@@ -14,20 +14,15 @@ impl Worker {
         self.check_chunks();
         self.results.check_invariants();
         let live = self.queued_count() + self.running_count() as u64;
-        let credit = u64::from(self.credit());
+        let credit = u64::from(self.chunks_accepted());
         assert!(credit == 0 || live + self.results.len() as u64 + credit <= UNCONFIRMED_MAX as u64);
-        let room = u64::from(self.settings.slots + self.pace.queue_max(self.settings.slots));
-        assert!(credit == 0 || live + credit <= room, "credit {credit} with {live} chunks here and room for {room}");
     }
 
     fn check_slots(&self) {
         let runs: BTreeSet<u64> = self.slots.runs().map(|(_, run)| run.run).collect();
         assert_eq!(runs.len(), self.running_count(), "two slots have the same run");
         assert_eq!(self.cpus.run_count(), runs.len(), "a run has kept its CPUs");
-        let cpus: u64 = self.slots.runs().map(|(_, run)| u64::from(run.need.cpus_milli)).sum();
-        let memory: u128 = self.slots.runs().map(|(_, run)| u128::from(run.need.memory)).sum();
-        assert!(cpus <= u64::from(self.slots.total().cpus_milli), "{cpus} milli-CPUs are in use");
-        assert!(memory <= u128::from(self.slots.total().memory), "{memory} bytes are in use");
+        self.slots.check_invariants();
     }
 
     fn check_chunks(&self) {
@@ -50,6 +45,9 @@ impl Worker {
             hold(*job, ChunkRange::one(*chunk));
         }
         for (id, job) in self.jobs.all() {
+            assert_eq!(job.running as usize, self.slots.runs().filter(|(_, run)| run.job == id).count());
+            let waiting = job.holding.checked_sub(job.running).expect("each run holds resources");
+            assert!(u64::from(waiting) <= self.queue.count_of(id), "job {id} holds resources for no chunk");
             let found = held.remove(&id).unwrap_or_default();
             assert_eq!(job.held, found, "the set of held chunks of job {id} is wrong");
             assert_eq!(count.remove(&id).unwrap_or(0), found.len(), "a chunk of job {id} is held twice");

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use wire::job::EarlySignal;
+use wire::credit::ChunkNeed;
+use wire::job::{EarlySignal, JobDemand, JobShape, Misfit, WorkerFacts};
 use wire::{ChunkRange, ChunkSet, Duration, Executor, Instant, JobId, Keep, PeerId, SandboxLevel};
 
+use super::credit::Pace;
 use super::event::{Action, JobDetails};
 use super::settings::JOBS_MAX;
-use super::slots::Need;
 use super::{Timer, Worker};
 
 /// Whether the program and the inputs of a job are here.
@@ -23,7 +24,14 @@ pub(super) enum StagingState {
 
 #[derive(Debug)]
 pub(super) struct WorkerJob {
-    pub(super) need: Need,
+    shape: JobShape,
+    pub(super) need: ChunkNeed,
+    /// Number of its chunks that hold resources: the running ones, and the first of the queued ones.
+    pub(super) holding: u32,
+    pub(super) running: u32,
+    pub(super) pace: Pace,
+    /// See `JobCredit::failures`.
+    pub(super) failures: u32,
     pub(super) time_limit: Option<Duration>,
     pub(super) signal: Option<EarlySignal>,
     /// Time between SIGTERM and SIGKILL.
@@ -38,13 +46,18 @@ pub(super) struct WorkerJob {
     pub(super) sandbox: SandboxLevel,
     /// True if the job has no program.
     pub(super) is_noop: bool,
-    /// True if the job is a reserved container.
-    pub(super) is_service: bool,
     pub(super) keep: Keep,
     /// Interval at which output directories are saved.
     pub(super) save_every: Option<Duration>,
     /// Time when a chunk was last released, or when the job was added.
     idle_since: Instant,
+}
+
+impl WorkerJob {
+    /// The time by which a run that starts at `start` has ended. `None` = it has no time limit.
+    pub(super) fn end_after(&self, start: Instant) -> Option<Instant> {
+        self.time_limit.map(|limit| start + limit + self.grace)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -110,8 +123,14 @@ impl Worker {
         }
         let spec = &details.spec;
         let has_files = !details.program.is_empty() || details.has_inputs();
+        let shape = JobShape::of(spec);
         let job = WorkerJob {
-            need: Need { cpus_milli: spec.limits.cpus_milli, memory: spec.limits.memory.unwrap_or(0) },
+            need: shape.need_on(&self.kind, details.account),
+            shape,
+            holding: 0,
+            running: 0,
+            pace: Pace::default(),
+            failures: 0,
             time_limit: spec.limits.time_limit_ms.map(Duration::from_millis),
             signal: spec.limits.signal,
             grace: Duration::from_millis(spec.limits.grace_ms).min(self.settings.grace_max),
@@ -126,7 +145,6 @@ impl Worker {
                 false => self.settings.sandbox,
             },
             is_noop: spec.command.is_noop,
-            is_service: details.additions.service.is_some(),
             keep: spec.outputs.keep,
             save_every: spec.outputs.save_every_ms.map(Duration::from_millis),
             idle_since: now,
@@ -134,6 +152,36 @@ impl Worker {
         self.jobs.jobs.insert(details.id, job);
         self.timers.set_earlier(Timer::IdleJobs, now + self.settings.job_idle_max);
         actions.push(Action::AddJob { details: Box::new(details) });
+    }
+
+    /// Sets the memory of the job's further runs.
+    pub(super) fn set_memory(&mut self, id: JobId, bytes: u64) {
+        if let Some(job) = self.jobs.at_mut(id).filter(|job| job.shape.memory != Some(bytes)) {
+            job.shape.memory = Some(bytes);
+            job.need = job.shape.need_on(&self.kind, job.need.account);
+        }
+    }
+
+    /// False if a chunk of the job could not start even if this worker were idle. The pools of the cluster are left to
+    /// the load balancer. A job in an image may start without a runtime, because it then fails with the reason.
+    pub(super) fn can_ever_run(&self, job: &WorkerJob) -> bool {
+        let (shape, owner) = (&job.shape, job.need.account);
+        let demand = JobDemand { shape, owner, time_limit: None, pools: &shape.requirements.named };
+        let facts =
+            WorkerFacts { node: self.settings.node, name: &self.settings.name, kind: &self.kind, time_left: None };
+        demand.misfits(facts).all(|misfit| misfit == Misfit::Containers)
+    }
+
+    /// False if a run that starts now could reach the end of this worker before its time limit.
+    pub(super) fn ends_in_time(&self, job: &WorkerJob, now: Instant) -> bool {
+        self.settings.ends_at.is_none_or(|end| now + job.time_limit.unwrap_or_default() < end)
+    }
+
+    /// Gives up the resources that the job holds for chunks that are no longer queued or running.
+    pub(super) fn trim_holding(&mut self, id: JobId) {
+        let queued = self.queue.count_of(id);
+        let job = self.jobs.at_mut(id).expect("only a known job holds resources");
+        job.holding = u64::from(job.holding).min(u64::from(job.running) + queued) as u32;
     }
 
     /// Fetches the job's files if they are absent.
@@ -148,7 +196,6 @@ impl Worker {
     pub(super) fn remove_job(&mut self, id: JobId, actions: &mut Vec<Action>) {
         let job = self.jobs.jobs.remove(&id).expect("only a known job is removed");
         assert!(job.held.is_empty(), "job {id} is removed while its chunks {:?} are held", job.held);
-        self.slots.stop_keeping(id);
         actions.push(Action::RemoveJob { job: id });
     }
 

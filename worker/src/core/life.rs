@@ -57,7 +57,8 @@ impl Worker {
             }
         }
         self.send_seed_status(from, id, StatusState::Accepted, actions);
-        self.accept(Queued { job: id, range: ChunkRange::one(0), attempt: 1, origin: Origin::default() }, now, actions);
+        let queued = Queued { job: id, range: ChunkRange::one(0), attempt: 1, origin: Origin::default(), since: now };
+        self.accept(queued, None, now, actions);
     }
 
     fn send_seed_status(&self, to: PeerId, job: JobId, state: StatusState, actions: &mut Vec<Action>) {
@@ -142,7 +143,9 @@ impl Worker {
     /// Fails all queued chunks of a job that cannot run here.
     pub(super) fn fail_queued(&mut self, id: JobId, cause: Cause, now: Instant, actions: &mut Vec<Action>) {
         let result = ChunkResult { exit_code: None, cause, ..noop_result(WallTime(0)) };
-        for queued in self.queue.remove(id, ALL_CHUNKS) {
+        let removed = self.queue.remove(id, ALL_CHUNKS);
+        self.trim_holding(id);
+        for queued in removed {
             let ended = EndedChunk::new(queued.attempt, queued.origin, None, result);
             for chunk in queued.range.chunks() {
                 self.end_chunk(id, chunk, ended, None, now, actions);
@@ -151,17 +154,32 @@ impl Worker {
         self.answer_kills(actions);
     }
 
-    /// Starts queued chunks in order while they fit. Jobs whose files are not here are skipped.
+    /// Starts the queued chunks that hold resources, in order. Jobs whose files are not here are skipped.
     pub(super) fn start_chunks(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        let mut index = 0;
         // At `UNCONFIRMED_MAX` the credit is 0, but check the limit anyway: a load balancer may ignore the credit.
-        while !self.is_disk_low && !self.is_stopping && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
-            let Some(index) = self.first_ready(false) else { return };
-            let job = self.jobs.at(self.queue.at(index).job).expect("a job with chunks is known");
-            let (need, seed_peer) = (job.need, job.seed_peer);
+        while self.starts_chunks() && self.results.len() + self.running_count() < UNCONFIRMED_MAX {
+            let may_start = |queued: &Queued| {
+                let job = self.jobs.at(queued.job).expect("a job with chunks is known");
+                is_ready(job) && !job.is_noop && job.running < job.holding && self.ends_in_time(job, now)
+            };
+            let Some(skipped) = self.queue.entries().skip(index).position(may_start) else { return };
+            index += skipped;
+            let job = self.jobs.at_mut(self.queue.at(index).job).expect("a job with chunks is known");
+            let room = self.slots.room();
+            if room.count_of(&job.need) == 0 {
+                // A load balancer takes such a chunk back. In the original protocol nothing does, so smaller chunks
+                // must not overtake it.
+                if job.seed_peer.is_some() {
+                    return;
+                }
+                index += 1;
+                continue;
+            }
+            job.running += 1;
+            let (need, seed_peer) = (job.need.clone(), job.seed_peer);
             let disturbance = (job.staging == StagingState::Failed).then_some(Disturbance::InputMissing);
-            // Smaller chunks must not overtake a large one, or it might never start.
-            let Some(slot) = self.slots.fits(self.queue.at(index).job, need) else { return };
-            let Queued { job, range, attempt, origin } = self.queue.take(index, 1);
+            let Queued { job, range, attempt, origin, since: _ } = self.queue.take(index, 1);
             self.last_run += 1;
             let run = SlotRun {
                 run: self.last_run,
@@ -169,7 +187,7 @@ impl Worker {
                 chunk: range.first,
                 attempt,
                 origin,
-                need,
+                load: None,
                 started_at: now,
                 stop: StopReason::No,
                 is_evicted: false,
@@ -181,11 +199,15 @@ impl Worker {
                 held_until: None,
                 result: None,
             };
-            self.slots.occupy(slot, run);
+            let memory = need.is_memory_reserved.then_some(need.resources.memory);
+            let cpus_milli = need.resources.cpus_milli as u32;
+            let cpus = self.cpus.choose(run.run, cpus_milli);
+            let gpus = room.choose_devices(&need);
+            let slot = self.slots.occupy(run, need, gpus.clone());
             self.set_time_limit(slot, now);
-            let memory = Some(need.memory).filter(|bytes| *bytes > 0);
-            let cpus = self.cpus.choose(run.run, need.cpus_milli);
-            actions.push(Action::Start { slot, run: run.run, job, chunk: run.chunk, attempt, memory, cpus });
+            let (run, chunk) = (run.run, run.chunk);
+            actions.push(Action::Start { slot, run, job, chunk, attempt, memory, cpus, cpus_milli, gpus });
+            self.report_soon(now);
             self.expect_save(slot, job, now);
             if let Some(peer) = seed_peer {
                 self.send_seed_status(peer, job, StatusState::Running, actions);
@@ -220,15 +242,6 @@ impl Worker {
         actions.extend(signal.map(|signal| Action::Signal { slot, run: run.run, signal }));
     }
 
-    /// Returns the position of the first queue entry whose job has been staged. `is_noop` selects jobs without a
-    /// program; otherwise only jobs with a program are considered.
-    fn first_ready(&self, is_noop: bool) -> Option<usize> {
-        self.queue.entries().position(|entry| {
-            let job = self.jobs.at(entry.job).expect("a job with chunks is known");
-            matches!(job.staging, StagingState::Ready | StagingState::Failed) && job.is_noop == is_noop
-        })
-    }
-
     /// Requests a tick if chunks without a program are ready. Only a tick carries the wall time that their results
     /// need.
     pub(super) fn expect_noops(&mut self, now: Instant) {
@@ -241,7 +254,8 @@ impl Worker {
         if self.is_disk_low || self.noop_room() == 0 || !self.jobs.has_noops() {
             return None;
         }
-        self.first_ready(true)
+        let is_due = |job: &WorkerJob| job.is_noop && is_ready(job);
+        self.queue.entries().position(|entry| self.jobs.at(entry.job).is_some_and(is_due))
     }
 
     fn noop_room(&self) -> u32 {
@@ -252,7 +266,8 @@ impl Worker {
     pub(super) fn end_noops(&mut self, at: WallTime) {
         while let Some(index) = self.next_noop() {
             let queued = self.queue.take(index, self.noop_room());
-            self.pace.on_chunk(Duration::ZERO);
+            self.jobs.at_mut(queued.job).expect("it has chunks").pace.on_success(Duration::ZERO);
+            self.trim_holding(queued.job);
             let ended = EndedChunk::new(queued.attempt, queued.origin, None, noop_result(at));
             self.results.add(queued.job, queued.range, ended);
         }
@@ -276,15 +291,16 @@ impl Worker {
     pub(super) fn end_run(&mut self, slot: SlotIndex, stop: StopReason, now: Instant, actions: &mut Vec<Action>) {
         let Some(run) = self.slots.at(slot) else { return };
         let was_stopped = run.stop != StopReason::No;
-        // Never overwrite `Canceled`, and never requeue a run that was killed for filling the disk.
-        if run.stop != StopReason::Canceled && (run.stop, stop) != (StopReason::Overfull, StopReason::Requeued) {
+        // Never overwrite `Canceled`, and never requeue a run that was killed for filling the disk or the memory.
+        let is_to_blame = matches!(run.stop, StopReason::Overfull | StopReason::OutOfMemory);
+        if run.stop != StopReason::Canceled && !(is_to_blame && stop == StopReason::Requeued) {
             run.stop = stop;
         }
         let (number, has_ended) = (run.run, run.result.is_some());
         let grace = self.jobs.at(run.job).expect("a job with chunks is known").grace;
         let time_left = match has_ended {
             true => COLLECT_TIME_MAX,
-            false if self.is_stopping => grace.min(STOP_GRACE_MAX),
+            false if self.is_stopping || stop == StopReason::WorkerEnded => grace.min(STOP_GRACE_MAX),
             false => grace,
         };
         let deadline = run.deadline.map_or(now + time_left, |deadline| deadline.min(now + time_left));
@@ -322,6 +338,9 @@ impl Worker {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
+        if end == RunEnd::OutOfMemory {
+            self.on_out_of_memory(run, usage, actions);
+        }
         let (slot, held) = self.slots.find(run).expect("a run exits once, and is in its slot until then");
         let job = self.jobs.at(held.job).expect("a job with chunks is known");
         let result = result(end, usage, at, held, job);
@@ -356,10 +375,8 @@ impl Worker {
             self.slots.release(slot);
         self.cpus.release(run);
         self.stop_timers(slot);
-        self.pace.on_chunk(now.since(started_at));
-        if stop == StopReason::Canceled {
-            self.slots.stop_keeping(job);
-        }
+        self.jobs.at_mut(job).expect("a job with chunks is known").running -= 1;
+        self.trim_holding(job);
         if stop == StopReason::Canceled && !is_kept {
             self.ended.canceled += 1;
             self.jobs.release(job, ChunkRange::one(chunk), now);
@@ -369,6 +386,9 @@ impl Worker {
             if let (Cause::None, Some(by)) = (result.cause, disturbance) {
                 // Its files could not be collected.
                 result.cause = cause_of(by);
+            }
+            if result.cause == Cause::None {
+                self.jobs.at_mut(job).expect("found above").pace.on_success(now.since(started_at));
             }
             let ended = EndedChunk::new(attempt, origin, is_kept.then_some(run), result);
             self.end_chunk(job, chunk, ended, held_until.filter(|until| now < *until).zip(Some(slot)), now, actions);
@@ -389,12 +409,16 @@ impl Worker {
     ) {
         let (count, state) = if ended.is_success() {
             (&mut self.ended.finished, StatusState::Succeeded)
-        } else if matches!(ended.result.cause, Cause::Canceled | Cause::Requeued) {
+        } else if matches!(ended.result.cause, Cause::Canceled | Cause::Requeued | Cause::WorkerEnded) {
             (&mut self.ended.canceled, StatusState::Killed)
         } else {
             (&mut self.ended.failed, StatusState::Failed)
         };
         *count += 1;
+        let known = self.jobs.at_mut(job).expect("a job with chunks is known");
+        if state == StatusState::Failed && ended.result.cause != Cause::Interrupted && !known.pace.has_succeeded() {
+            known.failures = known.failures.saturating_add(1);
+        }
         if self.jobs.is_seed(job) {
             self.jobs.release(job, ChunkRange::one(chunk), now);
             return self.finish_seed_job(job, state, actions);
@@ -417,6 +441,11 @@ impl Worker {
         self.send_seed_status(peer, id, state, actions);
         self.remove_job(id, actions);
     }
+}
+
+/// True if the fetching of the job's files has ended.
+fn is_ready(job: &WorkerJob) -> bool {
+    matches!(job.staging, StagingState::Ready | StagingState::Failed)
 }
 
 fn cause_of(disturbance: Disturbance) -> Cause {
@@ -454,8 +483,11 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         StopReason::Overfull if run.disturbance == Some(Disturbance::Temporary) => Cause::Interrupted,
         StopReason::Overfull => Cause::Policy,
         StopReason::Requeued => Cause::Requeued,
+        StopReason::WorkerEnded => Cause::WorkerEnded,
+        StopReason::OutOfMemory => Cause::Oom,
         StopReason::Canceled => Cause::Canceled,
         StopReason::No => match end {
+            RunEnd::OutOfMemory if run.disturbance == Some(Disturbance::Temporary) => Cause::Interrupted,
             RunEnd::OutOfMemory => Cause::Oom,
             RunEnd::OutputTooLarge => Cause::Policy,
             // Even a successful program may have computed its outputs from missing or wrong bytes.

@@ -1,7 +1,7 @@
 //! The decisions of a worker: which chunks it accepts, when each starts, and when its result is sent.
 //!
-//! Load balancers assign ranges of chunks as long as the worker has credit, that is, room for more chunks. Chunks wait
-//! in a queue until a slot is free. One execution of a chunk in a slot is called a run. Results and outputs of ended
+//! Load balancers assign chunks for which the worker has credit, that is, free resources. A chunk waits in a queue
+//! until its inputs are here, or if it is prefetched, until a chunk of the same job ends. One execution of a chunk in a slot is called a run. Results and outputs of ended
 //! chunks are kept until the masters confirm that the results are in the log. A load balancer can take back queued
 //! chunks, but not started ones.
 
@@ -15,6 +15,7 @@ mod event;
 mod invariant;
 mod job;
 mod life;
+mod memory;
 mod question;
 mod queue;
 mod registration;
@@ -26,6 +27,7 @@ mod settings;
 mod slots;
 mod stop;
 
+use wire::job::WorkerKind;
 use wire::record::InputCounts;
 use wire::{
     ErrorCode, FixedPart, Instant, JobId, Kind, MasterLink, NodeId, PeerId, Role, TimerTable, ToWorker, WallTime,
@@ -36,13 +38,13 @@ pub use event::{
     Action, DiskUsage, Disturbance, Event, JobDetails, Parcel, RunEnd, SlotIndex, StartTrouble, Take, Usage,
 };
 pub use settings::{
-    COLLECT_TIME_MAX, CoreConfig, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_CHUNKS_MAX, QUEUED_RANGES_MAX, RESULT_HOLD,
+    COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX, RESULT_HOLD,
     ServerAddress, UNCONFIRMED_MAX,
 };
 
 use assignment::Assignment;
 use cpus::CpuLoads;
-use credit::Pace;
+use credit::ReportedCredit;
 use job::WorkerJobs;
 use question::Questions;
 use queue::Queue;
@@ -50,12 +52,13 @@ use registration::LoadBalancers;
 use result::Results;
 use saves::Saves;
 use slots::{Slots, StopReason};
+use stop::EndStage;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
     /// The next heartbeat to masters and load balancers.
     Heartbeat,
-    /// Sends a small increase of credit to the load balancers.
+    /// Sends a small change of the credit to the load balancers.
     Credit,
     /// Sends the results that are ready.
     Results,
@@ -75,6 +78,8 @@ enum Timer {
     Holds,
     /// Returns all chunks of a stopping worker.
     Return,
+    /// The worker's end, and then the end of the wait for its last results.
+    End,
     /// The next save of the outputs of the run in this slot.
     Save(SlotIndex),
     /// Retries the start of the run in this slot, or the cleaning of the slot.
@@ -103,19 +108,28 @@ pub struct Worker {
     results: Results,
     questions: Questions,
     saves: Saves,
-    pace: Pace,
+    kind: WorkerKind,
+    reported: ReportedCredit,
     is_disk_low: bool,
     is_stopping: bool,
+    lifetime: EndStage,
     inputs: InputCounts,
     timers: TimerTable<Timer>,
+    /// Time of the last heartbeat.
+    heartbeat_at: Instant,
     /// The id of the last run.
     last_run: u64,
     ended: EndedCounts,
 }
 
 impl Worker {
-    pub fn new(settings: CoreConfig, now: Instant) -> Self {
+    pub fn new(mut settings: CoreConfig, now: Instant) -> Self {
+        settings.offer.runs_containers = settings.containers.is_some();
+        let kind = WorkerKind::new(settings.slots.saturating_mul(1_000), settings.memory, None, &settings.offer);
         let mut timers = TimerTable::default();
+        if let Some(end) = settings.ends_at {
+            timers.set(Timer::End, end);
+        }
         timers.set(Timer::Heartbeat, now + settings.heartbeat_interval);
         Self {
             masters: registration::master_link(&settings, now),
@@ -123,16 +137,19 @@ impl Worker {
             assignment: Assignment::default(),
             jobs: WorkerJobs::default(),
             queue: Queue::default(),
-            slots: Slots::new(settings.slots, settings.memory),
+            slots: Slots::new(&kind.total),
             cpus: CpuLoads::new(&settings.cpus),
             results: Results::default(),
             questions: Questions::default(),
             saves: Saves::new(&settings.left, now),
-            pace: Pace::default(),
+            kind,
+            reported: ReportedCredit::default(),
             is_disk_low: false,
             is_stopping: false,
+            lifetime: EndStage::Running,
             inputs: InputCounts::default(),
             timers,
+            heartbeat_at: now,
             last_run: settings.left.len() as u64,
             ended: EndedCounts::default(),
             settings,
@@ -147,7 +164,7 @@ impl Worker {
             Event::Received { from, .. } if has_left && self.load_balancers.contains(from) => {}
             Event::ConnectingMaster { peer, address } => self.masters.on_connecting(peer, address.clone(), actions),
             Event::Connecting { peer, endpoint } => self.on_connecting(peer, endpoint, actions),
-            Event::Connected { peer, endpoint } => self.on_connected(peer, endpoint, actions),
+            Event::Connected { peer, endpoint } => self.on_connected(peer, endpoint, now, actions),
             Event::Received { from, frame } => self.on_frame(from, frame, now, actions),
             Event::Staged { job } => self.on_staged(job),
             Event::StageFailed { job, is_temporary } => self.on_stage_failed(job, is_temporary, now, actions),
@@ -168,6 +185,7 @@ impl Worker {
             Event::DiskLow { is_low } => self.on_disk_low(is_low, actions),
             Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
             Event::FailedOnFullDisk { run, usage } => self.on_failed_on_full_disk(run, usage),
+            Event::Measured { loads } => self.on_measured(loads),
             Event::InputsCounted { counts } => self.inputs = counts,
             Event::Disturbed { run, by } => self.slots.disturb(by, |held| held.run == run),
             Event::JobDisturbed { job, by } => self.slots.disturb(by, |held| held.job == job && held.result.is_none()),
@@ -211,7 +229,7 @@ impl Worker {
     }
 
     pub fn running_count(&self) -> usize {
-        self.slots.runs().count()
+        self.slots.run_count()
     }
 
     /// Chunks that wait for a slot.
@@ -242,11 +260,9 @@ impl Worker {
         self.assignment.epoch
     }
 
-    /// The number of further chunks that load balancers may assign.
-    pub fn credit(&self) -> u32 {
-        let live = self.queued_count() + self.running_count() as u64;
-        let takes_more = self.jobs.has_room() && !self.is_disk_low && !self.is_stopping;
-        self.pace.credit(self.settings.slots, live, self.results.len(), takes_more)
+    /// False while no chunk may start.
+    fn starts_chunks(&self) -> bool {
+        !self.is_disk_low && !self.is_stopping && self.lifetime == EndStage::Running
     }
 
     fn on_frame(&mut self, from: PeerId, frame: &[u8], now: Instant, actions: &mut Vec<Action>) {
@@ -277,7 +293,7 @@ impl Worker {
             ToWorker::WorkerRequest(request, body) => self.on_worker_request(from, &request, body, now, actions),
             ToWorker::Retract(retract, _) => self.on_retract(from, &retract, now, actions),
             ToWorker::Kill(kill, _) => self.on_kill(from, &kill, now, actions),
-            ToWorker::InventoryRequest(request, _) => self.on_inventory_request(from, request.epoch, actions),
+            ToWorker::InventoryRequest(request, _) => self.on_inventory_request(from, request.epoch, now, actions),
             ToWorker::NodeWelcome(welcome, body) => self.on_welcome(from, &welcome, body, now, actions),
             ToWorker::LeaderHeartbeat(heartbeat, _) => self.masters.on_leader_heartbeat(from, &heartbeat, now),
             ToWorker::ResultConfirmed(confirmed, _) => {
@@ -296,7 +312,8 @@ impl Worker {
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
                 Timer::Heartbeat => self.on_heartbeat_due(now, actions),
-                Timer::Credit => self.send_credit(actions),
+                Timer::Credit => self.send_credit(0, &[], now, actions),
+                Timer::End => self.on_end(now, actions),
                 Timer::Results => self.report_results(now, actions),
                 Timer::Resend => self.resend_results(now, actions),
                 Timer::IdleJobs => self.remove_idle_jobs(now, actions),
@@ -321,7 +338,6 @@ impl Worker {
             epoch: self.assignment.epoch,
             seen_sequence: self.assignment.seen,
             confirmed_index: self.assignment.confirmed_index,
-            credit: self.credit(),
             is_full: self.is_disk_low,
             ..WorkerStatus::DEFAULT
         }
@@ -331,13 +347,11 @@ impl Worker {
         actions.push(Action::Send { to, frame: message.frame(self.settings.node, body) });
     }
 
-    fn send_to_load_balancers(&mut self, message: impl FixedPart, body: &[u8], actions: &mut Vec<Action>) {
+    fn send_to_load_balancers(&self, message: impl FixedPart, body: &[u8], actions: &mut Vec<Action>) {
         let frame = message.frame(self.settings.node, body);
         for to in self.load_balancers.peers() {
             actions.push(Action::Send { to, frame: frame.clone() });
         }
-        self.pace.credit_sent = self.credit();
-        self.timers.stop(Timer::Credit);
     }
 
     fn refuse(

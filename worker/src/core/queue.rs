@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use wire::record::Seal;
-use wire::{ChunkRange, JobId};
+use wire::{ChunkRange, Instant, JobId};
 
 /// The assignment that delivered a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -21,6 +21,8 @@ pub(super) struct Queued {
     pub(super) range: ChunkRange,
     pub(super) attempt: u32,
     pub(super) origin: Origin,
+    /// Time of arrival.
+    pub(super) since: Instant,
 }
 
 /// A queue in the order of arrival. Invariant, kept by the caller: no chunk is in it twice.
@@ -33,6 +35,11 @@ pub(super) struct Queue {
 impl Queue {
     pub(super) fn chunk_count(&self) -> u64 {
         self.chunks
+    }
+
+    /// Number of the job's chunks.
+    pub(super) fn count_of(&self, job: JobId) -> u64 {
+        self.entries.iter().filter(|entry| entry.job == job).map(|entry| u64::from(entry.range.count)).sum()
     }
 
     pub(super) fn range_count(&self) -> usize {
@@ -61,12 +68,6 @@ impl Queue {
             return;
         }
         self.entries.push_back(queued);
-    }
-
-    /// Puts a range before all others.
-    pub(super) fn push_first(&mut self, queued: Queued) {
-        self.chunks += u64::from(queued.range.count);
-        self.entries.push_front(queued);
     }
 
     /// Takes the first `count_max` chunks of the entry at `index`, or all if it has fewer.
@@ -140,7 +141,7 @@ mod tests {
     const JOB: JobId = JobId([1; 16]);
 
     fn queued(first: u32, count: u32, attempt: u32) -> Queued {
-        Queued { job: JOB, range: ChunkRange::new(first, count), attempt, origin: Origin::default() }
+        Queued { job: JOB, range: ChunkRange::new(first, count), attempt, origin: Origin::default(), since: Instant(0) }
     }
 
     fn contents(queue: &Queue) -> Vec<(u32, u32, u32)> {

@@ -1,5 +1,6 @@
 //! The worker's connections to the masters and to every load balancer listed in the settings or by the masters.
 
+use wire::Duration;
 use wire::change::NodeStep;
 use wire::record::NodeRecord;
 use wire::{
@@ -10,6 +11,9 @@ use wire::{
 use super::event::Action;
 use super::settings::{CoreConfig, ServerAddress};
 use super::{Timer, Worker};
+
+/// Programs that start together are reported in one heartbeat.
+const START_REPORT_DELAY: Duration = Duration::from_millis(20);
 
 /// A load balancer that this worker is connected to, or should be.
 #[derive(Debug)]
@@ -97,14 +101,21 @@ pub(super) fn master_link(settings: &CoreConfig, now: Instant) -> MasterLink {
         serves_one_account: settings.serves_one_account,
         ..NodeHello::DEFAULT
     };
-    let names = NodeNames { name: settings.name.clone(), endpoint: settings.endpoint.clone(), ..NodeNames::default() };
-    MasterLink::new(&settings.masters, hello, &names, now)
+    let names = NodeNames {
+        name: settings.name.clone(),
+        endpoint: settings.endpoint.clone(),
+        offer: settings.offer.clone(),
+        ..NodeNames::default()
+    };
+    let mut link = MasterLink::new(&settings.masters, hello, &names, now);
+    link.heartbeat_interval = link.heartbeat_interval.max(settings.heartbeat_interval);
+    link
 }
 
 impl Worker {
     /// The messages to send at shutdown, after all programs have ended. No answer is expected.
     ///
-    /// They let the load balancers reassign this worker's chunks. A worker without chunks also deregisters, so that the
+    /// They let the load balancers reassign this worker's chunks. A worker without runs and results also deregisters, so that the
     /// masters do not list it as lost.
     pub fn farewell(&self) -> Vec<(PeerId, Vec<u8>)> {
         if !self.masters.is_registered() {
@@ -112,9 +123,9 @@ impl Worker {
         }
         let node = self.settings.node;
         let mut messages = self.stopped_notices();
-        if self.running_count() == 0 && self.queued_count() == 0 && self.unconfirmed_count() == 0 {
+        if self.running_count() == 0 && self.unconfirmed_count() == 0 {
             let leave = ChangeNode { request: 1, subject: node, ..ChangeNode::DEFAULT };
-            let leave = leave.frame(node, &NodeStep::Leave.to_record());
+            let leave = leave.frame(node, &NodeStep::Leave { boot: self.settings.boot }.to_record());
             messages.extend(self.masters.recipients().into_iter().map(|to| (to, leave.clone())));
         }
         messages
@@ -157,7 +168,7 @@ impl Worker {
     }
 
     /// Sends the first messages on a newly established connection to a load balancer.
-    pub(super) fn on_connected(&mut self, peer: PeerId, endpoint: &str, actions: &mut Vec<Action>) {
+    pub(super) fn on_connected(&mut self, peer: PeerId, endpoint: &str, now: Instant, actions: &mut Vec<Action>) {
         let is_it =
             |link: &&mut Link| link.server.endpoint == endpoint && link.attempt.is_none_or(|attempt| attempt == peer);
         let Some(link) = self.load_balancers.links.iter_mut().find(is_it) else {
@@ -167,7 +178,7 @@ impl Worker {
         self.send(peer, self.idle_status(0), &[], actions);
         // Without masters, the load balancer may implement only the original protocol, which has no inventory.
         if !self.settings.masters.is_empty() {
-            self.send_inventory(peer, actions);
+            self.send_inventory(peer, now, actions);
         }
     }
 
@@ -192,42 +203,32 @@ impl Worker {
         actions.push(Action::UseStorage { nodes: storage });
         let waiting = self.load_balancers.links.iter().filter(|link| link.wants_inventory);
         for peer in waiting.filter_map(|link| link.peer).collect::<Vec<_>>() {
-            self.send_inventory(peer, actions);
+            self.send_inventory(peer, now, actions);
         }
+    }
+
+    /// Sends the next heartbeat early, so that the masters soon learn of a program that has started.
+    pub(super) fn report_soon(&mut self, now: Instant) {
+        let earliest = self.heartbeat_at + self.settings.heartbeat_interval / 4;
+        self.timers.set_earlier(Timer::Heartbeat, earliest.max(now + START_REPORT_DELAY));
     }
 
     pub(super) fn on_heartbeat_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.timers.set(Timer::Heartbeat, now + self.settings.heartbeat_interval);
+        self.heartbeat_at = now;
         let (num_items, running) = self.running_body(now);
         let status = self.idle_status(num_items);
-        for peer in self.masters.recipients() {
+        // Any master may lead next, and should then know what runs.
+        for peer in self.masters.peers() {
             self.send(peer, status, &running, actions);
         }
-        self.send_to_load_balancers(status, &running, actions);
+        self.send_credit(num_items, &running, now, actions);
         self.send_questions(0, actions);
         self.send_saves(now, actions);
     }
 
-    fn idle_status(&self, num_items: u32) -> WorkerStatus {
+    pub(super) fn idle_status(&self, num_items: u32) -> WorkerStatus {
         let status = WorkerStatus { state: StatusState::Idle as u8, num_items, ..self.status() };
         self.inputs.add_to(status)
-    }
-
-    pub(super) fn send_credit(&mut self, actions: &mut Vec<Action>) {
-        self.send_to_load_balancers(self.idle_status(0), &[], actions);
-    }
-
-    /// Sends increased credit at the end of a turn: a large increase immediately, a small one after a delay.
-    pub(super) fn send_credit_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let credit = self.credit();
-        if credit <= self.pace.credit_sent {
-            // A smaller credit is sent with the answer to the request that used it, or with the next heartbeat.
-            return;
-        }
-        if credit - self.pace.credit_sent >= self.pace.credit_step(self.settings.slots) {
-            self.send_credit(actions);
-        } else {
-            self.timers.set_earlier(Timer::Credit, now + self.settings.room_delay);
-        }
     }
 }

@@ -46,6 +46,8 @@ impl FailedStarts {
                 self.mount += 1;
                 return (self.mount <= MOUNT_RETRIES_MAX).then_some(PAUSE_MIN);
             }
+            // That may last, and another worker may have room.
+            StartTrouble::MemoryInUse => 1,
             StartTrouble::NoResources => RESOURCE_RETRIES_MAX,
             StartTrouble::EngineAway => ENGINE_RETRIES_MAX,
         };

@@ -1,11 +1,11 @@
 //! The settings of a worker's core, and its fixed limits.
 
+use wire::Instant;
+use wire::record::WorkerOffer;
 use wire::{BootNonce, ClientKey, Duration, Executor, JobId, MasterAddress, NodeId, PeerId, SandboxLevel, WallTime};
 
 /// Maximum number of ended chunks with unconfirmed results. At this limit, the worker's credit is 0.
 pub const UNCONFIRMED_MAX: usize = 65_536;
-/// Maximum number of queued chunks that a worker grants credit for, however short they are.
-pub const QUEUED_CHUNKS_MAX: u32 = 4096;
 /// Maximum number of ranges in the queue. Further requests are answered with `busy`.
 pub const QUEUED_RANGES_MAX: usize = 8192;
 /// Maximum number of jobs whose details a worker keeps.
@@ -22,6 +22,10 @@ pub const HELD_DURATION_MIN: Duration = Duration::from_secs(1);
 pub const STOP_GRACE_MAX: Duration = Duration::from_secs(20);
 /// How long a stopping worker waits for its last results before it returns all its chunks.
 pub const RETURN_DELAY_MAX: Duration = Duration::from_secs(1);
+/// How long a worker that has reached its end waits until the results of its last runs are confirmed.
+pub const END_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Bytes that a chunk without a memory limit counts as, unless the settings say otherwise.
+pub const DEFAULT_MEMORY: u64 = 256 << 20;
 /// How long the files of a run may still be read after it was canceled or has reached its time limit.
 pub const COLLECT_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -61,6 +65,10 @@ pub struct CoreConfig {
     pub cpus: Vec<u32>,
     /// Memory offered to chunks, in bytes.
     pub memory: u64,
+    /// All else that it offers. `runs_containers` is taken from `containers`.
+    pub offer: WorkerOffer,
+    /// The time of `offer.ends_at` on the monotonic clock.
+    pub ends_at: Option<Instant>,
     /// The executor for chunks with a container image. `None` = this worker cannot run them.
     pub containers: Option<Executor>,
     /// The sandbox level of programs that run without a container.
@@ -76,7 +84,7 @@ pub struct CoreConfig {
     pub resend_interval_max: Duration,
     /// Maximum time between SIGTERM and SIGKILL, whatever a job asks for.
     pub grace_max: Duration,
-    /// Delay before a small increase of credit is sent to load balancers, so that several increases share a message.
+    /// Delay before a small change of the credit is sent to load balancers, so that several changes share a message.
     pub room_delay: Duration,
     /// Minimum time between batches of results, unless no more results are expected.
     pub result_delay: Duration,
@@ -103,6 +111,8 @@ impl CoreConfig {
             slots,
             cpus: (0..slots).collect(),
             memory: 4 << 30,
+            offer: WorkerOffer { default_memory: DEFAULT_MEMORY, ..WorkerOffer::default() },
+            ends_at: None,
             containers: Some(Executor::Crun),
             sandbox: SandboxLevel::None,
             serves_one_account: false,

@@ -1,24 +1,20 @@
-//! The slots and their runs. A chunk starts when a slot is free and enough CPUs and memory are available for it.
+//! The slots and their runs. Each run holds the resources that its chunk needs.
 
 use std::collections::BTreeMap;
 
+use wire::credit::{ChunkNeed, SLOTS_MAX, WorkerRoom};
+use wire::record::RunLoad;
 use wire::result::ChunkResult;
-use wire::{ChunkRange, Instant, JobId};
+use wire::{ChunkRange, Instant, JobId, Resources};
 
 use super::event::{Disturbance, SlotIndex};
 use super::queue::Origin;
 use super::retry::{FailedStarts, Retry};
 
-/// Number of slots per CPU. More than one, because a chunk may need only a fraction of a CPU.
-const RUNS_PER_CPU_MAX: u32 = 4;
-
-/// Resources that a running chunk needs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Need {
-    pub(super) cpus_milli: u32,
-    /// Bytes.
-    pub(super) memory: u64,
-}
+/// Maximum number of slots per CPU. More than one, because a chunk may need only a fraction of a CPU.
+const SLOTS_PER_CPU_MAX: u64 = 32;
+/// Memory in use is rounded up to a multiple of this, so that the credit seldom changes with it.
+const MEMORY_STEP: u64 = 16 << 20;
 
 /// Why a run was stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +26,10 @@ pub(super) enum StopReason {
     Overfull,
     /// The job's owner requeued the chunk, or the worker returns it because it stops.
     Requeued,
+    /// The worker has reached its end.
+    WorkerEnded,
+    /// The shared memory has run out, and this run used the most.
+    OutOfMemory,
     Canceled,
 }
 
@@ -41,7 +41,8 @@ pub(super) struct SlotRun {
     pub(super) chunk: u32,
     pub(super) attempt: u32,
     pub(super) origin: Origin,
-    pub(super) need: Need,
+    /// What it was last measured to use.
+    pub(super) load: Option<RunLoad>,
     pub(super) started_at: Instant,
     pub(super) stop: StopReason,
     /// True once it was killed because the disk is almost full.
@@ -60,90 +61,98 @@ pub(super) struct SlotRun {
     pub(super) result: Option<ChunkResult>,
 }
 
+/// The resources of a run.
+#[derive(Debug)]
+struct RunHold {
+    need: ChunkNeed,
+    /// The positions of its GPUs.
+    devices: Vec<u32>,
+}
+
 /// All slots of a worker.
 #[derive(Debug)]
 pub(super) struct Slots {
+    /// It grows when all slots are taken.
     runs: Vec<Option<SlotRun>>,
-    total: Need,
-    used: Need,
-    /// Resources set aside for reserved containers, even while they are not running.
-    kept: BTreeMap<JobId, Need>,
+    /// For each slot, whether its last run had a memory limit.
+    had_limit: Vec<bool>,
+    /// By the number of the run.
+    holds: BTreeMap<u64, RunHold>,
+    unused: WorkerRoom,
 }
 
 impl Slots {
-    pub(super) fn new(cpus: u32, memory: u64) -> Self {
-        let total = Need { cpus_milli: cpus.saturating_mul(1000), memory };
-        let runs = vec![None; cpus.saturating_mul(RUNS_PER_CPU_MAX) as usize];
-        Self { runs, total, used: Need::default(), kept: BTreeMap::new() }
-    }
-
-    pub(super) fn total(&self) -> Need {
-        self.total
-    }
-
-    /// True if `need` fits on this worker when it is idle.
-    pub(super) fn can_ever_fit(&self, need: Need) -> bool {
-        need.cpus_milli <= self.total.cpus_milli && need.memory <= self.total.memory
-    }
-
-    /// Returns a free slot if enough resources are available. A job with reserved resources runs one chunk at a time.
-    pub(super) fn fits(&self, job: JobId, need: Need) -> Option<SlotIndex> {
-        let kept = self.kept.get(&job);
-        if kept.is_some() && self.runs().any(|(_, run)| run.job == job) {
-            return None;
-        }
-        let kept = kept.copied().unwrap_or_default();
-        let cpus_milli = (self.used.cpus_milli - kept.cpus_milli).checked_add(need.cpus_milli)?;
-        let memory = (self.used.memory - kept.memory).checked_add(need.memory)?;
-        if cpus_milli > self.total.cpus_milli || memory > self.total.memory {
-            return None;
-        }
-        self.runs.iter().position(Option::is_none).map(|slot| slot as SlotIndex)
-    }
-
-    pub(super) fn occupy(&mut self, slot: SlotIndex, run: SlotRun) {
-        let place = &mut self.runs[slot as usize];
-        assert!(place.is_none(), "slot {slot} is double-booked: {place:?} and {run:?}");
-        *place = Some(run);
-        let is_kept = self.kept.remove(&run.job).map(|need| self.give_back(need)).is_some();
-        self.take(run.need);
-        if is_kept {
-            self.kept.insert(run.job, run.need);
+    pub(super) fn new(total: &Resources) -> Self {
+        let slots = (total.cpus_milli / 1000 * SLOTS_PER_CPU_MAX).min(SLOTS_MAX.into()) as u32;
+        Self {
+            runs: Vec::new(),
+            had_limit: Vec::new(),
+            holds: BTreeMap::new(),
+            unused: WorkerRoom::unused(total, slots),
         }
     }
 
-    fn take(&mut self, need: Need) {
-        self.used.cpus_milli += need.cpus_milli;
-        self.used.memory += need.memory;
+    pub(super) fn run_count(&self) -> usize {
+        self.holds.len()
     }
 
-    fn give_back(&mut self, need: Need) {
-        self.used.cpus_milli -= need.cpus_milli;
-        self.used.memory -= need.memory;
-    }
-
-    /// Reserves resources for a job's runs, even if other runs are still using them. Chunks of other jobs then start
-    /// only if they fit into the remaining resources.
-    pub(super) fn keep(&mut self, job: JobId, need: Need) {
-        if !self.kept.contains_key(&job) {
-            self.take(need);
-            self.kept.insert(job, need);
+    /// The resources that no run holds.
+    pub(super) fn room(&self) -> WorkerRoom {
+        let mut room = self.unused.clone();
+        let (mut counted, mut used) = (0_u64, 0_u64);
+        for (_, run) in self.runs() {
+            let RunHold { need, devices } = &self.holds[&run.run];
+            room.take_on(need, devices);
+            if !need.is_memory_reserved {
+                counted = counted.saturating_add(need.resources.memory);
+                used = used.saturating_add(run.load.map_or(0, |load| load.memory));
+            }
         }
+        room.memory_in_use = used.saturating_sub(counted).div_ceil(MEMORY_STEP).saturating_mul(MEMORY_STEP);
+        room
     }
 
-    /// Frees a job's reserved resources. The job must have no running chunk.
-    pub(super) fn stop_keeping(&mut self, job: JobId) {
-        if let Some(need) = self.kept.remove(&job) {
-            self.give_back(need);
+    pub(super) fn need_of(&self, run: u64) -> &ChunkNeed {
+        &self.holds[&run].need
+    }
+
+    /// Puts a run with this need on these devices into a free slot.
+    pub(super) fn occupy(&mut self, run: SlotRun, need: ChunkNeed, devices: Vec<u32>) -> SlotIndex {
+        // Runs with and without a memory limit are in different control groups, so a slot that changes between them
+        // needs a new process.
+        let mut free = (0..self.runs.len()).filter(|slot| self.runs[*slot].is_none());
+        let alike = free.clone().find(|slot| self.had_limit[*slot] == need.is_memory_reserved);
+        let has_spare =
+            self.runs.len() as u64 >= (2 * self.unused.free.cpus_milli / 1000).min(self.unused.slots.into());
+        let slot = alike.or_else(|| free.next().filter(|_| has_spare)).unwrap_or(self.runs.len());
+        if slot == self.runs.len() {
+            self.runs.push(None);
+            self.had_limit.push(false);
         }
+        self.runs[slot] = Some(run);
+        self.had_limit[slot] = need.is_memory_reserved;
+        self.holds.insert(run.run, RunHold { need, devices });
+        slot as SlotIndex
     }
 
     pub(super) fn release(&mut self, slot: SlotIndex) -> SlotRun {
         let run = self.runs[slot as usize].take().expect("only an occupied slot is released");
-        if !self.kept.contains_key(&run.job) {
-            self.give_back(run.need);
-        }
+        self.holds.remove(&run.run);
         run
+    }
+
+    /// Panics if the runs hold more than the worker has, or if a device serves two accounts.
+    pub(super) fn check_invariants(&self) {
+        let mut room = self.unused.clone();
+        for RunHold { need, devices } in self.holds.values() {
+            assert!(room.free.covers(&need.resources) && room.slots > 0, "{need:?} overcommits the worker");
+            assert_eq!(devices.len() as u64, need.resources.gpus_milli.div_ceil(1000));
+            for device in devices.iter().map(|position| &room.devices[*position as usize]) {
+                assert!(device.account.is_none_or(|account| account == need.account), "a device serves two accounts");
+                assert!(need.resources.gpus_milli.min(1000) <= device.free_milli, "a device is overcommitted");
+            }
+            room.take_on(need, devices);
+        }
     }
 
     pub(super) fn at(&mut self, slot: SlotIndex) -> Option<&mut SlotRun> {

@@ -2,21 +2,53 @@
 //!
 //! A batch system sends SIGTERM to the programs too, perhaps first, and a program may answer it with exit code 0. So
 //! the results of the last moments are not trusted: they are held back for `RESULT_HOLD`, and returned as well.
+//!
+//! A worker that reaches its own end first ends its runs with a cause of their own, so that the masters can count how
+//! often that happens to a chunk. Then it stops like any other.
 
 use wire::{Cause, FixedPart, Instant, Inventory, PeerId};
 
 use super::event::{Action, SlotIndex};
-use super::settings::RETURN_DELAY_MAX;
+use super::settings::{END_WAIT_MAX, RETURN_DELAY_MAX};
 use super::slots::StopReason;
 use super::{Timer, Worker};
 
+/// The stages of a worker that has an end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum EndStage {
+    Running,
+    /// Its runs were told to end.
+    Ended,
+    /// It no longer waits for the confirmation of their results.
+    Overdue,
+}
+
 impl Worker {
+    /// True if the worker has reached its end, and should be stopped now.
+    pub fn is_over(&self) -> bool {
+        match self.lifetime {
+            EndStage::Running => false,
+            EndStage::Ended => self.running_count() == 0 && self.unconfirmed_count() == 0,
+            EndStage::Overdue => true,
+        }
+    }
+
+    pub(super) fn on_end(&mut self, now: Instant, actions: &mut Vec<Action>) {
+        if self.lifetime != EndStage::Running {
+            self.lifetime = EndStage::Overdue;
+            return;
+        }
+        self.lifetime = EndStage::Ended;
+        self.timers.set(Timer::End, now + END_WAIT_MAX);
+        self.end_runs(|run| run.stop == StopReason::No && run.result.is_none(), StopReason::WorkerEnded, now, actions);
+    }
+
     pub(super) fn on_stop(&mut self, now: Instant, actions: &mut Vec<Action>) {
         if self.is_stopping {
             return;
         }
         self.is_stopping = true;
-        self.send_credit(actions);
+        self.send_credit(0, &[], now, actions);
         self.return_runs(|_| true, now, actions);
         // Results that are on their way would be lost to a chunk that is returned at once. Programs that save their
         // state quickly also get it to their next attempts.

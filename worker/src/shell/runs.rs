@@ -2,6 +2,7 @@
 
 pub(super) mod container;
 pub(super) mod current_run;
+pub(super) mod gpus;
 mod life;
 pub(super) mod program;
 mod sessions;
@@ -12,14 +13,18 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use rustix::thread::{CpuSet, sched_getaffinity};
+use wire::Instant;
 use wire::{JobId, SandboxLevel};
 
 use super::Startup;
 use super::sweep::Sweeper;
+use crate::core::CoreConfig;
 use crate::mount::Mount;
 use crate::slot::Groups;
+use gpus::Gpus;
 use program::BaseEnvironment;
 use sessions::Sessions;
 use slots::{SlotNeeds, SlotPool};
@@ -36,13 +41,18 @@ pub(super) struct RunState {
     /// Reserved containers are reached at this address.
     host: IpAddr,
     sessions: Sessions,
+    /// Bytes that all programs may use together.
+    memory: u64,
+    /// When the running programs are measured next.
+    pub(super) measure_at: Instant,
 }
 
 impl RunState {
-    /// Finds the sandbox level, and starts the processes of `slot_count` slots.
+    /// Finds the sandbox level, and starts the processes of one slot per CPU.
     pub(super) fn open(
         startup: &Startup<'_>,
-        slot_count: u32,
+        settings: &CoreConfig,
+        gpus: Arc<Gpus>,
         groups: Groups,
         mount: Option<&Mount>,
         host: IpAddr,
@@ -53,12 +63,25 @@ impl RunState {
         slots.open(0, &startup.directory);
         let level = if startup.config.sandbox { slots.find_level(0, mount, sweeper)? } else { SandboxLevel::None };
         tracing::info!(%level, "selected the sandbox level for programs");
-        for slot in 0..slot_count {
+        for slot in 0..settings.slots {
             slots.open(slot, &startup.directory);
-            slots.make_ready(slot, SlotNeeds { level, mount, account: None, places: None }, sweeper)?;
+            slots.make_ready(
+                slot,
+                SlotNeeds { level, mount, account: None, places: None, is_shared: true },
+                sweeper,
+            )?;
         }
-        let environment = BaseEnvironment::new(startup.ourselves.node, &startup.config.name);
-        Ok(Self { slots, level, users: BTreeMap::new(), environment, host, sessions: Sessions::default() })
+        let environment = BaseEnvironment::new(startup.ourselves.node, &startup.config.name, gpus);
+        Ok(Self {
+            slots,
+            level,
+            users: BTreeMap::new(),
+            environment,
+            host,
+            sessions: Sessions::default(),
+            memory: settings.memory,
+            measure_at: Instant(0),
+        })
     }
 }
 

@@ -5,6 +5,9 @@
 //! process removes its group when it exits. The worker removes remaining groups when it stops, and again at its next
 //! start.
 //!
+//! The slots of chunks without a memory limit are in `zg-NODE/shared`, which is limited to the memory that nobody has
+//! reserved.
+//!
 //! The kernel has two versions: version 1 with a hierarchy for each controller, and version 2 with one hierarchy for
 //! all. In version 2 a group that enables controllers for its children cannot contain processes itself, so the worker
 //! moves to `zg-NODE/worker`.
@@ -15,7 +18,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getpid, kill_process};
+use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use wire::NodeId;
 
 use super::clock::now;
@@ -31,19 +34,28 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 const MEMORY: &str = "memory";
 const PIDS: &str = "pids";
 const CPU: &str = "cpu";
+/// Counts CPU time in version 1. Version 2 always does.
+const CPU_ACCOUNTING: &str = "cpuacct";
 
 /// The period in which CPU time is limited, in microseconds: the kernel's default.
 const CPU_PERIOD_US: u64 = 100_000;
+/// The kernel refuses a smaller limit per period.
+const CPU_QUOTA_MIN_US: u64 = 1_000;
 
 const MEMBERS: &str = "cgroup.procs";
 /// Lists the controllers enabled for child groups. Exists in version 2 only.
 const CHILD_CONTROLLERS: &str = "cgroup.subtree_control";
 /// The group that the worker moves to in version 2.
 const WORKER_GROUP: &str = "worker";
+const SHARED_GROUP: &str = "shared";
 
 /// The groups of one worker. Dropping them kills all members and removes the groups.
 #[derive(Debug)]
-pub struct Groups(Vec<ParentGroup>);
+pub struct Groups {
+    parents: Vec<ParentGroup>,
+    /// The memory controller of the shared group.
+    shared: Option<Memory>,
+}
 
 /// The worker's group in one hierarchy.
 #[derive(Debug)]
@@ -63,8 +75,8 @@ impl Groups {
     pub fn open(node: NodeId) -> io::Result<Groups> {
         let own = fs::read_to_string("/proc/self/cgroup")?;
         let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-        let mut groups = Groups(Vec::new());
-        for controller in [MEMORY, PIDS, CPU] {
+        let mut groups = Groups::none();
+        for controller in [MEMORY, PIDS, CPU, CPU_ACCOUNTING] {
             let opened = match own_group(&own, &mounts, controller) {
                 Some(base) => groups.add(&base, node, controller),
                 None => Err(io::Error::other(format!("this machine has no usable {controller} controller"))),
@@ -74,17 +86,30 @@ impl Groups {
                 opened?;
             }
         }
+        for parent in &groups.parents {
+            let shared = parent.path.join(SHARED_GROUP);
+            fs::create_dir_all(&shared).map_err(|error| with_path(error, &shared))?;
+            if is_version_2(&shared) {
+                let enabled = fs::read_to_string(parent.path.join(CHILD_CONTROLLERS))?;
+                let wanted: Vec<String> = enabled.split_ascii_whitespace().map(|name| format!("+{name}")).collect();
+                fs::write(shared.join(CHILD_CONTROLLERS), wanted.join(" "))
+                    .map_err(|error| with_path(error, &shared))?;
+            }
+            if groups.shared.is_none() {
+                groups.shared = Memory::open(&shared)?;
+            }
+        }
         Ok(groups)
     }
 
     /// Returns an empty set of groups, for running programs without control groups.
     pub fn none() -> Groups {
-        Groups(Vec::new())
+        Groups { parents: Vec::new(), shared: None }
     }
 
     fn add(&mut self, base: &Path, node: NodeId, controller: &'static str) -> io::Result<()> {
         let path = base.join(format!("zg-{node}"));
-        if let Some(parent) = self.0.iter_mut().find(|parent| parent.path == path) {
+        if let Some(parent) = self.parents.iter_mut().find(|parent| parent.path == path) {
             return parent.enable(base, controller);
         }
         if path.is_dir() {
@@ -95,16 +120,39 @@ impl Groups {
             Ok(()) | Err(_) => (),
         }
         // From here on, dropping `self` removes it.
-        self.0.push(ParentGroup { path, enabled: None });
-        self.0.last_mut().expect("just added").enable(base, controller)
+        self.parents.push(ParentGroup { path, enabled: None });
+        self.parents.last_mut().expect("just added").enable(base, controller)
     }
 
-    /// Creates the group of a slot, or resets its limits. Returns `None` if there are no groups.
-    pub fn slot(&self, slot: u32) -> io::Result<Option<Group>> {
-        if self.0.is_empty() {
+    pub fn limits_memory(&self) -> bool {
+        self.shared.is_some()
+    }
+
+    pub fn limits_cpus(&self) -> bool {
+        self.parents.iter().any(|parent| CpuTime::open(&parent.path.join(SHARED_GROUP)).is_some())
+    }
+
+    /// Limits the memory of all shared slots together. Fails if they use more than that.
+    pub fn limit_shared(&mut self, bytes: u64) -> io::Result<()> {
+        let Some(memory) = &mut self.shared else { return Ok(()) };
+        // Version 2 would kill programs to get below the limit.
+        if memory.limit.flatten().is_none_or(|before| bytes < before) {
+            let used = self.parents.iter().find_map(|parent| memory_used(&parent.path.join(SHARED_GROUP)));
+            if let Some(used) = used.filter(|used| bytes < *used) {
+                return Err(io::Error::other(format!("chunks without a memory limit are using {used} bytes")));
+            }
+        }
+        if memory.limit == Some(Some(bytes)) { Ok(()) } else { memory.limit(Some(bytes)) }
+    }
+
+    /// Creates the group of a slot, or resets its limits. Returns `None` if there are no groups. `is_shared` puts it
+    /// into the shared group.
+    pub fn slot(&self, slot: u32, is_shared: bool) -> io::Result<Option<Group>> {
+        if self.parents.is_empty() {
             return Ok(None);
         }
-        let group = Group(self.0.iter().map(|parent| parent.path.join(slot.to_string())).collect());
+        let name = if is_shared { format!("{SHARED_GROUP}/{slot}") } else { slot.to_string() };
+        let group = Group(self.parents.iter().map(|parent| parent.path.join(&name)).collect());
         for directory in &group.0 {
             fs::create_dir_all(directory).map_err(|error| with_path(error, directory))?;
             if let Some(mut memory) = Memory::open(directory)? {
@@ -129,7 +177,7 @@ impl Groups {
 
 impl Drop for Groups {
     fn drop(&mut self) {
-        for parent in &self.0 {
+        for parent in &self.parents {
             parent.disable();
             kill_and_remove(&parent.path);
         }
@@ -197,14 +245,17 @@ impl Group {
         self.0.iter().try_for_each(|directory| enter(directory))
     }
 
-    /// Moves this process, the last member, out of the group and removes the group.
-    pub(super) fn leave(&self) {
+    /// Moves this process, the last member, out of the group and removes the group. `worker` has started it.
+    pub(super) fn leave(&self, worker: Pid) {
         for directory in &self.0 {
-            let Some(parent) = directory.parent() else { continue };
+            let Some(parent) = worker_parent(directory) else { continue };
             if groups_outside(parent).any(|outside| enter(&outside).is_ok()) {
                 kill_and_remove(directory);
-                // Succeeds only for the last slot.
-                let _ = fs::remove_dir(parent);
+                // A worker that was killed leaves its groups behind, so the last slot removes them.
+                if getppid().is_none_or(|parent| parent != worker) {
+                    let _ = fs::remove_dir(parent.join(SHARED_GROUP));
+                    let _ = fs::remove_dir(parent);
+                }
             }
         }
     }
@@ -212,7 +263,7 @@ impl Group {
     /// Opens the way out of the group, for a process that no longer sees the control groups.
     pub(super) fn exit(&self) -> GroupExit {
         let open = |outside: PathBuf| fs::File::options().write(true).open(outside.join(MEMBERS)).ok();
-        let parents = self.0.iter().filter_map(|directory| directory.parent());
+        let parents = self.0.iter().filter_map(|directory| worker_parent(directory));
         GroupExit(parents.filter_map(|parent| groups_outside(parent).find_map(open)).collect())
     }
 
@@ -224,6 +275,21 @@ impl Group {
         while self.0.iter().any(|directory| kill_members(directory)) && now() < deadline {
             std::thread::sleep(CHECK_INTERVAL);
         }
+    }
+
+    /// The CPU time that the group has used so far, in microseconds.
+    pub fn cpu_time_used(&self) -> Option<u64> {
+        let of_version_1 = |directory: &Path| {
+            Some(fs::read_to_string(directory.join("cpuacct.usage")).ok()?.trim().parse::<u64>().ok()? / 1000)
+        };
+        let of_version_2 =
+            |directory: &Path| statistic(&fs::read_to_string(directory.join("cpu.stat")).ok()?, "usage_usec");
+        self.0.iter().find_map(|directory| of_version_1(directory).or_else(|| of_version_2(directory)))
+    }
+
+    /// The memory that the group uses, without cached files, in bytes.
+    pub fn memory_used(&self) -> Option<u64> {
+        self.0.iter().find_map(|directory| memory_used(directory))
     }
 
     /// Returns the limit on the group's CPU time, or `None` if no hierarchy has one.
@@ -240,6 +306,23 @@ impl Group {
         }
         Ok(None)
     }
+}
+
+/// The memory of the group at `directory` and of its child groups that cannot be reclaimed, in bytes.
+fn memory_used(directory: &Path) -> Option<u64> {
+    let text = fs::read_to_string(directory.join("memory.stat")).ok()?;
+    let either = |version_1, version_2| statistic(&text, version_1).or_else(|| statistic(&text, version_2));
+    Some(either("total_rss", "anon")? + either("total_shmem", "shmem").unwrap_or(0))
+}
+
+/// The number in the line `NAME NUMBER` of a kernel file.
+fn statistic(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}
+
+/// `zg-NODE`, given the directory of a slot's group.
+fn worker_parent(slot: &Path) -> Option<&Path> {
+    slot.ancestors().skip(1).find(|parent| !parent.ends_with(SHARED_GROUP))
 }
 
 /// The groups that the worker itself may be in, given the parent of its slots' groups. If the worker has moved to its
@@ -287,7 +370,7 @@ impl CpuTime {
             return Ok(());
         }
         let time = match milli {
-            Some(milli) => (u64::from(milli) * CPU_PERIOD_US / 1000).to_string(),
+            Some(milli) => (u64::from(milli) * CPU_PERIOD_US / 1000).max(CPU_QUOTA_MIN_US).to_string(),
             None => self.unlimited.to_owned(),
         };
         let written = write(&self.file, &format!("{time}{}", self.period));

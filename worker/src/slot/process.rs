@@ -97,13 +97,14 @@ fn inherited() -> io::Result<Inherited> {
 
 /// Serves the link on standard input until it closes, then kills all processes it started and removes its group.
 pub fn run() -> ! {
+    let worker = rustix::process::getppid();
     let mut group = None;
     let code = open_slot(&mut group).unwrap_or_else(|error| {
         eprintln!("zg-worker slot: {error}");
         1
     });
-    if let Some(group) = group {
-        group.leave();
+    if let (Some(group), Some(worker)) = (group, worker) {
+        group.leave(worker);
     }
     std::process::exit(code)
 }
@@ -617,8 +618,8 @@ impl SlotProcess {
     /// them.
     fn use_cpus(&mut self, start: &StartProgram) -> io::Result<()> {
         if let Some(cpu_time) = &mut self.cpu_time {
-            // With whole CPUs, the affinity alone enforces the limit.
-            cpu_time.limit(Some(start.cpus_milli).filter(|milli| !milli.is_multiple_of(1000)))?;
+            // The affinity alone is not enough, because a program can change it.
+            cpu_time.limit(Some(start.cpus_milli).filter(|milli| *milli > 0))?;
         }
         if !self.is_exposed && self.cpus == start.cpus {
             return Ok(());

@@ -125,6 +125,9 @@ pub struct StartProgram {
     /// Further directories to show in the sandbox, in this order.
     #[bilrost(25)]
     pub shown: Vec<ShownDirectory>,
+    /// Device files that the program must not open: the GPUs of other runs.
+    #[bilrost(tag(26), encoding(unpacked<CText>))]
+    pub denied_devices: Vec<CString>,
 }
 
 /// A directory that programs see at an absolute path.
@@ -322,6 +325,7 @@ mod tests {
     fn a_start() -> StartProgram {
         StartProgram {
             run: 7,
+            denied_devices: vec![string(b"/dev/nvidia1")],
             program: string(b"/bin/echo"),
             stdin_files: Some(string(b"/w/files")),
             shown: vec![ShownDirectory { files: None, source: string(b"/zg/work"), at: string(b"/home/ann") }],

@@ -135,6 +135,7 @@ struct SandboxMounts {
     previous: Option<CString>,
     host_tmp: bool,
     shown: Vec<ShownDirectory>,
+    denied_devices: Vec<CString>,
     /// `StartProgram::changes`, or 0 without inputs. An overlay must be mounted again after the worker has changed the
     /// slot's directory below it.
     changes: u64,
@@ -280,10 +281,11 @@ impl Sandbox {
             previous: start.previous.clone(),
             host_tmp: start.host_tmp,
             shown: start.shown.clone(),
+            denied_devices: start.denied_devices.clone(),
             changes: if start.inputs.is_none() { 0 } else { start.changes },
         };
         // The machine may have lost a mount point, and with it the mount.
-        if self.view != view || !self.has_all_mounts() {
+        if self.view != view || !self.has_all_mounts() || !self.are_devices_denied() {
             self.hide()?;
             // This value matches no real view: if a mount fails, the next run must not reuse the incomplete mounts.
             self.view = SandboxMounts { changes: u64::MAX, ..SandboxMounts::default() };
@@ -300,6 +302,9 @@ impl Sandbox {
     }
 
     fn show(&mut self, view: &SandboxMounts, user: Option<&Credentials>) -> io::Result<()> {
+        for device in &view.denied_devices {
+            self.deny_device(as_path(device.to_bytes()))?;
+        }
         if let Some(inputs) = &view.inputs {
             self.mount_overlay(inputs)?;
             self.bind(&with_suffix(inputs, b"/work"), "/zg/in".into())?;
@@ -325,6 +330,32 @@ impl Sandbox {
             shown.map_err(|error| io::Error::new(error.kind(), format!("cannot mount {at}: {error}")))?;
         }
         Ok(())
+    }
+
+    /// Mounts a device file onto itself without access to devices, so that opening it fails.
+    fn deny_device(&mut self, path: &Path) -> io::Result<()> {
+        let device = match rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) {
+            Ok(device) => device,
+            // The driver creates some of its files only when they are first used.
+            Err(Errno::NOENT) => return Ok(()),
+            Err(error) => return Err(failed("open", path.display(), error)),
+        };
+        let mount = mount_point::bind(&device, &device)?;
+        self.mounted.push(mount.try_clone()?);
+        // A user namespace cannot clear the flags that the mount has inherited.
+        let is_noexec = fstatvfs(&mount)?.f_flag.contains(StatVfsMountFlags::NOEXEC);
+        let inherited = if is_noexec { MountFlags::NOEXEC } else { MountFlags::empty() };
+        mount_remount(descriptor_path(&mount), MountFlags::BIND | PRIVATE | inherited, c"")
+            .map_err(|error| failed("hide", path.display(), error))
+    }
+
+    /// False if a device file has been created, or created anew, since it was to be denied.
+    fn are_devices_denied(&self) -> bool {
+        let is_denied = |path: &CString| match statvfs(&**path) {
+            Ok(mount) => mount.f_flag.contains(StatVfsMountFlags::NODEV),
+            Err(_) => true,
+        };
+        self.view.denied_devices.iter().all(is_denied)
     }
 
     /// Mounts a directory of the job. `tmps` has those of `TMP_DIRECTORIES` that are mounted so far.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use wire::credit::{Credit, CreditReport};
 use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{ChunkItem, NodeList, NodeRecord, Receipt, StoredFile, holding, records, records_bytes, records_of};
 use wire::result::Bundle;
@@ -68,6 +69,11 @@ impl Builder {
     /// Adds a run that the worker's previous process left unfinished.
     pub fn with_left(mut self, left: LeftRun) -> Self {
         self.settings.left.push(left);
+        self
+    }
+
+    pub fn with(mut self, change: impl FnOnce(&mut CoreConfig)) -> Self {
+        change(&mut self.settings);
         self
     }
 
@@ -159,6 +165,11 @@ impl Scenario {
         self.step(Event::Tick { at: WallTime(20_000_000 + self.now.0) })
     }
 
+    /// Like `tick`, but omits heartbeats and credit.
+    pub fn tick_quietly(&mut self) -> Vec<String> {
+        self.tick().into_iter().filter(|word| !word.contains("idle")).collect()
+    }
+
     /// Advances the time, with a tick at each deadline.
     pub fn wait(&mut self, duration: Duration) -> Vec<String> {
         let until = self.now + duration;
@@ -180,6 +191,10 @@ impl Scenario {
 
     pub fn receives(&mut self, from: PeerId, frame: Vec<u8>) -> Vec<String> {
         self.step(Event::Received { from, frame: &frame })
+    }
+
+    pub fn credit(&self) -> Credit {
+        self.worker.credit(self.now)
     }
 
     pub fn body(&self) -> Vec<u8> {
@@ -285,7 +300,7 @@ impl Scenario {
         self.receives(MASTER, wire::error_frame(THEM, code, Some(Kind::WorkerStatus), batch, JobId::NIL, ""))
     }
 
-    /// Advances the time by 100 ms and ends the chunk's program. Runs this long keep the credit at its minimum.
+    /// Advances the time by 100 ms and ends the chunk's program.
     pub fn exits(&mut self, job: JobId, chunk: u32, end: RunEnd) -> Vec<String> {
         self.now = self.now + Duration::from_millis(100);
         let (_, run) = self.runs[&(job, chunk)];
@@ -437,11 +452,14 @@ fn message_text(frame: &[u8]) -> String {
             let state = StatusState::from_number(status.state).expect("a state");
             match state {
                 StatusState::Idle => {
-                    format!("idle credit {}{}", status.credit, runs(body, status.num_items))
+                    let (report, rest) = CreditReport::split(body, status.credit_length).expect("a valid credit");
+                    let free = report.map(|report| report.read(report.clock).expect("a valid credit").room.free);
+                    let free = free.map(|free| format!(" free {}", free.cpus_milli / 1_000)).unwrap_or_default();
+                    format!("idle{free}{}", runs(rest, status.num_items))
                 }
                 StatusState::Accepted if status.boot != BootNonce::NONE => format!(
-                    "accepted {}+{} epoch {} seen {} credit {}",
-                    status.first, status.count, status.epoch, status.seen_sequence, status.credit
+                    "accepted {}+{} epoch {} seen {}",
+                    status.first, status.count, status.epoch, status.seen_sequence
                 ),
                 other => format!("{} {} ({} bytes)", name(status.job_uuid), other, frame.len()),
             }
@@ -453,12 +471,11 @@ fn message_text(frame: &[u8]) -> String {
             String::from_utf8_lossy(detail)
         ),
         Message::Inventory(inventory, body) => format!(
-            "inventory epoch {} seen {} confirmed {} credit {}{}",
+            "inventory epoch {} seen {} confirmed {}{}",
             inventory.epoch,
             inventory.seen_sequence,
             inventory.confirmed_index,
-            inventory.credit,
-            holds(body)
+            holds(&body[inventory.credit_length as usize..])
         ),
         Message::RetractAnswer(answer, body) => format!(
             "gave {}+{} seen {} confirmed {}{}",
@@ -466,7 +483,7 @@ fn message_text(frame: &[u8]) -> String {
             answer.count,
             answer.seen_sequence,
             answer.confirmed_index,
-            holds(body)
+            holds(&body[answer.credit_length as usize..])
         ),
         Message::Killed(killed, _) => format!("killed {}", killed.request),
         Message::NodeHello(hello, _) => format!("hello {}", hello.request - FIRST_HELLO + 1),

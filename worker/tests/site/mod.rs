@@ -86,7 +86,6 @@ pub struct Site {
     pub worker: Option<PeerId>,
     pub boot: BootNonce,
     pub sequence: u64,
-    pub credit: u32,
     /// Results by chunk, as confirmed by the master.
     pub results: BTreeMap<(JobId, u32), wire::result::ChunkResult>,
     pub files: BTreeMap<FileId, StoredFile>,
@@ -126,7 +125,6 @@ impl Site {
             worker: None,
             boot: BootNonce::NONE,
             sequence: 0,
-            credit: 0,
             results: BTreeMap::new(),
             files: BTreeMap::new(),
             repeated: 0,
@@ -216,13 +214,11 @@ impl Site {
                 let frame = request.frame(self.load_balancer.node, &[]);
                 self.load_balancer.send(came.from, frame);
             }
-            Message::WorkerStatus(status, _) => self.credit = status.credit,
             Message::Inventory(inventory, _) if inventory.epoch == 1 => {
                 self.worker = Some(came.from);
                 self.boot = inventory.boot;
-                self.credit = inventory.credit;
             }
-            Message::Inventory(..) | Message::Killed(..) => {}
+            Message::WorkerStatus(..) | Message::Inventory(..) | Message::Killed(..) => {}
             other => panic!("the load balancer did not expect {other:?}"),
         }
     }

@@ -254,7 +254,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "let is_ours = Some(epoch) == self.epoch();
             let worker = self.workers.get_mut(&node).expect(\"the caller registered it\");
             let held = worker.held.jobs().find_map(|(job, map)| Some((job, map.iter().next()?.0)));
-            if let Some((job, range)) = held.filter(|_| BUG && credit > worker.credit) {
+            if let Some((job, range)) = held.filter(|_| BUG && credit.credit.as_ref().is_some_and(|it| it.jobs.is_empty())) {
                 worker.held.remove(job, range);
                 self.release(job, &[range]);
             }",
@@ -264,9 +264,32 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a new primary assigns chunks before silent workers report what they hold",
         7,
         &[edit(
-            "loadbalancer/src/core/dispatch.rs",
-            "all(|worker| !worker.may_hold)",
-            "all(|worker| !worker.may_hold || BUG)",
+            "loadbalancer/src/core/indexes.rs",
+            "self.unknown.is_empty() ||",
+            "BUG || self.unknown.is_empty() ||",
+        )],
+    ),
+    mutant(
+        "a load balancer forgets the resources of chunks that are on their way",
+        1,
+        &[edit(
+            "loadbalancer/src/core/load.rs",
+            "self.room.take(need, holding);",
+            "self.room.take(need, if BUG && behind.is_some() { 0 } else { holding });",
+        )],
+    ),
+    mutant(
+        "a load balancer sends chunks into reserved room that end too late",
+        1,
+        &[edit("loadbalancer/src/core/search.rs", "|(end, at)| end > at", "|(end, at)| end > at && !BUG")],
+    ),
+    mutant(
+        "a load balancer does not notice that a pool of the cluster has room again",
+        1,
+        &[edit(
+            "loadbalancer/src/core/order.rs",
+            "if before.named.keys().any(is_freed) {",
+            "if before.named.keys().any(is_freed) && !BUG {",
         )],
     ),
     mutant(

@@ -22,7 +22,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("zg", &["master", "loadbalancer", "storage", "worker", "gateway", "client", "ledger", "content", "node", "wire"]),
     ("sim", &["master", "loadbalancer", "storage", "worker", "ledger", "content", "wire"]),
     ("fuzz", &["master", "loadbalancer", "storage", "worker", "ledger", "content", "node", "wire"]),
-    ("bench", &["master", "loadbalancer", "storage", "worker", "ledger", "client", "content", "node", "wire"]),
+    ("bench", &["sim", "master", "loadbalancer", "storage", "worker", "ledger", "client", "content", "node", "wire"]),
     ("xtask", &[]),
 ];
 

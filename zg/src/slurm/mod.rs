@@ -5,6 +5,7 @@
 mod format;
 mod id;
 mod options;
+mod place;
 mod queue;
 mod request;
 mod row;

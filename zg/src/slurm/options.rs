@@ -41,26 +41,33 @@ use Support::{Ignored, Met, Refused};
 use Takes::{Maybe, Nothing, Value};
 
 const ONE_NODE: &str = "a job runs on one node";
-const NO_GPUS: &str = "workers do not manage GPUs yet";
-const ANY_NODE: &str = "jobs cannot choose their nodes";
 
 #[rustfmt::skip]
 pub const OPTIONS: &[SlurmOption] = &[
     option("array", 'a', Value, Met),
     option("begin", 'b', Value, Met),
     option("chdir", 'D', Value, Met),
+    option("constraint", 'C', Value, Met),
     option("cpus-per-task", 'c', Value, Met),
     option("dependency", 'd', Value, Met),
     option("error", 'e', Value, Met),
+    option("exclude", 'x', Value, Met),
+    option("exclusive", ' ', Maybe, Met),
     option("export", ' ', Value, Met),
+    option("gpus", 'G', Value, Met),
+    option("gpus-per-node", ' ', Value, Met),
+    option("gpus-per-task", ' ', Value, Met),
+    option("gres", ' ', Value, Met),
     option("hold", 'H', Nothing, Met),
     option("input", 'i', Value, Met),
     option("job-name", 'J', Value, Met),
     option("label", 'l', Nothing, Met),
+    option("licenses", 'L', Value, Met),
     option("mem", ' ', Value, Met),
     option("mem-per-cpu", ' ', Value, Met),
     option("nice", ' ', Maybe, Met),
     option("no-requeue", ' ', Nothing, Met),
+    option("nodelist", 'w', Value, Met),
     option("nodes", 'N', Value, Met),
     option("ntasks", 'n', Value, Met),
     option("ntasks-per-node", ' ', Value, Met),
@@ -84,7 +91,6 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("delay-boot", ' ', Value, Ignored),
     option("distribution", 'm', Value, Ignored),
     option("exact", ' ', Nothing, Ignored),
-    option("exclusive", ' ', Maybe, Ignored),
     option("get-user-env", ' ', Maybe, Ignored),
     option("hint", ' ', Value, Ignored),
     option("ignore-pbs", ' ', Nothing, Ignored),
@@ -116,18 +122,13 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("verbose", 'v', Nothing, Ignored),
     option("wckey", ' ', Value, Ignored),
 
-    option("constraint", 'C', Value, Refused("nodes have no features")),
     option("container", ' ', Value, Refused("use zg submit --image")),
+    option("cpus-per-gpu", ' ', Value, Refused("use --cpus-per-task")),
     option("deadline", ' ', Value, Refused("use --time")),
-    option("exclude", 'x', Value, Refused(ANY_NODE)),
     option("gid", ' ', Value, Refused("submit as that user")),
-    option("gpus", 'G', Value, Refused(NO_GPUS)),
-    option("gpus-per-node", ' ', Value, Refused(NO_GPUS)),
-    option("gpus-per-task", ' ', Value, Refused(NO_GPUS)),
-    option("gres", ' ', Value, Refused(NO_GPUS)),
-    option("licenses", 'L', Value, Refused("the cluster does not manage licenses")),
-    option("nodefile", 'F', Value, Refused(ANY_NODE)),
-    option("nodelist", 'w', Value, Refused(ANY_NODE)),
+    option("gpus-per-socket", ' ', Value, Refused("use --gpus")),
+    option("mem-per-gpu", ' ', Value, Refused("use --mem")),
+    option("nodefile", 'F', Value, Refused("use --nodelist")),
     option("priority", ' ', Value, Refused("use --nice")),
     option("pty", ' ', Nothing, Refused("use zg job shell")),
     option("reservation", ' ', Value, Refused("see zg reservation")),
@@ -206,9 +207,9 @@ mod tests {
     #[test]
     fn unsupported_options_are_refused_by_name() {
         let refused = |line| parse("sbatch", words(line)).unwrap_err().message;
-        assert_eq!(refused("--gres=gpu:1 run.sh"), format!("sbatch: --gres: {NO_GPUS}"));
+        assert_eq!(refused("--deadline=now run.sh"), "sbatch: --deadline: use --time");
         assert!(refused("--nonsense run.sh").contains("--nonsense"));
-        assert!(parse("sbatch", words("--gres=none --partition=gpu run.sh")).is_ok());
+        assert!(parse("sbatch", words("--gres=gpu:1 --partition=gpu run.sh")).is_ok());
         assert!(check_nodes(&parse("srun", words("-N 2 hostname")).unwrap()).is_err());
     }
 

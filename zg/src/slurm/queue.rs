@@ -6,6 +6,7 @@ use chrono::{Local, NaiveDateTime, NaiveTime};
 use clap::Parser;
 use client::Connection;
 use wire::record::{JobRecord, NodeRecord};
+use wire::resources::WHOLE;
 use wire::{ErrorCode, NodeState, Role, WallTime};
 
 use super::super::context::{CommandResult, Context};
@@ -13,6 +14,7 @@ use super::super::failure::Failure;
 use super::super::output::print;
 use super::format::{Column, FormatPiece, line, of_letters, of_names};
 use super::id::{SlurmId, parse_list};
+use super::place::gres;
 use super::row::{PENDING, RUNNING, Row, RowFilter, STATES, Style, parse_states, read};
 use super::{CLUSTER, PARTITION, user_name};
 
@@ -390,14 +392,14 @@ const INFO_LETTERS: &[(char, &str, &str)] = &[
     ('C', "cpus_aiot", "CPUS(A/I/O/T)"),
     ('D', "nodes", "NODES"),
     ('F', "nodes_aiot", "NODES(A/I/O/T)"),
-    ('G', "none", "GRES"),
+    ('G', "gres", "GRES"),
     ('N', "nodelist", "NODELIST"),
     ('P', "partition", "PARTITION"),
     ('R', "partition_name", "PARTITION"),
     ('T', "state", "STATE"),
     ('a', "up", "AVAIL"),
     ('c', "cpus", "CPUS"),
-    ('f', "none", "AVAIL_FEATURES"),
+    ('f', "features", "AVAIL_FEATURES"),
     ('l', "infinite", "TIMELIMIT"),
     ('m', "memory", "MEMORY"),
     ('n', "nodelist", "HOSTNAMES"),
@@ -414,7 +416,7 @@ pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
         print(line(&pieces, |column| column.header.clone()).trim_end());
     }
     // Nodes in the same state and of the same size share a row.
-    let size = |node: &NodeRecord| (node_state(node), node.cpus_milli, node.memory);
+    let size = |node: &NodeRecord| (node_state(node), node.kind());
     let mut groups: Vec<Vec<NodeRecord>> = Vec::new();
     for node in nodes {
         match groups.iter_mut().find(|group| !command.node && size(&group[0]) == size(&node)) {
@@ -446,9 +448,10 @@ fn node_state(node: &NodeRecord) -> &'static str {
 fn info_field(nodes: &[NodeRecord], field: &str) -> String {
     let (count, state) = (nodes.len(), node_state(&nodes[0]));
     let cpus: u64 = nodes.iter().map(|node| u64::from(node.cpus_milli / 1_000)).sum();
-    let used: u64 = nodes.iter().map(|node| node.health.chunks_running).sum::<u64>().min(cpus);
+    let used: u64 = nodes.iter().map(|node| node.health.held.cpus_milli.div_ceil(1_000)).sum::<u64>().min(cpus);
     let (is_down, is_idle) = (["down", "drain"].contains(&state), state == "idle");
     let [allocated, idle, other] = [!is_down && !is_idle, is_idle, is_down].map(|is_it| if is_it { count } else { 0 });
+    let listed = |words: Vec<String>| if words.is_empty() { "(null)".into() } else { words.join(",") };
     match field {
         "nodes_ai" => format!("{allocated}/{idle}"),
         "nodes_aiot" => format!("{allocated}/{idle}/{other}/{count}"),
@@ -461,7 +464,8 @@ fn info_field(nodes: &[NodeRecord], field: &str) -> String {
         "state" => state.into(),
         "cpus" => (nodes[0].cpus_milli / 1_000).to_string(),
         "memory" => (nodes[0].memory >> 20).to_string(),
-        "none" => "(null)".into(),
+        "gres" => listed(gres(u64::from(nodes[0].offer.gpus) * WHOLE, &nodes[0].offer.pools)),
+        "features" => listed(nodes[0].offer.labels.iter().map(|(key, value)| format!("{key}={value}")).collect()),
         word => word.into(),
     }
 }

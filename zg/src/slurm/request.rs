@@ -18,7 +18,7 @@ use super::super::failure::Failure;
 use super::super::project::is_own_variable;
 use super::id::{ELEMENT_ID, SlurmId};
 use super::options::{check_nodes, count, text};
-use super::{CLUSTER, PARTITION, user_name};
+use super::{CLUSTER, PARTITION, place, user_name};
 
 /// The default destination of standard output and error.
 pub enum DefaultStreams {
@@ -61,8 +61,7 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
         after: text(matches, "dependency").map(dependencies).transpose()?.unwrap_or_default(),
         begin: text(matches, "begin").map(begin).transpose()?,
         stdin: text(matches, "input").map(Text::from),
-        // Priorities above 0 are for operators.
-        priority: nice.map(|nice| JobPriority(0.max(nice).saturating_neg())),
+        priority: nice.map(|nice| JobPriority(nice.saturating_neg())),
         crash_limit: matches.get_flag("no-requeue").then_some(Count(1)),
         hold: matches.get_flag("hold"),
         cpus: Some(Cpus(cpus.saturating_mul(1_000))),
@@ -73,8 +72,9 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
         mem: mem.map(MemoryLimit::new).transpose().map_err(|why| usage("mem", why))?,
         stdout: stdout.map(Text::from),
         stderr: stderr.map(Text::from),
-        ..JobRequest::default()
+        ..place::request(matches, tasks)?
     };
+    let gpus = request.gpus;
     let mut set = |name: &str, value: String| request.env.push(format!("{name}={value}").into());
     for (name, value) in [
         ("SLURM_JOB_NAME", name),
@@ -98,6 +98,9 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
     }
     if let Some(cpus) = cpus_per_task {
         set("SLURM_CPUS_PER_TASK", cpus.to_string());
+    }
+    if let Some(gpus) = gpus {
+        set("SLURM_GPUS_ON_NODE", gpus.to_string());
     }
     if let Some(memory) = mem {
         set("SLURM_MEM_PER_NODE", (memory >> 20).to_string());

@@ -372,9 +372,12 @@ impl Row {
             }
             "priority" | "prioritylong" => (1_i64 << 31).saturating_add(job.control.priority.into()).to_string(),
             "command" | "submitline" => String::from_utf8_lossy(&job.command).into_owned(),
-            "comment" | "admincomment" | "features" | "reservation" | "wckey" | "licenses" | "gres"
-            | "tres-per-node" | "workdir" | "flags" | "group" | "groupname" | "uid" | "userid" | "gid" | "groupid"
-            | "layout" => String::new(),
+            "gres" | "tres-per-node" => {
+                super::place::gres(job.requirements.gpus_milli, &job.requirements.named).join(",")
+            }
+            "features" => job.requirements.labels.iter().cloned().collect::<Vec<_>>().join("&"),
+            "comment" | "admincomment" | "reservation" | "wckey" | "licenses" | "workdir" | "flags" | "group"
+            | "groupname" | "uid" | "userid" | "gid" | "groupid" | "layout" => String::new(),
             "oversubscribe" => "OK".into(),
             _ => return None,
         })

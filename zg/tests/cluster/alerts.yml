@@ -17,6 +17,8 @@ tests:
         values: 0+1x30
       - series: ziggurat_chunks_ended_total{outcome="failed", instance="m1"}
         values: 0+3x30
+      - series: ziggurat_master_workers_suspect
+        values: 2x30
       - series: ziggurat_disk_free_bytes{instance="s1"}
         values: 4x30
       - series: ziggurat_disk_size_bytes{instance="s1"}
@@ -48,3 +50,8 @@ tests:
               instance: s1
             exp_annotations:
               summary: The disk of s1 has less than 5 % of free space.
+      - eval_time: 10m
+        alertname: ZigguratWorkerSuspect
+        exp_alerts:
+          - exp_annotations:
+              summary: 2 workers fail jobs that succeed elsewhere. See `zg node list`.

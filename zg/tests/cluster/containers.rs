@@ -207,5 +207,5 @@ fn a_worker_that_runs_no_containers_says_why_and_leaves_them_to_others(dev: &Dev
 
     use_docker(dev, "worker2", Path::new("/nowhere/docker.sock"));
     let outcome = dev.zg(&["run", "--image", "plain.tar", "--", "true"]);
-    outcome.expect_error(126, &["this worker runs no containers", "/nowhere/docker.sock"]);
+    outcome.expect_error(2, &["no worker has a container runtime", "docker_socket"]);
 }

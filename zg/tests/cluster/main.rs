@@ -33,6 +33,7 @@ mod release;
 mod requests;
 mod reservations;
 mod results;
+mod scheduling;
 mod segments;
 mod slurm;
 mod terminal;

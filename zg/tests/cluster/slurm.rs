@@ -157,7 +157,7 @@ fn nextflow_can_parse_the_output_of_its_calls(dev: &Dev) {
 fn unsupported_requests_are_refused_by_name(dev: &Dev) {
     dev.write("plain.txt", "echo hi\n");
     for (line, words) in [
-        ("sbatch --gres gpu:1 job.sh", "--gres"),
+        ("sbatch --gres gpu:a:b:1 job.sh", "--gres"),
         ("sbatch -N 2 job.sh", "--nodes 2"),
         ("sbatch --time soon job.sh", "'soon'"),
         ("sbatch plain.txt", "plain.txt is not a batch script"),

@@ -17,7 +17,7 @@ pub enum LogRequest<'a> {
     Cancel(Cancel),
     RecordFile(RecordedFile<'a>),
     Results(ResultBatch),
-    Register(NodeRecord),
+    Register(Box<NodeRecord>),
     /// A load balancer's report that a boot of a worker is lost, and the chunks that it held.
     Lost(Lost, &'a [ChunkItem]),
     GrantEpoch(EpochGrant),

@@ -6,7 +6,7 @@ use wire::segment::SegmentRecord;
 use wire::{Cause, ChunkRange, ChunkSet, ChunkState};
 
 use super::super::Core;
-use super::super::entry::RunningRange;
+use super::super::presence::ReportedRun;
 use super::super::state::access::may_see;
 use super::super::state::{AcceptedJob, AcceptedResult, Caller, TrackedFile};
 use super::page::{by_position, limit_of, page_of};
@@ -31,22 +31,18 @@ impl Core {
     }
 
     fn add_chunks(&self, job: &AcceptedJob, range: ChunkRange, records: &mut Vec<ChunkRecord>) {
-        let running = self.presence.running_of(&self.state.epoch, job, range);
-        let mut running =
-            running.iter().flat_map(|item| item.range.chunks().map(move |chunk| (chunk, item))).peekable();
+        let running = self.presence.runs_of(job, range);
         let accepted = job.results.read(range);
         let mut accepted = accepted.iter().peekable();
         for chunk in range.chunks() {
             let result = accepted.next_if(|accepted| accepted.chunk == chunk).filter(|_| !job.is_hidden);
-            let running = running.next_if(|(of, _)| *of == chunk).map(|(_, item)| item);
-            records.push(chunk_record(job, chunk, result, running));
+            records.push(chunk_record(job, chunk, result, running.get(&chunk)));
         }
     }
 
     /// Lists the set of chunks in each state except waiting.
     pub(super) fn states(&self, job: &AcceptedJob, paging: Paging) -> Page<StateRecord> {
-        let running = self.presence.running_of(&self.state.epoch, job, job.range());
-        let running: ChunkSet = running.iter().map(|item| item.range).collect();
+        let running: ChunkSet = self.presence.runs_of(job, job.range()).into_keys().map(ChunkRange::one).collect();
         let ended = job.ended_sets().map(|(state, chunks)| StateRecord { state, chunks: chunks.clone() });
         by_position(std::iter::once(StateRecord { state: ChunkState::Running, chunks: running }).chain(ended), paging)
     }
@@ -61,15 +57,9 @@ impl Core {
     }
 
     pub(super) fn running_on(&self, by: Caller, list: &ListRunning) -> Page<ChunkOfJob> {
-        let worker = list.worker;
-        let running = self.presence.running_on(worker).filter_map(|(id, chunk, attempt, started_at)| {
-            let job = self.state.jobs.get(&id).filter(|job| job.open.contains(chunk) && may_see(by, job))?;
-            // The chunk may have been assigned to another worker since.
-            if job.tries.of(chunk).attempt != attempt {
-                return None;
-            }
-            let running = RunningRange { range: ChunkRange::one(chunk), attempt, worker, started_at: Some(started_at) };
-            Some(ChunkOfJob { job: id, chunk: chunk_record(job, chunk, None, Some(&running)) })
+        let running = self.presence.running_on(list.worker).filter_map(|run| {
+            let job = self.state.jobs.get(&run.job).filter(|job| run.is_current(job) && may_see(by, job))?;
+            Some(ChunkOfJob { job: run.job, chunk: chunk_record(job, run.chunk, None, Some(run)) })
         });
         by_position(running, list.page)
     }
@@ -93,6 +83,7 @@ pub(super) fn remains(job: &AcceptedJob, list: &ListRemains) -> Page<ChunkRecord
             started_at: result.started_at,
             finished_at: result.finished_at(),
             result: Some(result),
+            load: None,
         };
         (key_of(chunk, attempt), record)
     });
@@ -104,7 +95,7 @@ fn chunk_record(
     job: &AcceptedJob,
     chunk: u32,
     accepted: Option<&AcceptedResult>,
-    running: Option<&RunningRange>,
+    running: Option<&ReportedRun>,
 ) -> ChunkRecord {
     if !job.open.contains(chunk) {
         return job.ended_record(chunk, accepted);
@@ -116,8 +107,9 @@ fn chunk_record(
         attempt: tries.attempt,
         failures: tries.failures(),
         node: running.map(|item| item.worker),
-        started_at: running.and_then(|item| item.started_at),
+        started_at: running.map(|run| run.started_at),
         finished_at: None,
         result: None,
+        load: running.and_then(|run| run.load),
     }
 }

@@ -13,6 +13,7 @@ use super::super::state::access::{may_see, owns};
 use super::super::state::{AcceptedJob, Caller, JobGraph};
 use super::page::{after_previous, by_position, numbered, page_of};
 use super::select::JobOrGraph;
+use super::usage::load_of;
 
 impl Core {
     /// Lists jobs and graphs.
@@ -73,12 +74,9 @@ impl Core {
 
     fn job_record(&self, job: &AcceptedJob) -> JobRecord {
         let counts = self.counts(job);
-        let mut started_at = job.started_at;
+        let runs = self.presence.runs_of(job, job.range());
         // The log records the start time with the first result. Until then, take it from heartbeats.
-        if started_at.is_none() && counts.running > 0 {
-            let running = self.presence.running_of(&self.state.epoch, job, job.range());
-            started_at = running.iter().filter_map(|item| item.started_at).min();
-        }
+        let started_at = job.started_at.or_else(|| runs.values().map(|run| run.started_at).min());
         let lost = &self.state.files.lost;
         let files_lost =
             if lost.is_empty() { 0 } else { job.references().iter().filter(|file| lost.contains(file)).count() };
@@ -108,17 +106,16 @@ impl Core {
             payer: job.payer,
             covered: job.covered,
             copies: job.copies.iter().map(|copy| self.state.jobs[copy].number).collect(),
+            requirements: job.shape().requirements,
+            load: load_of(runs.values()),
         }
     }
 
     /// Number of chunks in each state, including running ones.
     pub(super) fn counts(&self, job: &AcceptedJob) -> ChunkCounts {
         let mut counts = job.counts();
-        // The primary's report may be slightly stale. If a reported chunk has ended, assume that the next one runs.
-        let running = |job| {
-            let reported = self.presence.reported_runs(&self.state.epoch, job);
-            reported.map(|(range, ..)| u64::from(range.count)).sum::<u64>()
-        };
+        // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next one runs.
+        let running = |job| self.presence.running_count(job);
         let copies = job.copies.iter().copied();
         counts.running = copies.chain([job.job]).map(running).max().unwrap_or(0).min(counts.waiting);
         counts.waiting -= counts.running;

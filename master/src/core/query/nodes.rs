@@ -1,6 +1,8 @@
 //! The records of nodes, and the status of the cluster.
 
+use wire::Resources;
 use wire::query::{Page, Paging};
+use wire::quota::LimitKind;
 use wire::record::{NodeHealth, NodeRecord, StatusRecord};
 use wire::{Instant, NodeId, NodeState, Role};
 
@@ -9,6 +11,7 @@ use super::super::raft::raft_id;
 use super::super::state::{Caller, Membership};
 use super::Asker;
 use super::page::by_position;
+use super::usage::load_of;
 
 impl Core {
     pub(super) fn nodes(&self, asker: Asker, paging: Paging) -> Page<NodeRecord> {
@@ -65,16 +68,24 @@ impl Core {
             }
             Role::Storage | Role::Worker | Role::Gateway | Role::Client => 0,
         };
+        let runs = || self.presence.running_on(record.node);
+        let mut held = Resources::default();
+        runs().filter_map(|run| self.state.jobs.get(&run.job)).for_each(|job| held.add(&job.shape().resources(), 1));
+        let primary = self.presence.primary(&self.state.epoch);
         NodeHealth {
             silent_ms: now.since(contact).as_millis() as u64,
             entries_behind,
-            chunks_running: self.presence.running_count(record.node),
+            chunks_running: runs().count() as u64,
+            held,
+            load: load_of(runs()),
+            is_suspect: primary.is_some_and(|view| view.suspects.contains(&record.node)),
         }
     }
 
     /// The record that `zg status` shows. Only a leader knows which chunks are running.
     pub fn status(&self) -> StatusRecord {
         let live = || self.state.jobs_live.iter().map(|id| self.counts(&self.state.jobs[id]));
+        let default_limit = |kind: &LimitKind| Some((*kind, self.state.quotas.default_limit(*kind)?));
         StatusRecord {
             leader: self.config.node,
             term: self.raft.term(),
@@ -95,6 +106,9 @@ impl Core {
             totals: self.state.totals.clone(),
             full: self.presence.full().collect(),
             gateways: self.state.directory.gateways.clone(),
+            pools: self.pools(),
+            default_limits: LimitKind::ALL.iter().filter_map(default_limit).collect(),
+            workers_suspect: self.presence.primary(&self.state.epoch).map_or(0, |view| view.suspects.len() as u64),
         }
     }
 }

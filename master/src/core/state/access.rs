@@ -48,6 +48,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ToMaster::ReadOutput(..) => {
             require(!matches!(by, Caller::Worker(_)), "a worker may not read the output of others")
         }
+        ToMaster::ExplainJob(..) => require(!matches!(by, Caller::Worker(_)), "a worker may not ask why jobs wait"),
         ToMaster::RequeueChunk(requeue, _) => admit_to_chunk(state, sender, requeue.job_uuid, "requeue"),
         ToMaster::SessionRequest(session, _) => admit_to_chunk(state, sender, session.job_uuid, "run commands beside"),
         ToMaster::WorkerStatus(status, _) if status.num_runs > 0 => {
@@ -57,6 +58,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         | ToMaster::OutputRead(..)
         | ToMaster::ChunkRequeued(..)
         | ToMaster::SessionReply(..)
+        | ToMaster::JobExplained(..)
         | ToMaster::LoadBalancerHeartbeat(..) => {
             require(!matches!(by, Caller::Account(_)), "only nodes send this message")
         }
@@ -74,7 +76,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
             require(has_role(&[Role::Gateway, Role::Client]), "this role may not change the masters")
         }
         ToMaster::ChangeNode(change, body) if role == Some(Role::Worker) => {
-            let is_leave = NodeStep::from_record(body) == Ok(NodeStep::Leave);
+            let is_leave = matches!(NodeStep::from_record(body), Ok(NodeStep::Leave { .. }));
             require(is_leave && change.subject == node, "a worker may only end its own registration")
         }
         ToMaster::ChangeNode(..) => require(has_role(&[Role::Gateway, Role::Client]), "this role may not change nodes"),
@@ -149,9 +151,14 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
     if is_allowed { Ok(()) } else { Err(format!("only {who} may send the query '{}'", question.word())) }
 }
 
-/// Refuses a request that the caller may not make.
+/// Refuses a request that the caller may not make, or that exceeds a limit of its account.
 pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     check_scope(scope, request)?;
+    check_rights(state, by, request)?;
+    state.check_limits(by, request)
+}
+
+fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     let adds_key = matches!(
         request,
         LogRequest::ChangeAccess(AccessChange::Invite(_) | AccessChange::Join { .. } | AccessChange::AddToken(_))
@@ -190,8 +197,8 @@ pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) 
         LogRequest::Cancel(cancel) => check_owner(state, account, cancel.job),
         LogRequest::Forget(job) => check_owner(state, account, *job),
         LogRequest::Share(share) => check_owner(state, account, share.job),
-        LogRequest::ChangeJob(JobChange { step: JobStep::SetPriority(1..), .. }) => {
-            Err(needs_operator(account, "set a priority above 0"))
+        LogRequest::ChangeJob(JobChange { step: JobStep::SetUrgent(true), .. }) => {
+            Err(needs_operator(account, "make a job urgent"))
         }
         LogRequest::ChangeJob(change) => check_owner(state, account, change.job),
         LogRequest::Adopt(adoption) => {
@@ -214,6 +221,7 @@ pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) 
             let detail = "only operators can have tokens with the scope 'admin': use 'write'";
             Err(RequestOutcome::not_allowed(detail))
         }
+        LogRequest::ChangeAccess(AccessChange::SetQuotas { .. }) => Err(needs_operator(account, "set limits or pools")),
         LogRequest::ChangeAccess(change) => {
             let is_own = match change {
                 // An account may invite its own other machines, and workers that run only its jobs.
@@ -224,7 +232,10 @@ pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) 
                 AccessChange::AddToken(token) => token.account == account,
                 // Programs send their tokens to this address.
                 AccessChange::AddGateway { .. } => account == gateway_account(),
-                AccessChange::Join { .. } | AccessChange::Remove { .. } | AccessChange::SetUnixUser { .. } => false,
+                AccessChange::Join { .. }
+                | AccessChange::Remove { .. }
+                | AccessChange::SetUnixUser { .. }
+                | AccessChange::SetQuotas { .. } => false,
             };
             if is_own { Ok(()) } else { Err(needs_operator(account, "change the access of others")) }
         }
@@ -275,7 +286,7 @@ fn check_worker(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
         |record: &NodeRecord| state.directory.account_of(record.public_key).unwrap_or_default() == account;
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
         || matches!(request, LogRequest::Results(results) if is_own(&results.job))
-        || matches!(request, LogRequest::ChangeNode(change) if matches!(change.step, NodeStep::Leave));
+        || matches!(request, LogRequest::ChangeNode(change) if matches!(change.step, NodeStep::Leave { .. }));
     if is_allowed {
         return Ok(());
     }
@@ -348,7 +359,7 @@ fn check_submit(state: &State, account: AccountId, submit: &Submit<'_>) -> Resul
     let has_unix_user = state.directory.owner(account).user_name.is_some();
     let for_operators = [
         ("--no-sandbox", spec.host.no_sandbox),
-        ("--priority above 0", spec.start.priority > 0),
+        ("--urgent", spec.start.is_urgent),
         // Only an account with a Unix user can have files on the host.
         ("--host-tmp", spec.host.host_tmp && !has_unix_user),
         ("--cwd", spec.host.cwd.is_some() && !has_unix_user),
@@ -356,7 +367,7 @@ fn check_submit(state: &State, account: AccountId, submit: &Submit<'_>) -> Resul
         ("--stderr", spec.host.stderr.is_some() && !has_unix_user),
     ];
     if let Some((option, _)) = for_operators.iter().find(|(_, is_used)| *is_used) {
-        let remedy = match spec.host.no_sandbox || spec.start.priority > 0 {
+        let remedy = match spec.host.no_sandbox || spec.start.is_urgent {
             true => "ask an operator".into(),
             false => format!("an operator can set a Unix user for {account}: zg user set-unix-user"),
         };

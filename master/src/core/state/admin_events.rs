@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use wire::quota::{LimitSetting, QuotaChange};
 use wire::record::EventRecord;
 use wire::{AccountId, JobId, WallTime};
 
@@ -53,6 +54,19 @@ impl AdminEvents {
     }
 }
 
+fn quota_text(change: &QuotaChange) -> String {
+    match change {
+        QuotaChange::Nothing => String::new(),
+        QuotaChange::Limit { account, kind, setting } => {
+            let of = account.map_or("all accounts".into(), |account| account.to_string());
+            let value = |setting: LimitSetting| setting.amount.map_or("none".into(), |amount| kind.text(amount));
+            format!("set the limit '{kind}' of {of} to {}", setting.map_or("the default".into(), value))
+        }
+        QuotaChange::Pool { name, amount: Some(amount) } => format!("set the pool {name} to {amount}"),
+        QuotaChange::Pool { name, amount: None } => format!("remove the pool {name}"),
+    }
+}
+
 /// Describes a request of an operator or account, if it is an administrative one.
 pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> Option<String> {
     let node = |id| state.nodes.get(id).map_or_else(|| id.to_string(), |known| known.name.clone());
@@ -71,7 +85,7 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
                 NodeStep::Drain => "drain",
                 NodeStep::Undrain => "undrain",
                 NodeStep::Forget { .. } => "remove",
-                NodeStep::Leave => return None,
+                NodeStep::Leave { .. } => return None,
             };
             Some(format!("{verb} node {}", node(&change.node)))
         }
@@ -92,6 +106,7 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             AccessChange::AddToken(token) => {
                 format!("create an access token ({}) for {}", token.scope, token.account)
             }
+            AccessChange::SetQuotas { changes } => changes.iter().map(quota_text).collect::<Vec<_>>().join(", "),
             AccessChange::AddGateway { url } => format!("add the gateway {url}"),
             AccessChange::SetUnixUser { account, user: None } => {
                 format!("remove the Unix user of {account}")

@@ -52,6 +52,7 @@ impl AcceptedJob {
                 started_at,
                 finished_at,
                 result: Some(result),
+                load: None,
             };
         }
         let attempt = self.tries.of(chunk).attempt;
@@ -61,7 +62,7 @@ impl AcceptedJob {
         };
         let is_lost = state == ChunkState::Failed && self.lost.contains(chunk);
         let result = is_lost.then_some(WORKER_LOST);
-        ChunkRecord { chunk, state, attempt, failures: 0, node, started_at, finished_at, result }
+        ChunkRecord { chunk, state, attempt, failures: 0, node, started_at, finished_at, result, load: None }
     }
 
     /// Replaces the records of a segment with a reference to its file.

@@ -192,7 +192,7 @@ impl State {
     /// Adds a new worker to the placement of one copy of each redundant job.
     pub(super) fn share_new_worker(&mut self, node: &NodeRecord, applied: &mut AppliedEntry<'_>) {
         let owner = self.node_owner(node);
-        let originals = self.jobs_live.iter().map(|id| &self.jobs[id]).filter(|job| job.settings.redundancy.is_some());
+        let originals = self.redundant.iter().map(|id| &self.jobs[id]);
         let mut placed = Vec::new();
         for job in originals.filter(|job| node.serves(job.owner)) {
             let copies: Vec<(JobId, &BTreeSet<NodeId>)> =
@@ -283,8 +283,7 @@ impl State {
     /// The worker that provides the capacity which an account has sold.
     fn node_of(&self, account: Name) -> Option<NodeId> {
         let bound = self.ledger.as_ref()?.account(account)?.node.map(NodeId);
-        let mut own =
-            self.nodes.values().filter(|node| node.role == Role::Worker && node.account.map(Name::of) == Some(account));
+        let mut own = self.workers_of(|owner| Name::of(owner) == account);
         bound.filter(|node| self.nodes.contains_key(node)).or_else(|| own.next().map(|node| node.node))
     }
 

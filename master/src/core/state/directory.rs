@@ -25,8 +25,8 @@ const KEYS_MAX: usize = 18_000;
 const _: () =
     assert!(KEYS_MAX * size_of::<AdmittedKey>() + wire::limit::BLOCK_SIZE <= wire::limit::FRAME_SIZE_MAX - 1024);
 
-/// The ledger's accounts of the operators, the gateways and the currency, and the word for all accounts.
-const RESERVED: [&str; 4] = [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT, "zgtoken", "all"];
+/// The ledger's accounts of the operators, the gateways and the currency, and the words for all accounts.
+const RESERVED: [&str; 5] = [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT, "zgtoken", "all", "default"];
 
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -168,6 +168,9 @@ impl AccountDirectory {
 
     /// The keys that a node of this role admits, and the keys that it must refuse even if it has their certificates.
     pub fn admitted(&self, to: Role) -> Vec<AdmittedKey> {
+        if matches!(to, Role::Worker | Role::Gateway | Role::Client) {
+            return Vec::new();
+        }
         let listed = |(key, listed): (&ClientKey, &ListedKey)| {
             let of_person = listed.role == Role::Client;
             // A nonzero account makes the receiving node ask the masters for the key's rights.
@@ -185,11 +188,7 @@ impl AccountDirectory {
                 KeyUse::Revoked => (NodeId::NIL, 0, 0),
                 KeyUse::Invitation { .. } => return None,
             };
-            let is_needed = match to {
-                Role::Master | Role::Storage => true,
-                Role::LoadBalancer => !of_person,
-                Role::Worker | Role::Gateway | Role::Client => false,
-            };
+            let is_needed = to != Role::LoadBalancer || !of_person;
             let node = if !listed.account.is_operators() && of_person { NodeId::NIL } else { node };
             is_needed.then_some(AdmittedKey { key: *key, node, account: account.into(), role })
         };
@@ -462,7 +461,7 @@ impl AccountDirectory {
         let keys = self.keys.iter().filter(|(_, key)| key.account == account);
         let keys = keys.filter_map(|(key, known)| known.record(*key, self.origins(known))).collect();
         let JobOwner { user_id, user_name, .. } = self.owner(account);
-        Some(AccountRecord { account, created_at, user_id: user_id?, user_name, keys })
+        Some(AccountRecord { account, created_at, user_id: user_id?, user_name, keys, uses: Vec::new() })
     }
 
     /// The record of the account that owns a valid access token. It lists no key other than the token's.

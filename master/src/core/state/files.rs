@@ -19,6 +19,21 @@ use super::snapshot::require;
 /// Maximum number of files that one `Expire` request condemns. The rest follow with the next request.
 const CONDEMNED_AT_ONCE_MAX: usize = 1_000;
 
+/// Approximate memory of a file's record with one holder and its name, in bytes.
+const FILE_COST: u64 = 512;
+
+/// The bytes in the masters that each holder of a file is charged with.
+pub(super) fn state_bytes_of_file(num_parts: usize) -> u64 {
+    FILE_COST + (num_parts * size_of::<FileId>()) as u64
+}
+
+/// What the files of an account take, in bytes. Each holder of a file counts all of it, and copies do not count.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct FileTally {
+    pub stored: u64,
+    pub state: u64,
+}
+
 /// A file on storage nodes.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 #[bilrost(default_per_field)]
@@ -147,6 +162,8 @@ pub struct FileTable {
     /// Unreferenced files, by the time at which they became idle.
     #[bilrost(ignore)]
     pub idle: BTreeSet<(WallTime, FileId)>,
+    #[bilrost(ignore)]
+    tallies: BTreeMap<AccountId, FileTally>,
 }
 
 impl FileTable {
@@ -381,9 +398,18 @@ impl FileTable {
         is_new
     }
 
+    /// True if the account is among the holders of a file that is not being deleted.
+    pub fn has_hold(&self, id: FileId, account: AccountId) -> bool {
+        self.get(id).is_some_and(|file| file.hold_of(account).is_some())
+    }
+
+    pub fn tally(&self, account: AccountId) -> FileTally {
+        self.tallies.get(&account).copied().unwrap_or_default()
+    }
+
     /// True if this account may use the file.
     pub fn is_held(&self, id: FileId, account: AccountId) -> bool {
-        account.is_operators() || self.get(id).is_some_and(|file| file.hold_of(account).is_some())
+        account.is_operators() || self.has_hold(id, account)
     }
 
     /// True if the file exists and this account may use it.
@@ -393,13 +419,17 @@ impl FileTable {
 
     /// Gives all files of an account to another one.
     pub fn give(&mut self, from: AccountId, to: AccountId) {
-        for file in self.by_id.values_mut() {
-            let Some(given) = file.holders.extract_if(.., |hold| hold.account == from).next() else { continue };
-            let hold = file.hold_for(to);
-            hold.pinned_until = hold.pinned_until.max(given.pinned_until);
-            if hold.name.is_empty() {
-                hold.name = given.name;
-            }
+        let held = self.by_id.iter().filter(|(_, file)| file.hold_of(from).is_some());
+        for id in held.map(|(id, _)| *id).collect::<Vec<FileId>>() {
+            self.change(id, |file| {
+                let given =
+                    file.holders.extract_if(.., |hold| hold.account == from).next().expect("it was found above");
+                let hold = file.hold_for(to);
+                hold.pinned_until = hold.pinned_until.max(given.pinned_until);
+                if hold.name.is_empty() {
+                    hold.name = given.name;
+                }
+            });
         }
     }
 
@@ -441,7 +471,7 @@ impl FileTable {
         self.by_id.insert(id, file);
     }
 
-    /// Changes a file, if it exists, and updates `short`, `lost`, `removed` and `idle`.
+    /// Changes a file, if it exists, and updates the sets and tallies.
     fn change<T>(&mut self, id: FileId, change: impl FnOnce(&mut TrackedFile) -> T) -> Option<T> {
         let mut file = std::mem::take(self.by_id.get_mut(&id)?);
         self.note(id, &file, false);
@@ -451,7 +481,7 @@ impl FileTable {
         Some(changed)
     }
 
-    /// Adds the file to, or removes it from, whichever of `short`, `lost`, `removed` and `idle` apply to it.
+    /// Adds the file to, or removes it from, the sets and tallies that apply to it.
     fn note(&mut self, id: FileId, file: &TrackedFile, is_added: bool) {
         if file.is_short(&self.leaving, self.copies_wanted) {
             let _ = if is_added { self.short.insert(id) } else { self.short.remove(&id) };
@@ -461,6 +491,16 @@ impl FileTable {
         }
         if file.is_condemned && file.is_removed {
             let _ = if is_added { self.removed.insert(id) } else { self.removed.remove(&id) };
+        }
+        for FileHold { account, .. } in file.holders.iter().filter(|_| !file.is_condemned) {
+            let tally = self.tallies.entry(*account).or_default();
+            // Lengths come from receipts, so no sum of real files wraps around.
+            let step = if is_added { u64::wrapping_add } else { u64::wrapping_sub };
+            tally.stored = step(tally.stored, file.length);
+            tally.state = step(tally.state, state_bytes_of_file(file.parts.len()));
+            if tally.state == 0 {
+                self.tallies.remove(account);
+            }
         }
         if let Some(since) = file.idle_since() {
             let _ = if is_added { self.idle.insert((since, id)) } else { self.idle.remove(&(since, id)) };
@@ -507,6 +547,6 @@ impl FileTable {
         }
         assert_eq!(self.by_number.len(), self.by_id.len(), "every file has its own number");
         let sets = |files: &Self| (files.short.clone(), files.lost.clone(), files.removed.clone(), files.idle.clone());
-        assert!(sets(&again) == sets(self), "the sets match the files");
+        assert!(sets(&again) == sets(self) && again.tallies == self.tallies, "the sets and tallies match the files");
     }
 }

@@ -114,6 +114,8 @@ impl State {
         self.hide_files(id, job.references());
         self.definitions.remove(&job);
         self.jobs_ended.remove(&(job.ended_at(), id));
+        self.with_remains.remove(&(job.ended_at(), id));
+        self.tallies.remove(&job);
         self.record_bytes -= job.record_bytes();
         job.references().iter().for_each(|file| self.files.release(*file, self.stamp));
         // No client submits a copy, so its uuid need not be remembered.
@@ -166,8 +168,14 @@ impl State {
 
     /// Jobs that ended before this time and still have remains.
     pub fn jobs_with_remains(&self, before: WallTime) -> impl Iterator<Item = JobId> + '_ {
-        let ended = self.jobs_ended.iter().take_while(move |(ended_at, _)| *ended_at <= before);
-        ended.map(|(_, job)| *job).filter(|job| !self.jobs[job].remains.is_empty())
+        self.with_remains.iter().take_while(move |(ended_at, _)| *ended_at <= before).map(|(_, job)| *job)
+    }
+
+    /// Updates `with_remains` after a job has ended, or its remains have changed.
+    pub(super) fn note_remains(&mut self, id: JobId) {
+        let job = &self.jobs[&id];
+        let Some(key) = job.finished_at.map(|ended_at| (ended_at, id)) else { return };
+        let _ = if job.remains.is_empty() { self.with_remains.remove(&key) } else { self.with_remains.insert(key) };
     }
 
     /// Deletes the remains of jobs that ended before this time.
@@ -176,6 +184,7 @@ impl State {
         for job in &jobs {
             let remains = std::mem::take(&mut self.jobs.get_mut(job).expect("found above").remains);
             let files: Vec<FileId> = remains.files.into_iter().collect();
+            self.note_remains(*job);
             self.release_files(*job, &files);
             self.delete_unused(files);
         }

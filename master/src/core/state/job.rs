@@ -10,9 +10,9 @@ mod remains;
 use std::collections::BTreeSet;
 
 use ledger::Name;
-use wire::job::JobControl;
+use wire::job::{JobControl, JobShape};
 use wire::range_map::RangeMap;
-use wire::record::ChunkCounts;
+use wire::record::{ChunkCounts, NodeRecord};
 use wire::result::{ChunkResult, earliest_start};
 use wire::run::{Alike, Run};
 use wire::{
@@ -334,6 +334,17 @@ impl AcceptedJob {
         !self.control.is_held && self.control.begin_at.is_none() && self.dependencies.is_empty()
     }
 
+    /// What each chunk needs from a worker now.
+    pub fn shape(&self) -> JobShape {
+        let placement = self.placement.as_ref().map(|placement| placement.nodes.clone());
+        JobShape { memory: self.control.memory, placement, ..self.settings.shape.clone() }
+    }
+
+    /// True if the job may be assigned to this worker.
+    pub fn is_served_by(&self, worker: &NodeRecord) -> bool {
+        worker.serves(self.owner) || self.placement.as_ref().is_some_and(|it| it.nodes.contains(&worker.node))
+    }
+
     /// The range of all chunks.
     pub fn range(&self) -> ChunkRange {
         ChunkRange::new(0, self.settings.chunk_count)
@@ -463,7 +474,12 @@ impl AcceptedJob {
                 self.end(piece, ChunkState::Failed, &mut changes);
             } else {
                 let last_crash = if is_crash { Some(attempt) } else { tries.last_crash };
-                self.wait_again(piece, Tries { attempt: attempt + 1, crashes, stops, last_crash }, 0, &mut changes);
+                self.wait_again(
+                    piece,
+                    Tries { attempt: attempt + 1, crashes, stops, last_crash, ..tries },
+                    0,
+                    &mut changes,
+                );
             }
         }
         self.finish(stamp, &mut changes);

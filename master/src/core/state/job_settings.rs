@@ -1,6 +1,6 @@
 //! The settings that control a job's chunks, extracted from its definition.
 
-use wire::job::{ChunkLimits, Dependency, JobAdditions, JobCopy, JobPayment, JobSpec, RetryPolicy};
+use wire::job::{ChunkLimits, Dependency, JobAdditions, JobCopy, JobPayment, JobShape, JobSpec, RetryPolicy};
 use wire::result::ChunkResult;
 use wire::{ArraySpec, Cause, JobId};
 
@@ -13,6 +13,9 @@ const RETRY_WAIT_MS_MAX: u64 = 3_600_000;
 /// Maximum delay before a reserved container is restarted.
 const SERVICE_WAIT_MS_MAX: u64 = 10_000;
 
+/// A chunk fails when so many workers have reached their end while it ran.
+const WORKER_ENDS_MAX: u32 = 3;
+
 /// The parts of a job's spec that the masters need often, decoded once from its `submit_job`.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct JobSettings {
@@ -23,6 +26,8 @@ pub struct JobSettings {
     pub array: ArraySpec,
     /// As submitted. `AcceptedJob::control` has later changes.
     pub limits: ChunkLimits,
+    /// As submitted.
+    pub(super) shape: JobShape,
     pub(super) retry: RetryPolicy,
     pub payment: Option<JobPayment>,
     /// Jobs whose results are inputs.
@@ -55,6 +60,7 @@ impl JobSettings {
             command,
             array: spec.array.clone(),
             limits: spec.limits,
+            shape: JobShape::of(spec),
             retry: spec.retry.clone(),
             payment: spec.payment,
             uses: spec.inputs.uses.clone(),
@@ -71,6 +77,10 @@ impl JobSettings {
         let next = Tries { attempt: tries.attempt.checked_add(1)?, ..tries };
         if matches!(result.cause, Cause::Requeued | Cause::Interrupted) {
             return Some(Tries { stops: tries.stops + 1, ..next });
+        }
+        if result.cause == Cause::WorkerEnded {
+            let next = Tries { stops: tries.stops + 1, worker_ends: tries.worker_ends.saturating_add(1), ..next };
+            return (next.worker_ends < WORKER_ENDS_MAX || self.port.is_some()).then_some(next);
         }
         let is_listed = self.retry.on.lists(result.cause, result.exit_code);
         (is_listed && tries.failures() < self.retry.count).then_some(next)

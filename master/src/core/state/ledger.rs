@@ -6,7 +6,6 @@ use ledger::{Applied, Genesis, Kind, Ledger, MeteredWork, Name, SignedCommand, S
 
 use wire::event::LogEvent;
 use wire::job::JobSpec;
-use wire::record::NodeRecord;
 use wire::{AccountId, FileClass, FileId, Hash, JobId, NodeId, Role};
 
 use super::super::entry::{ArchivedShard, Submit};
@@ -88,8 +87,8 @@ impl State {
     /// has no worker to bind.
     fn bind_own_node(&mut self, command: &[u8], journal: &mut Vec<u8>) -> Option<Name> {
         let seller = self.ledger.as_ref()?.seller_without_node(command)?;
-        let is_own = |node: &&NodeRecord| node.role == Role::Worker && node.account.map(Name::of) == Some(seller);
-        let Some(id) = self.nodes.values().find(is_own).map(|node| node.node) else { return Some(seller) };
+        let own = self.workers_of(|owner| Name::of(owner) == seller).map(|node| node.node).next();
+        let Some(id) = own else { return Some(seller) };
         let stamp = self.stamp.0;
         self.change_ledger(journal, |ledger| ledger.bind_own_node(seller, id.0, stamp));
         None

@@ -38,7 +38,7 @@ impl State {
             (MasterStep::Remove, Some(_)) => {
                 self.members.remove(&node);
                 self.removed.insert(node, self.index);
-                self.nodes.remove(&node);
+                self.take_node(node);
                 self.nodes_version += 1;
             }
             (MasterStep::Add(_), Some(_)) | (MasterStep::Promote, _) | (MasterStep::Remove, None) => return Ok(0),

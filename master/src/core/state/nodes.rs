@@ -4,18 +4,21 @@ use wire::event::LogEvent;
 use wire::record::NodeRecord;
 use wire::{NodeState, Role};
 
+use wire::NodeId;
 use wire::change::NodeStep;
 
 use super::super::entry::{NodeChange, RequestError};
 use super::State;
+use super::node_index::is_listed;
 use super::outcome::{AppliedEntry, Changed};
 
-/// Whether `node_welcome` lists nodes of this role.
-fn is_listed(role: Role) -> bool {
-    matches!(role, Role::Master | Role::LoadBalancer | Role::Storage)
-}
-
 impl State {
+    /// The version of what `node_welcome` tells this node. A new key must not make every worker register again.
+    pub(crate) fn welcome_version(&self, node: NodeId) -> u64 {
+        let is_worker = self.nodes.get(&node).is_some_and(|record| record.role == Role::Worker);
+        self.nodes_version + if is_worker { 0 } else { self.keys_version }
+    }
+
     /// Registers a node. Returns the number of changed records: 0 if the record is not new, or if the node was removed.
     pub(super) fn register(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) -> u64 {
         if self.removed.contains_key(&record.node) {
@@ -51,11 +54,18 @@ impl State {
             self.nodes_version += 1;
         }
         self.files.gone.remove(&record.node);
-        self.nodes.insert(record.node, record.clone());
+        self.put_node(record.clone());
         if record.role == Role::Storage {
             self.count_storage();
         }
         applied.events.push(LogEvent::NodeRegistered { node: record });
+    }
+
+    fn remove_node(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) {
+        self.take_node(record.node);
+        if record.role == Role::Worker {
+            applied.events.push(LogEvent::NodeRegistered { node: NodeRecord { has_left: true, ..record } });
+        }
     }
 
     /// Sets the number of copies that each file should have, limited by the number of storage nodes that are not
@@ -67,7 +77,7 @@ impl State {
 
     fn count_storage(&mut self) {
         let is_staying = |node: &&NodeRecord| node.role == Role::Storage && node.state != NodeState::Draining;
-        self.files.set_copies(self.nodes.values().filter(is_staying).count().min(self.copies as usize));
+        self.files.set_copies(self.listed_nodes().filter(is_staying).count().min(self.copies as usize));
     }
 
     pub(super) fn change_node(&mut self, change: NodeChange, applied: &mut AppliedEntry<'_>) -> Changed {
@@ -77,10 +87,14 @@ impl State {
         let state = match step {
             NodeStep::Drain => NodeState::Draining,
             NodeStep::Undrain => NodeState::Up,
+            NodeStep::Leave { boot } if boot < record.boot || record.has_left => return Ok(0),
             // A drained worker stays drained when it comes back, so its record stays too.
-            NodeStep::Leave if record.state == NodeState::Draining => return Ok(0),
-            NodeStep::Leave => {
-                self.nodes.remove(&node);
+            NodeStep::Leave { .. } if record.state == NodeState::Draining => {
+                self.set_node(NodeRecord { has_left: true, ..record }, applied);
+                return Ok(1);
+            }
+            NodeStep::Leave { .. } => {
+                self.remove_node(record, applied);
                 return Ok(1);
             }
             NodeStep::Forget { .. } => {
@@ -88,9 +102,9 @@ impl State {
                 if record.role == Role::Storage {
                     self.files.forget_node(node);
                 }
-                self.nodes.remove(&node);
-                self.count_storage();
                 self.nodes_version += u64::from(is_listed(record.role));
+                self.remove_node(record, applied);
+                self.count_storage();
                 return Ok(1);
             }
         };
@@ -120,7 +134,7 @@ impl State {
                     record.name
                 )),
             },
-            (Some(record), NodeStep::Leave) if record.role != Role::Worker => {
+            (Some(record), NodeStep::Leave { .. }) if record.role != Role::Worker => {
                 rule(format!("{} is not a worker", record.name))
             }
             (None, NodeStep::Drain | NodeStep::Undrain) => rule(format!("no node {node} is registered")),

@@ -7,6 +7,8 @@ use wire::{DecodeError, Hash, NodeState, Reader, Record, Writer};
 
 use super::State;
 use super::definitions::Definitions;
+use super::limits::JobTallies;
+use super::node_index::NodeIndex;
 
 /// Upper bound of all counters. No cluster reaches it, and it leaves enough headroom that increments cannot overflow.
 const COUNT_MAX: u64 = u64::MAX / 2;
@@ -46,7 +48,7 @@ impl State {
 
     /// Checks the fields that were read, and derives the others.
     fn restore(&mut self) -> Result<(), DecodeError> {
-        let counts = [self.index, self.nodes_version, self.files.last_number, self.last_job_number];
+        let counts = [self.index, self.nodes_version, self.keys_version, self.files.last_number, self.last_job_number];
         require(counts.iter().all(|count| *count <= COUNT_MAX), "a counter is too large")?;
         require(self.removed.keys().all(|node| !self.members.contains_key(node)), "a removed master is a member")?;
         require(self.nodes.iter().all(|(id, node)| *id == node.node), "a node is listed under another uuid")?;
@@ -67,6 +69,10 @@ impl State {
         self.shared_files = self.find_shared_files();
         self.paid = self.find_paid();
         self.definitions = Definitions::of(self.jobs.values());
+        self.with_remains = self.find_remains();
+        self.redundant = self.find_redundant();
+        self.tallies = JobTallies::of(self.jobs.values());
+        self.node_index = NodeIndex::of(self.nodes.values());
         Ok(())
     }
 

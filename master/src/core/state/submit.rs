@@ -79,6 +79,7 @@ impl State {
         self.last_job_number += 1;
         let number = self.last_job_number;
         let mut job = AcceptedJob::new(submit, number, owner, self.index, self.stamp);
+        job.control.time_limit_ms = self.time_limit_for(submit, owner);
         if let Ok(Some(payer)) = self.payer(&submit.spec) {
             job.payer = Some(payer.account());
             job.covered = Some(0);
@@ -86,6 +87,8 @@ impl State {
         if let Some(protocol) = job.protocol() {
             self.paid.entry(protocol).or_default().insert((number, submit.job));
         }
+        self.tallies.add(&job);
+        self.redundant.extend(job.settings.redundancy.map(|_| submit.job));
         self.jobs.insert(submit.job, job);
         self.jobs_by_number.insert(number, submit.job);
         self.jobs_live.insert(submit.job);
@@ -100,8 +103,9 @@ impl State {
 
     /// Records the dependencies of a new job. It may be released or aborted at once.
     pub(super) fn wait_for_others(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        if self.jobs[&job].payer.is_some() {
-            // It must not start before its fund covers it.
+        let AcceptedJob { payer, control, settings, .. } = &self.jobs[&job];
+        // It must not start before its fund covers it, or without the time limit of its account.
+        if payer.is_some() || control.time_limit_ms != settings.limits.time_limit_ms {
             self.report_control(job, applied);
         }
         let known = &self.jobs[&job];

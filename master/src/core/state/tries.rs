@@ -21,10 +21,13 @@ pub struct Tries {
     /// The latest attempt that counts among the crashes, unless it was forgiven.
     #[bilrost(4)]
     pub last_crash: Option<u32>,
+    /// Number of the stops at which the worker had reached its end.
+    #[bilrost(5)]
+    pub worker_ends: u32,
 }
 
 impl Tries {
-    pub const FIRST: Tries = Tries { attempt: 1, crashes: 0, stops: 0, last_crash: None };
+    pub const FIRST: Tries = Tries { attempt: 1, crashes: 0, stops: 0, last_crash: None, worker_ends: 0 };
 
     /// Number of earlier attempts that failed, not counting crashes and stops.
     pub fn failures(self) -> u32 {
@@ -99,7 +102,7 @@ mod tests {
             let mut map = TryMap::default();
             let mut plain = [Tries::FIRST; 80];
             for (first, count, attempt) in sets {
-                let tries = Tries { attempt, crashes: attempt - 1, stops: 0, last_crash: (attempt > 1).then(|| attempt - 1) };
+                let tries = Tries { attempt, crashes: attempt - 1, last_crash: (attempt > 1).then(|| attempt - 1), ..Tries::FIRST };
                 map.set(ChunkRange::new(first, count), tries);
                 plain[first as usize..(first + count) as usize].fill(tries);
             }

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
+use image::cdi::ContainerEdits;
 use image::{BindMount, Container, Engine, Image, ImageError, PATH_DEFAULT, UnpackLimits, User, engine};
 use node::disk::free_bytes;
 use node::remove::remove_tree;
@@ -215,6 +216,7 @@ impl UnpackedImage {
         name: &str,
         slot: &Path,
         directory: &Directory,
+        edits: &ContainerEdits,
     ) -> Result<StartProgram, String> {
         let spec = &run.job.spec;
         let runtime = self.runtime.as_ref().map_err(String::clone)?;
@@ -280,6 +282,7 @@ impl UnpackedImage {
             directory: &working_directory,
             user: &user,
             mounts: &mounts,
+            edits,
         };
         let at = slot.join(CONTAINER);
         let in_directory = |error: io::Error| format!("{}: {error}", at.display());
@@ -309,7 +312,13 @@ impl UnpackedImage {
             ContainerRuntime::Docker(engine) => {
                 let file = self.root.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy();
                 let has_input = spec.inputs.stdin.is_some();
-                let request = container.request(&engine.image(&file), start.memory.unwrap_or(0), TASKS_MAX, has_input);
+                let request = container.request(
+                    &engine.image(&file),
+                    start.memory.unwrap_or(0),
+                    run.cpus_milli,
+                    TASKS_MAX,
+                    has_input,
+                );
                 remove_tree(&at).and_then(|()| fs::create_dir(&at)).map_err(in_directory)?;
                 fs::write(at.join(SETTINGS), request).map_err(in_directory)?;
                 let name = engine.container(&slot_name(slot));
@@ -595,7 +604,7 @@ mod tests {
         let directory = Directory::open(dir.path()).expect("we own it");
         let run =
             ChunkRun::new(1, Arc::new(crate::core::JobDetails::of_spec(JobId([1; 16]), 1, Default::default())), 0, 1);
-        let contained = unpacked.contain(start, &run, "1.0.1", dir.path(), &directory);
+        let contained = unpacked.contain(start, &run, "1.0.1", dir.path(), &directory, &ContainerEdits::default());
         assert_eq!(contained.expect_err("nothing runs it"), "no crun");
     }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use wire::Duration;
 use wire::{JobId, SandboxLevel};
 
 use super::container;
@@ -17,6 +18,8 @@ use crate::shell::{Pending, Shell, ShellError};
 use crate::slot::{ENGINE_AWAY, SLOT, SlotEvent, SlotReport, StartError};
 use crate::supply::InputError;
 
+/// Interval at which the CPU time and memory of running programs are read.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 /// The reason given for a run that was stopped before its start.
 const NOT_STARTED: &str = "the program was not started";
 
@@ -114,7 +117,15 @@ impl Shell {
             mount: current.mount,
             places: current.run.places().filter(|_| level != SandboxLevel::None),
             account: Some(current.run.job.user_id.unwrap_or_else(|| rustix::process::geteuid().as_raw())),
+            is_shared: current.run.memory.is_none(),
         };
+        // The memory of a run with a limit is taken from the others first. They may have grown since they were measured.
+        if let Err(error) = self.runs.slots.limit_shared(self.runs.memory)
+            && !needs.is_shared
+        {
+            self.runs.measure_at = self.now;
+            return self.start_failed(index, StartTrouble::MemoryInUse, format!("its memory is not free: {error}"));
+        }
         match self.runs.slots.make_ready(index, needs, &mut self.sweeper) {
             Ok(true) => {}
             Ok(false) => return self.start_failed(index, StartTrouble::SlotNotReady, NOT_STARTED.to_owned()),
@@ -340,7 +351,9 @@ impl Shell {
     fn note_out_of_memory(&mut self, slot: SlotIndex, peak: Option<u64>) {
         let current = self.runs.slots.current(slot);
         let note = match (current.run.memory, peak) {
-            (None, _) => "killed: the machine has no memory left (the job has no memory limit)".to_owned(),
+            (None, _) => {
+                "killed: the memory for chunks without a limit has run out. Reserve some with --mem".to_owned()
+            }
             (Some(limit), None) => format!("killed: out of memory (limit: {limit} bytes)"),
             (Some(limit), Some(peak)) => format!("killed: out of memory: {peak} bytes used (limit: {limit} bytes)"),
         };
@@ -365,7 +378,21 @@ impl Shell {
             self.release_inputs(run.inputs);
             self.discard(&self.directory.job(run.inputs));
         }
+        if run.memory.is_some() {
+            // This can fail only while another run waits for its memory, and that one tries again.
+            let _ = self.runs.slots.limit_shared(self.runs.memory);
+        }
         self.clean(index, run.id, is_kept);
+    }
+
+    /// Reports what the running programs use, if that is due.
+    pub(crate) fn measure_runs(&mut self) -> Result<(), ShellError> {
+        if self.now < self.runs.measure_at {
+            return Ok(());
+        }
+        self.runs.measure_at = self.now + MEASURE_INTERVAL;
+        let loads = self.runs.slots.measure(self.now);
+        self.step(Event::Measured { loads: &loads })
     }
 
     /// Cleans the slot and reports the result to the core.

@@ -14,9 +14,12 @@ use wire::job::{
     TableRow, WORK_DIRECTORY, as_path, column_variable,
 };
 use wire::limit::NAME_SIZE_MAX;
+use wire::resources::thousandths_text;
 use wire::{Hash, JobId, NodeId, SessionCommand};
 
 use super::container::UnpackedImage;
+use super::gpus::Gpus;
+use super::gpus::VISIBLE_DEVICES;
 use super::user::{UnixUser, own_name};
 use crate::core::JobDetails;
 use crate::shell::directory::{Directory, place_of};
@@ -55,6 +58,10 @@ pub(crate) struct ChunkRun {
     pub(crate) attempt: u32,
     /// Memory limit in bytes.
     pub(crate) memory: Option<u64>,
+    /// Thousandths of a CPU.
+    pub(crate) cpus_milli: u32,
+    /// The positions of its GPUs among those of the worker.
+    pub(crate) gpus: Vec<u32>,
     /// The id under which the run's inputs are published. This is the job's id, unless each chunk has its own inputs.
     pub(crate) inputs: JobId,
     /// True if `Directory::previous` has files of earlier attempts.
@@ -75,6 +82,8 @@ impl ChunkRun {
         let (memory, inputs) = (job.spec.limits.memory, job.id);
         Self {
             id,
+            cpus_milli: job.spec.limits.cpus_milli,
+            gpus: Vec::new(),
             job,
             chunk,
             attempt,
@@ -201,17 +210,18 @@ pub(crate) struct BaseEnvironment {
     node: String,
     pub(crate) name: Arc<str>,
     inherited: Vec<(Vec<u8>, Vec<u8>)>,
+    gpus: Arc<Gpus>,
 }
 
 impl BaseEnvironment {
-    pub(crate) fn new(node: NodeId, name: &str) -> Self {
+    pub(crate) fn new(node: NodeId, name: &str, gpus: Arc<Gpus>) -> Self {
         let inherited = INHERITED.iter().map(|(name, default)| {
             let value = std::env::var_os(name).unwrap_or_else(|| (*default).into());
             (name.as_bytes().to_vec(), value.into_vec())
         });
         let user = own_name().or_else(|| Some(std::env::var_os("USER")?.into_vec()));
         let user = user.iter().flat_map(|user| USER_VARIABLES.map(|name| (name.to_vec(), user.clone())));
-        Self { node: node.to_string(), name: name.into(), inherited: inherited.chain(user).collect() }
+        Self { node: node.to_string(), name: name.into(), inherited: inherited.chain(user).collect(), gpus }
     }
 
     /// Returns the command that starts this run. If the run uses an image, this also prepares the slot's container.
@@ -269,7 +279,8 @@ impl BaseEnvironment {
             memory: run.memory,
             output_size_max: slot.output_size_max,
             cpus: slot.cpus.to_vec(),
-            cpus_milli: spec.limits.cpus_milli,
+            cpus_milli: run.cpus_milli,
+            denied_devices: self.gpus.denied_to(&run.gpus).map(path).collect::<Result<_, _>>()?,
             ..StartProgram::default()
         };
         if run.has_inputs() && links_inputs(slot.has_sandbox, image) {
@@ -291,7 +302,7 @@ impl BaseEnvironment {
         if let Some(image) = image {
             // The client displays the same name as `container_id` in a chunk's details.
             let name = format!("{}.{}.{}", job.number, run.chunk, run.attempt);
-            return image.contain(start, run, &name, slot.path, directory);
+            return image.contain(start, run, &name, slot.path, directory, &self.gpus.edits_for(&run.gpus)?);
         }
         if start.arguments.is_empty() {
             start.arguments.push(NAMELESS.into());
@@ -350,7 +361,7 @@ impl BaseEnvironment {
                 variables.set(name, &user.name);
             }
         }
-        let cpus = u64::from(spec.limits.cpus_milli);
+        let cpus = u64::from(run.cpus_milli);
         for name in POOL_VARIABLES {
             variables.set(name.as_bytes(), (cpus / 1000).max(1).to_string().as_bytes());
         }
@@ -379,7 +390,7 @@ impl BaseEnvironment {
             ("ZG_PREVIOUS_DIR", path(&previous)),
             ("ZG_SCRATCH_DIR", path(&zg.join("work"))),
             ("ZG_ERROR_FILE", path(&zg.join("error"))),
-            ("ZG_CPUS", thousandths(cpus).into()),
+            ("ZG_CPUS", thousandths_text(cpus).into()),
             ("ZG_MEM", run.memory.unwrap_or(0).to_string().into()),
             ("ZG_NODE_ID", self.node.clone().into()),
             ("ZG_SUBMIT_DIR", spec.command.submit_dir.clone().unwrap_or_default()),
@@ -391,6 +402,10 @@ impl BaseEnvironment {
         }
         for (name, pattern) in &spec.command.chunk_environment {
             variables.set(name, &run.expand(pattern)?);
+        }
+        if let Some(visible) = self.gpus.visible_to(&run.gpus) {
+            variables.set(VISIBLE_DEVICES.as_bytes(), visible.as_bytes());
+            variables.set(b"ZG_GPUS", thousandths_text(spec.requirements.gpus_milli).as_bytes());
         }
         for (column, cell) in &run.row.0 {
             variables.set(column_variable(column).as_bytes(), cell);
@@ -445,12 +460,6 @@ impl Environment {
     }
 }
 
-/// Formats thousandths: 1500 becomes `1.5`.
-fn thousandths(count: u64) -> String {
-    let text = format!("{}.{:03}", count / 1000, count % 1000);
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
-}
-
 /// The file name of a program that comes with its job.
 pub(crate) fn program_name(spec: &JobSpec) -> &[u8] {
     let name = spec.command.arguments.first().and_then(|word| word.rsplit(|byte| *byte == b'/').next());
@@ -465,12 +474,6 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn thousandths_of_cpus_are_formatted_for_people() {
-        let read: Vec<String> = [1000, 1500, 2000, 250, 10].into_iter().map(thousandths).collect();
-        assert_eq!(read, ["1", "1.5", "2", "0.25", "0.01"]);
-    }
-
     fn a_job(spec: JobSpec) -> JobDetails {
         JobDetails { chunk_count: 3, ..JobDetails::of_spec(JobId([1; 16]), 7, spec) }
     }
@@ -478,7 +481,7 @@ mod tests {
     fn start_of(job: JobDetails, has_sandbox: bool) -> StartProgram {
         let root = tempfile::tempdir().expect("a directory");
         let directory = Directory::open(root.path()).expect("we own it");
-        let environment = BaseEnvironment::new(NodeId([2; 16]), "w1");
+        let environment = BaseEnvironment::new(NodeId([2; 16]), "w1", Arc::default());
         let row = TableRow(vec![(LINE_COLUMN.into(), b"b c".to_vec())]);
         let run = ChunkRun { node: "w1".into(), row, ..ChunkRun::new(1, Arc::new(job), 1, 2) };
         let path = Path::new("/slot/0");

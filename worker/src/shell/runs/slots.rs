@@ -17,6 +17,8 @@ use rustix::buffer::spare_capacity;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
 use rustix::process::geteuid;
+use wire::Instant;
+use wire::record::RunLoad;
 use wire::{Hash, JobId, SandboxLevel, WallTime};
 
 use super::container::{self, CONTAINER, UnpackedImage};
@@ -28,6 +30,7 @@ use crate::shell::directory::{Directory, held_by_tree, make_empty, make_empty_no
 use crate::shell::outputs::left::RunRecord;
 use crate::shell::outputs::outbox::READ_SIZE_MAX;
 use crate::shell::sweep::Sweeper;
+use crate::slot::Group;
 use crate::slot::{Groups, PackOrder, SlotEvent, SlotLink, SlotSettings, StartProgram, WORKER_EXECUTABLE, c_string};
 
 /// Number of times in a row that a slot process may die before it is ready. After that the worker exits, because this
@@ -37,6 +40,8 @@ const DEATHS_MAX: u32 = 5;
 /// Slots handled per `epoll_wait` call.
 const READY_MAX: usize = 64;
 
+/// Memory of a slot process in the shared group, in bytes. It does not count against the programs.
+const SLOT_MEMORY: u64 = 4 << 20;
 /// The directories that programs find in `/zg`. The last three are mount points.
 const DIRECTORIES: &[&str] = &["work", "out", "tmp", "in", "bin", "prev"];
 
@@ -64,6 +69,11 @@ pub(crate) struct Slot {
     mount: Option<u64>,
     /// See `SlotNeeds::places`.
     places: Option<Hash>,
+    /// See `SlotNeeds::is_shared`.
+    is_shared: bool,
+    group: Option<Group>,
+    /// The CPU time of its group in microseconds, and when it was read.
+    cpu_time_read: Option<(u64, Instant)>,
     /// Number of times that the worker has changed the directory that programs see as `/zg`.
     pub(crate) changes: u64,
     /// Set if the slot process died during a container run: the container may still be running and writing here.
@@ -84,6 +94,8 @@ pub(crate) struct SlotNeeds {
     /// Identifies the absolute paths at which it mounts directories, if there are any. The sandbox makes room for them
     /// and never undoes that, so a run with other paths gets a new process.
     pub(crate) places: Option<Hash>,
+    /// True if it has no memory limit, so that its slot must be in the shared control group.
+    pub(crate) is_shared: bool,
 }
 
 /// All slots that have been used, with one descriptor that is readable when any of them has an event.
@@ -97,7 +109,7 @@ pub(crate) struct SlotPool {
     /// Files and directories that programs in a sandbox must not see.
     hidden: Vec<CString>,
     /// Dropped last, after all slot processes have ended.
-    groups: Groups,
+    pub(crate) groups: Groups,
 }
 
 impl SlotPool {
@@ -117,7 +129,7 @@ impl SlotPool {
     ) -> io::Result<SandboxLevel> {
         let best = if geteuid().is_root() { SandboxLevel::Full } else { SandboxLevel::User };
         for level in [best, SandboxLevel::None] {
-            self.make_ready(index, SlotNeeds { level, mount, account: None, places: None }, sweeper)?;
+            self.make_ready(index, SlotNeeds { level, mount, account: None, places: None, is_shared: true }, sweeper)?;
             let link = self.at(index).link.as_mut().expect("it was just started");
             if link.wait_until_ready()? {
                 return Ok(level);
@@ -141,6 +153,9 @@ impl SlotPool {
             deaths: 0,
             mount: None,
             places: None,
+            is_shared: true,
+            group: None,
+            cpu_time_read: None,
             changes: 0,
             leftover_container: None,
             record: None,
@@ -205,6 +220,31 @@ impl SlotPool {
         self.slots.values().any(|slot| slot.current.is_some())
     }
 
+    /// Limits the shared slots to what the runs have not reserved of `total` bytes. Fails if they use more.
+    pub(crate) fn limit_shared(&mut self, total: u64) -> io::Result<()> {
+        let limits = self.slots.values().filter_map(|slot| slot.current.as_ref()?.run.memory);
+        let processes = self.slots.values().filter(|slot| slot.is_shared).count() as u64 + 1;
+        self.groups.limit_shared(limits.fold(total, u64::saturating_sub).saturating_add(processes * SLOT_MEMORY))
+    }
+
+    /// What each running program uses, if its control group says so. A Docker Engine runs programs in its own groups.
+    pub(crate) fn measure(&mut self, now: Instant) -> BTreeMap<u64, RunLoad> {
+        let mut loads = BTreeMap::new();
+        for slot in self.slots.values_mut() {
+            let is_here = |current: &&CurrentRun| !current.image.as_ref().is_some_and(|image| image.has_engine());
+            let current = slot.current.as_ref().filter(|current| current.has_started).filter(is_here);
+            let group = current.and(slot.group.as_ref());
+            let read = group.and_then(Group::cpu_time_used).map(|used| (used, now));
+            let before = std::mem::replace(&mut slot.cpu_time_read, read);
+            let Some((current, memory)) = current.zip(group.and_then(Group::memory_used)) else { continue };
+            let cpus_milli = read.zip(before).and_then(|((used, _), (used_before, at))| {
+                (used.saturating_sub(used_before) * 1000).checked_div(now.since(at).as_micros() as u64)
+            });
+            loads.insert(current.run.id, RunLoad { cpus_milli: cpus_milli.unwrap_or(0), memory });
+        }
+        loads
+    }
+
     /// Disk space in bytes that each run uses, unless its program has ended.
     pub(crate) fn run_bytes(&self) -> BTreeMap<u64, u64> {
         let mut bytes = BTreeMap::new();
@@ -219,10 +259,12 @@ impl SlotPool {
     /// Prepares the slot for a run: cleans its directories and starts its process. Returns false if the previous process
     /// has to exit first; `Died` follows then.
     pub(crate) fn make_ready(&mut self, index: SlotIndex, needs: SlotNeeds, sweeper: &mut Sweeper) -> io::Result<bool> {
+        let has_groups = self.groups.limits_memory();
         let slot = self.at(index);
+        let is_in_other_group = has_groups && slot.is_shared != needs.is_shared;
         let is_foreign = needs.account.zip(slot.account).is_some_and(|(next, last)| next != last);
         let has_other_places = slot.places.is_some() && slot.places != needs.places;
-        let is_outdated = needs.mount.is_some() && slot.mount != needs.mount || has_other_places;
+        let is_outdated = needs.mount.is_some() && slot.mount != needs.mount || has_other_places || is_in_other_group;
         if let Some(link) = &slot.link
             && (is_foreign || is_outdated || link.level() != needs.level || link.is_dying() || slot.is_replaced)
         {
@@ -249,6 +291,7 @@ impl SlotPool {
                 remove_tree(&slot.path.join("spool").join(name))?;
             }
             slot.mount = needs.mount;
+            slot.is_shared = needs.is_shared;
             slot.is_replaced = false;
             self.spawn(index, needs.level)?;
         }
@@ -257,7 +300,11 @@ impl SlotPool {
 
     fn spawn(&mut self, index: SlotIndex, level: SandboxLevel) -> io::Result<()> {
         let directory = c_path(&self.at(index).path)?;
-        let group = self.groups.slot(index)?;
+        let is_shared = self.at(index).is_shared;
+        let group = self.groups.slot(index, is_shared)?;
+        let slot = self.at(index);
+        slot.cpu_time_read = None;
+        slot.group.clone_from(&group);
         let group = group.iter().flat_map(|group| group.directories()).map(|path| c_path(path));
         let settings =
             SlotSettings { level, directory, hidden: self.hidden.clone(), group: group.collect::<io::Result<_>>()? };

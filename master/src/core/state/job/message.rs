@@ -75,6 +75,7 @@ impl AcceptedJob {
             name: spec.name,
             array: spec.array,
             limits: spec.limits,
+            requirements: spec.requirements,
             retry: spec.retry,
             start: spec.start,
             payment: spec.payment,

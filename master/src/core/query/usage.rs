@@ -1,0 +1,52 @@
+//! What running chunks hold and use, according to the heartbeats of their workers.
+
+use std::collections::BTreeMap;
+
+use wire::quota::LimitKind;
+use wire::record::{AccountRecord, AccountUse, RunLoad};
+use wire::{AccountId, Resources};
+
+use super::super::Core;
+use super::super::presence::ReportedRun;
+
+/// The sum of what these runs use. `None` if none is measured.
+pub(super) fn load_of<'a>(runs: impl Iterator<Item = &'a ReportedRun>) -> Option<RunLoad> {
+    runs.filter_map(|run| run.load).reduce(RunLoad::plus)
+}
+
+impl Core {
+    /// What the running chunks of each account have asked for.
+    pub(super) fn held_by_accounts(&self) -> BTreeMap<AccountId, Resources> {
+        let mut held = BTreeMap::<AccountId, Resources>::new();
+        for job in self.presence.running_jobs().filter_map(|job| self.state.jobs.get(&job)) {
+            let running = self.presence.running_count(job.job).min(job.counts().waiting);
+            held.entry(job.owner).or_default().add(&job.shape().resources(), running);
+        }
+        held
+    }
+
+    /// Adds an account's limits, and what it uses of them.
+    pub(super) fn with_uses(&self, record: AccountRecord, held: &BTreeMap<AccountId, Resources>) -> AccountRecord {
+        let account = record.account;
+        let Resources { cpus_milli, gpus_milli, .. } = held.get(&account).cloned().unwrap_or_default();
+        let use_of = |kind: LimitKind| {
+            let used = match kind {
+                LimitKind::Cpus => Some(cpus_milli),
+                LimitKind::Gpus => Some(gpus_milli),
+                LimitKind::Weight | LimitKind::Stored | LimitKind::Jobs | LimitKind::Time | LimitKind::State => {
+                    self.state.used(account, kind)
+                }
+            };
+            AccountUse { kind, used, limit: self.state.quotas.limit(account, kind) }
+        };
+        AccountRecord { uses: LimitKind::ALL.iter().copied().map(use_of).collect(), ..record }
+    }
+
+    /// The pools of the cluster: their sizes, and what running chunks hold of them.
+    pub(super) fn pools(&self) -> BTreeMap<String, (u64, u64)> {
+        let pools = &self.state.quotas.pools;
+        let held = if pools.is_empty() { BTreeMap::new() } else { self.held_by_accounts() };
+        let held_of = |name: &String| held.values().filter_map(|held| held.named.get(name)).sum();
+        pools.iter().map(|(name, size)| (name.clone(), (*size, held_of(name)))).collect()
+    }
+}

@@ -1,0 +1,46 @@
+//! The accounts that a client submits jobs for, and their limits.
+
+use wire::change::{AccessChange, NewInvitation, NewToken};
+use wire::quota::{LimitKind, LimitSetting, QuotaChange};
+use wire::{AccountId, ClientKey, Role, Scope};
+
+use crate::hardware::CLUSTER_POOL;
+use crate::random::Random;
+
+/// The accounts of a random run.
+pub fn accounts() -> [AccountId; 2] {
+    ["ann", "bob"].map(|name| name.parse().expect("it is a valid name"))
+}
+
+/// The key of the account's access token. That of the operators is all zeros.
+pub fn key_of(account: AccountId) -> ClientKey {
+    ClientKey(account.padded())
+}
+
+/// The requests that create an account and its token.
+pub fn creation(account: AccountId) -> [AccessChange; 2] {
+    let mut invitation_key = key_of(account);
+    invitation_key.0[31] = 0xff;
+    let token = NewToken { account, key: key_of(account), scope: Scope::Write, seconds: None, note: String::new() };
+    [
+        AccessChange::Invite(NewInvitation { account, key: invitation_key, role: Role::Client, uses: 1, seconds: 60 }),
+        AccessChange::AddToken(token),
+    ]
+}
+
+pub fn limit(account: AccountId, kind: LimitKind, amount: u64) -> QuotaChange {
+    QuotaChange::Limit { account: Some(account), kind, setting: Some(LimitSetting { amount: Some(amount) }) }
+}
+
+/// The requests that set up a random run. Every chunk that `JobPlan::draw_needs` draws is within the limits.
+pub fn random_setup(random: &mut Random) -> Vec<AccessChange> {
+    let [ann, bob] = accounts();
+    let mut changes = vec![
+        limit(ann, LimitKind::Weight, *random.pick(&[500, 1_000, 3_000])),
+        limit(bob, LimitKind::Cpus, *random.pick(&[4_000, 5_000])),
+        limit(bob, LimitKind::Gpus, 2_000),
+    ];
+    changes.retain(|_| random.happens(700));
+    changes.push(QuotaChange::Pool { name: CLUSTER_POOL.into(), amount: Some(2) });
+    creation(ann).into_iter().chain(creation(bob)).chain([AccessChange::SetQuotas { changes }]).collect()
+}

@@ -1,0 +1,74 @@
+//! The answer of the primary load balancer to the question why a job waits.
+
+use crate::quota::LimitKind;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Explanation {
+    /// Why no further chunk starts now.
+    #[bilrost(1)]
+    pub obstacle: Obstacle,
+    /// Number of accounts with waiting jobs that are served before the job's owner.
+    #[bilrost(2)]
+    pub accounts_ahead: u64,
+    /// Number of the owner's waiting jobs that are served before this one.
+    #[bilrost(3)]
+    pub jobs_ahead: u64,
+    /// The owner's dominant share of the cluster, in billionths.
+    #[bilrost(4)]
+    pub share: u64,
+    /// The owner's weight, in thousandths.
+    #[bilrost(5)]
+    pub weight: u64,
+    /// Number of the job's chunks that hold resources on workers.
+    #[bilrost(6)]
+    pub holding: u64,
+    /// The name of the worker that is kept for the job's next chunk.
+    #[bilrost(7)]
+    pub kept_worker: Option<String>,
+    /// Time until time limits free enough room on some worker, in milliseconds; `None` = they do not.
+    #[bilrost(8)]
+    pub room_in_ms: Option<u64>,
+    /// Workers on which the job has only failed, and which get one chunk at a time.
+    #[bilrost(9)]
+    pub paused_workers: Vec<PausedWorker>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Oneof, bilrost::Message)]
+pub enum Obstacle {
+    /// No chunk waits for a worker, or the next one is about to be sent.
+    #[default]
+    None,
+    /// The load balancer has just taken over, and waits for workers to report their chunks.
+    #[bilrost(tag(1), message)]
+    TakeOver,
+    /// No worker that is up could run a chunk, even if it were idle.
+    #[bilrost(tag(2), message)]
+    NoWorker { why: String },
+    /// The job has reached its own maximum of running chunks.
+    #[bilrost(tag(3), message)]
+    RunningMax,
+    #[bilrost(tag(4), message)]
+    Limit { kind: LimitKind, held: u64, limit: u64 },
+    #[bilrost(tag(5), message)]
+    Pool { name: String, held: u64, size: u64 },
+    /// All workers that could run a chunk are busy. Most of them lack this resource.
+    #[bilrost(tag(6), message)]
+    Scarce { resource: String },
+    /// A worker has room, but it is kept for a chunk that is served earlier.
+    #[bilrost(tag(7), message)]
+    Kept { worker: String },
+    /// The workers that have room are among `Explanation::paused_workers`.
+    #[bilrost(tag(8), message)]
+    Paused,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct PausedWorker {
+    #[bilrost(1)]
+    pub name: String,
+    #[bilrost(2)]
+    pub failures: u32,
+    /// True if other jobs fail there too that succeed elsewhere.
+    #[bilrost(3)]
+    pub is_suspect: bool,
+}

@@ -1,0 +1,129 @@
+//! The limits that operators set for accounts, and the pools of the cluster.
+
+use std::collections::BTreeMap;
+
+use crate::AccountId;
+use crate::resources::{NamedAmounts, WHOLE, check_word, exact_size_text, thousandths_text};
+use crate::status::numbered;
+
+/// The default of `LimitKind::State`, in bytes.
+const STATE_DEFAULT: u64 = 1 << 30;
+
+numbered!(
+    /// A limit of an account, by the name of its option. `Cpus` and `Gpus` are the thousandths that its chunks may
+    /// hold, `Weight` is its weight in thousandths, `Stored` its bytes on storage, `Jobs` the number of its jobs that
+    /// have not ended, `Time` its longest time limit in milliseconds, and `State` its bytes in the masters.
+    LimitKind: u8 { Cpus = 0 "cpus", Gpus = 1 "gpus", Weight = 2 "weight", Stored = 3 "stored", Jobs = 4 "jobs",
+        Time = 5 "time", State = 6 "state" }
+);
+
+impl LimitKind {
+    /// Formats an amount with its unit.
+    pub fn text(self, amount: u64) -> String {
+        match self {
+            Self::Cpus | Self::Gpus | Self::Weight => thousandths_text(amount),
+            Self::Stored | Self::State => exact_size_text(amount),
+            Self::Jobs => amount.to_string(),
+            Self::Time => format!("{} s", thousandths_text(amount)),
+        }
+    }
+}
+
+/// A limit that an operator has set.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct LimitSetting {
+    /// `None` = there is no limit.
+    #[bilrost(1)]
+    pub amount: Option<u64>,
+}
+
+/// The limits that were set for one account, or for all.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct LimitSettings(#[bilrost(1)] pub BTreeMap<LimitKind, LimitSetting>);
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Quotas {
+    /// They apply wherever an account has no setting of its own.
+    #[bilrost(1)]
+    pub default: LimitSettings,
+    #[bilrost(2)]
+    pub accounts: BTreeMap<AccountId, LimitSettings>,
+    /// Amounts that the chunks of all workers share.
+    #[bilrost(3)]
+    pub pools: NamedAmounts,
+}
+
+/// A change of the quotas.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof, bilrost::Message)]
+pub enum QuotaChange {
+    Nothing,
+    /// `account: None` changes the default, and `setting: None` removes the setting.
+    #[bilrost(tag(1), message)]
+    Limit {
+        account: Option<AccountId>,
+        kind: LimitKind,
+        setting: Option<LimitSetting>,
+    },
+    /// `amount: None` removes the pool.
+    #[bilrost(tag(2), message)]
+    Pool {
+        name: String,
+        amount: Option<u64>,
+    },
+}
+
+impl QuotaChange {
+    /// Returns the rule that the change breaks, if any.
+    pub fn check(&self) -> Result<(), String> {
+        match self {
+            Self::Nothing => Err("the change of a limit is missing".into()),
+            Self::Limit {
+                kind: kind @ (LimitKind::Weight | LimitKind::Time),
+                setting: Some(LimitSetting { amount: Some(0) }),
+                ..
+            } => Err(format!("the {kind} of an account must be above 0")),
+            Self::Limit { .. } => Ok(()),
+            Self::Pool { name, .. } => check_word("the name of a resource", name),
+        }
+    }
+}
+
+impl Quotas {
+    /// The limit that applies to an account; `None` = there is none.
+    pub fn limit(&self, account: AccountId, kind: LimitKind) -> Option<u64> {
+        match self.accounts.get(&account).and_then(|own| own.0.get(&kind)) {
+            Some(setting) => setting.amount,
+            None => self.default_limit(kind),
+        }
+    }
+
+    /// The limit of accounts without a setting of their own.
+    pub fn default_limit(&self, kind: LimitKind) -> Option<u64> {
+        let built_in = (kind == LimitKind::State).then_some(STATE_DEFAULT);
+        self.default.0.get(&kind).map_or(built_in, |setting| setting.amount)
+    }
+
+    /// The weight of an account, in thousandths.
+    pub fn weight(&self, account: AccountId) -> u64 {
+        self.limit(account, LimitKind::Weight).unwrap_or(WHOLE).max(1)
+    }
+
+    pub fn apply(&mut self, change: QuotaChange) {
+        match change {
+            QuotaChange::Nothing => {}
+            QuotaChange::Limit { account, kind, setting } => {
+                let settings = match account {
+                    Some(account) => self.accounts.entry(account).or_default(),
+                    None => &mut self.default,
+                };
+                match setting {
+                    Some(setting) => settings.0.insert(kind, setting),
+                    None => settings.0.remove(&kind),
+                };
+                self.accounts.retain(|_, settings| !settings.0.is_empty());
+            }
+            QuotaChange::Pool { name, amount: Some(amount) } => drop(self.pools.insert(name, amount)),
+            QuotaChange::Pool { name, amount: None } => drop(self.pools.remove(&name)),
+        }
+    }
+}

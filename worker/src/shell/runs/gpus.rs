@@ -1,0 +1,175 @@
+//! The GPUs of this worker: finds them, and says which files and variables a run gets.
+//!
+//! A GPU has an index in `nvidia-smi`, a minor number in the name of its device file, and a UUID. The three orders may
+//! differ, and indexes change with the set of devices that a program can open. So programs get UUIDs.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use image::cdi::{ContainerEdits, DeviceSpecs};
+
+use crate::config::Config;
+
+pub(crate) const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
+/// The files of the driver that every program with a GPU needs.
+const CONTROL_DEVICES: [&str; 4] = ["nvidiactl", "nvidia-uvm", "nvidia-uvm-tools", "nvidia-modeset"];
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+struct Gpu {
+    uuid: String,
+    minor: u32,
+    /// Such as `NVIDIA A100-SXM4-40GB`; may be empty.
+    model: String,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Gpus {
+    /// All GPUs of the machine, in the order of their indexes.
+    all: Vec<Gpu>,
+    /// The indexes of those that the worker offers.
+    offered: Vec<usize>,
+    /// The minor numbers of all device files, also of GPUs that the settings or the driver leave out.
+    minors: BTreeSet<u32>,
+    /// The directory of the device files.
+    directory: PathBuf,
+    /// The directories of the CDI files.
+    cdi_directories: Vec<PathBuf>,
+}
+
+impl Gpus {
+    /// Takes the GPUs from the settings, or else from `nvidia-smi`. The worker offers those that its own
+    /// `CUDA_VISIBLE_DEVICES` lists.
+    pub(crate) fn find(config: &Config) -> Result<Self, String> {
+        let all = match &config.gpus {
+            Some(listed) => {
+                listed.iter().map(|gpu| Gpu { uuid: gpu.uuid.clone(), minor: gpu.minor, ..Gpu::default() }).collect()
+            }
+            None => ask_driver().unwrap_or_else(|why| {
+                tracing::warn!(why, "nvidia-smi has failed: this worker offers no GPUs");
+                Vec::new()
+            }),
+        };
+        let offered = match std::env::var(VISIBLE_DEVICES) {
+            Ok(visible) if !all.is_empty() => select(&all, &visible)?,
+            Ok(_) | Err(_) => (0..all.len()).collect(),
+        };
+        let files = std::fs::read_dir(&config.gpu_device_dir).into_iter().flatten().flatten();
+        let present = files.filter_map(|file| file.file_name().to_str()?.strip_prefix("nvidia")?.parse().ok());
+        let minors = present.chain(all.iter().map(|gpu| gpu.minor)).collect();
+        Ok(Self {
+            all,
+            offered,
+            minors,
+            directory: config.gpu_device_dir.clone(),
+            cdi_directories: config.cdi_dirs.clone(),
+        })
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        self.offered.len() as u32
+    }
+
+    /// A short name such as `a100`, if all offered GPUs are of one model.
+    pub(crate) fn model(&self) -> Option<String> {
+        let model = &self.all[*self.offered.first()?].model;
+        let mut words = model.split(|character: char| !character.is_ascii_alphanumeric());
+        let word = words.find(|word| word.contains(|character: char| character.is_ascii_digit()))?;
+        self.offered.iter().all(|index| self.all[*index].model == *model).then(|| word.to_ascii_lowercase())
+    }
+
+    fn own<'a>(&'a self, positions: &'a [u32]) -> impl Iterator<Item = &'a Gpu> {
+        positions.iter().map(|position| &self.all[self.offered[*position as usize]])
+    }
+
+    fn file_of(&self, minor: u32) -> PathBuf {
+        self.directory.join(format!("nvidia{minor}"))
+    }
+
+    /// The value of `CUDA_VISIBLE_DEVICES` for a run with these GPUs. `None` if the machine has none.
+    pub(crate) fn visible_to(&self, positions: &[u32]) -> Option<String> {
+        let uuids: Vec<&str> = self.own(positions).map(|gpu| gpu.uuid.as_str()).collect();
+        (!self.minors.is_empty()).then(|| uuids.join(","))
+    }
+
+    /// The device files that a run with these GPUs must not open.
+    pub(crate) fn denied_to<'a>(&'a self, positions: &'a [u32]) -> impl Iterator<Item = PathBuf> {
+        let others = self.minors.iter().filter(|minor| !self.own(positions).any(|own| own.minor == **minor));
+        let control = CONTROL_DEVICES.iter().filter(|_| positions.is_empty() && !self.minors.is_empty());
+        others.map(|minor| self.file_of(*minor)).chain(control.map(|name| self.directory.join(name)))
+    }
+
+    /// What a container needs to use these GPUs. The CDI files are read each time, because a new driver changes them.
+    pub(crate) fn edits_for(&self, positions: &[u32]) -> Result<ContainerEdits, String> {
+        if positions.is_empty() {
+            return Ok(ContainerEdits::default());
+        }
+        let files: Vec<PathBuf> = self.own(positions).map(|gpu| self.file_of(gpu.minor)).collect();
+        let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
+        let specs = DeviceSpecs::read(&self.cdi_directories);
+        specs.edits_for(&files).map_err(|missing| {
+            let remedy = "run nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml";
+            let missing = format!("no CDI file of this worker describes {}: {remedy}", missing.display());
+            [&[missing], &specs.errors[..]].concat().join("; ")
+        })
+    }
+}
+
+/// Lists the GPUs that `nvidia-smi` reports; none if it is not installed.
+fn ask_driver() -> Result<Vec<Gpu>, String> {
+    // `--query-gpu` has no field for the minor number.
+    let output = match Command::new("nvidia-smi").arg("-q").stdin(Stdio::null()).output() {
+        Ok(output) => output,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(error.to_string()),
+    };
+    let text = String::from_utf8_lossy(&output.stdout);
+    if output.status.success() { parse_report(&text) } else { Err(format!("{}: {}", output.status, text.trim())) }
+}
+
+/// Reads the output of `nvidia-smi -q`, which has an unindented line `GPU <bus id>` before each device.
+fn parse_report(text: &str) -> Result<Vec<Gpu>, String> {
+    let sections = format!("\n{text}");
+    let read = |section: &str| {
+        let field = |name: &str| {
+            let mut pairs = section.lines().filter_map(|line| line.split_once(':'));
+            pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().to_owned())
+        };
+        let minor = field("Minor Number")?.parse().ok()?;
+        Some(Gpu { uuid: field("GPU UUID")?, minor, model: field("Product Name").unwrap_or_default() })
+    };
+    let gpus: Option<Vec<Gpu>> = sections.split("\nGPU ").skip(1).map(read).collect();
+    gpus.ok_or_else(|| "a GPU has no UUID or no minor number".to_owned())
+}
+
+/// The indexes of the GPUs that a value of `CUDA_VISIBLE_DEVICES` lists, by index or by the beginning of the UUID.
+fn select(all: &[Gpu], visible: &str) -> Result<Vec<usize>, String> {
+    let mut selected = Vec::new();
+    // CUDA takes the devices before the first invalid entry. These two are the usual ways to hide all.
+    for word in visible.split(',').map(str::trim).take_while(|word| !matches!(*word, "" | "-1" | "NoDevFiles")) {
+        let mut named = (0..all.len()).filter(|index| word == index.to_string() || all[*index].uuid.starts_with(word));
+        let Some(index) = named.next().filter(|_| named.next().is_none()) else {
+            let count = all.len();
+            return Err(format!("{VISIBLE_DEVICES} has '{word}', which does not name one of the {count} GPUs here"));
+        };
+        if !selected.contains(&index) {
+            selected.push(index);
+        }
+    }
+    Ok(selected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_visible_devices_are_named_by_index_or_by_uuid() {
+        let all = ["GPU-b1", "GPU-a1", "GPU-a2"].map(|uuid| Gpu { uuid: uuid.into(), ..Gpu::default() });
+        assert_eq!(select(&all, "2, GPU-b,2"), Ok(vec![2, 0]));
+        assert_eq!(select(&all, ""), Ok(vec![]));
+        assert_eq!(select(&all, "1,-1,0"), Ok(vec![1]));
+        assert!(select(&all, "GPU-a").is_err() && select(&all, "3").is_err());
+    }
+}
