@@ -105,10 +105,14 @@ fn a_higher_priority_gets_the_next_free_resources() {
 
 #[test]
 fn prefetching_does_not_starve_an_account_with_an_equal_share() {
-    let mut cluster = cluster_of(2, 4);
+    let mut cluster = cluster_of(1, 8);
     let [ann, bob] = ["ann", "bob"].map(|name| cluster.add_account(name));
     cluster.submit(of(bob, array(4, 1.0, 100.0)));
-    cluster.submit(of(ann, array(20_000, 1.0, 0.01)));
+    // Ann's share stays at one half when one of her short chunks ends.
+    let mut half_of_the_memory = of(ann, array(1, 1.0, 100.0));
+    half_of_the_memory.spec.limits.memory = Some(32 * GIB);
+    cluster.submit(half_of_the_memory);
+    cluster.submit(of(ann, array(900, 1.0, 0.01)));
     cluster.run(SECOND);
     let since = cluster.world.now;
     let job = cluster.submit(of(bob, array(1, 1.0, 1.0)));

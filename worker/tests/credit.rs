@@ -111,13 +111,18 @@ fn a_chunk_with_a_memory_limit_waits_for_memory_that_others_are_using() {
 
 #[test]
 fn when_the_shared_memory_runs_out_only_a_chunk_above_its_part_is_to_blame() {
-    let mut worker = a_worker().with_one_load_balancer().build();
-    worker.assign(1, job(1), 0, 2);
-    measure(&mut worker, &[1_000, 3_000]);
-    // The kernel has chosen a process of the smaller chunk.
-    assert_eq!(worker.exits(job(1), 0, RunEnd::OutOfMemory), ["kill 1", "collect 0 Remains"]);
+    let out_of_memory = || {
+        let mut worker = a_worker().with_one_load_balancer().build();
+        worker.assign(1, job(1), 0, 2);
+        measure(&mut worker, &[1_000, 3_000]);
+        // The kernel has chosen a process of the smaller chunk.
+        assert_eq!(worker.exits(job(1), 0, RunEnd::OutOfMemory), ["kill 1", "collect 0 Remains"]);
+        worker
+    };
+    let mut worker = out_of_memory();
     worker.collected(job(1), 0, false);
     assert!(results(&mut worker).contains("0+1 interrupted"));
+    let mut worker = out_of_memory();
     worker.ends(job(1), 1, RunEnd::Signal(9));
     assert!(results(&mut worker).contains("1+1 oom"));
 }

@@ -72,7 +72,9 @@ fn the_kernel_kills_a_process_of_the_run_and_not_the_slot_process() {
     let Some(groups) = some_groups(node) else { return };
     let (mut dir, mut slot) = (SlotDir::new(), slot_in(&groups, 0));
     for _ in 0..3 {
-        let mut start = dir.script("while :; do sleep 1000 & done");
+        // The slot process has the program's OOM score until it is scheduled again after the start.
+        let wait = "while [ $(cat /proc/$PPID/oom_score_adj) = 1000 ]; do :; done";
+        let mut start = dir.script(&format!("{wait}; while :; do sleep 1000 & done"));
         start.memory = Some(24 * MIB);
         assert_eq!(run(&mut slot, start).end, RunEnd::OutOfMemory);
     }
