@@ -71,8 +71,6 @@ pub use tries::Tries;
 const DISPATCHERS_MAX: usize = 64;
 /// Maximum number of accounts with which a job can be shared.
 const SHARES_MAX: usize = 100;
-/// An entry whose stamp is older than an earlier one by so much shows that the clocks were set back, in microseconds.
-const STALL_MIN_US: u64 = 1_000_000;
 
 /// Everything that all masters agree on.
 ///
@@ -220,7 +218,7 @@ impl State {
     fn apply_requests<'a>(&mut self, entry: &'a [u8], applied: &mut AppliedEntry<'a>) {
         // The first entry of each term is empty. All masters treat an unreadable entry in the same way.
         let Ok((stamp, frames)) = log::decode_entry(entry) else { return };
-        if self.stamp.0.saturating_sub(stamp.0) >= STALL_MIN_US {
+        if self.stamp.0.saturating_sub(stamp.0) >= BillingClock::STALL_MIN_US {
             self.stalled_at = self.stamp;
         }
         self.stamp = self.stamp.max(stamp);

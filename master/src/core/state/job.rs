@@ -235,6 +235,21 @@ pub struct BillingClock {
     pub stalled_at: WallTime,
 }
 
+impl BillingClock {
+    /// An entry whose stamp is older than an earlier one by so much shows that the clocks were set back, in
+    /// microseconds.
+    pub const STALL_MIN_US: u64 = 1_000_000;
+
+    /// The longest time that may have passed since `stamp`, in microseconds.
+    fn since_max(self, stamp: WallTime) -> u64 {
+        if stamp <= self.stalled_at {
+            return u64::MAX;
+        }
+        // A shorter stall is not recorded. It happens when the clock of a new leader is a little behind.
+        self.stamp.0.saturating_sub(stamp.0).saturating_add(Self::STALL_MIN_US)
+    }
+}
+
 impl AcceptedJob {
     /// A job whose chunks are all waiting.
     pub fn new(submit: &Submit<'_>, number: u64, owner: AccountId, index: u64, submitted_at: WallTime) -> Self {
@@ -402,9 +417,7 @@ impl AcceptedJob {
 
     /// The billable CPU time of a chunk: at least 1 µs, and at most its CPUs multiplied by its run time.
     pub(super) fn claimed_time(&self, result: &ChunkResult, clock: BillingClock) -> u64 {
-        let has_stalled = self.submitted_at <= clock.stalled_at;
-        let age = if has_stalled { u64::MAX } else { clock.stamp.0.saturating_sub(self.submitted_at.0) };
-        let wall = result.duration_us.min(age);
+        let wall = result.duration_us.min(clock.since_max(self.submitted_at));
         let used_max = (u128::from(wall) * u128::from(self.settings.limits.cpus_milli) / 1_000) as u64;
         result.cpu_us.min(used_max).min(self.chunk_time_max()).max(1)
     }
