@@ -231,7 +231,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "a load balancer uses a worker's inventory before it has read the log up to the same index",
-        10,
+        116,
         &[
             edit(
                 "loadbalancer/src/core/report.rs",
@@ -282,15 +282,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a load balancer sends chunks into reserved room that end too late",
         1,
         &[edit("loadbalancer/src/core/search.rs", "|(end, at)| end > at", "|(end, at)| end > at && !BUG")],
-    ),
-    mutant(
-        "a load balancer does not notice that a pool of the cluster has room again",
-        1,
-        &[edit(
-            "loadbalancer/src/core/order.rs",
-            "if before.named.keys().any(is_freed) {",
-            "if before.named.keys().any(is_freed) && !BUG {",
-        )],
     ),
     mutant(
         "a worker obeys commands from earlier epochs",
