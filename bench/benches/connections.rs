@@ -10,7 +10,8 @@ use std::process::{Child, Command, Stdio};
 
 use bench::{BenchCluster, StandIn, time};
 use client::Connection;
-use node::join::{Invitation, JOIN_VARIABLE};
+use node::Invitation;
+use node::invitation::{InvitationFile, JOIN_VARIABLE};
 use node::{Certificate, Clock, Endpoint, EndpointConfig, PeerClass};
 use wire::{AccountId, BootNonce, Duration, MasterAddress, NodeId, NodeState, Role};
 use worker::core::{Action, CoreConfig, Event};
@@ -69,7 +70,7 @@ fn usage(pid: u32) -> (f64, f64) {
 fn run_workers(invitation: &Invitation) {
     for _ in 0..WORKERS_PER_PROCESS {
         let own = Certificate::new().with("role", Role::Worker).with("node", NodeId::random());
-        invitation.register(&own).expect("the invitation is valid");
+        invitation.register(&own, false).expect("the invitation is valid");
         let invitation = invitation.clone();
         std::thread::spawn(move || run_worker(&invitation, own));
     }
@@ -79,7 +80,10 @@ fn run_workers(invitation: &Invitation) {
 
 fn start_workers(invitation: &Invitation) -> Child {
     let mut command = Command::new(std::env::current_exe().expect("the path of this process"));
-    command.env(JOIN_VARIABLE, invitation.to_text("")).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command
+        .env(JOIN_VARIABLE, InvitationFile::Single(invitation.clone()).to_text())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped());
     let mut child = command.spawn().expect("it starts");
     let line = BufReader::new(child.stdout.take().expect("it is piped")).lines().next();
     assert!(line.is_some(), "the workers have not joined");
@@ -88,7 +92,11 @@ fn start_workers(invitation: &Invitation) -> Child {
 
 fn main() {
     if let Ok(text) = std::env::var(JOIN_VARIABLE) {
-        return run_workers(&Invitation::parse(&text, JOIN_VARIABLE).expect("an invitation"));
+        return run_workers(
+            &InvitationFile::parse(&text, JOIN_VARIABLE)
+                .and_then(|file| file.for_role(Role::Worker))
+                .expect("an invitation"),
+        );
     }
     let cluster = BenchCluster::start(&["--workers", "1", "--no-gateway"]);
     assert!(cluster.zg().args(["node", "drain", "worker1"]).status().expect("zg starts").success());

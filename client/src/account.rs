@@ -1,10 +1,12 @@
 //! The accounts of a cluster, and invitations to it.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use node::directory::ProcessDir;
+use node::invitation::InvitationFile;
 use node::settings::Server;
 use node::settings::file::masters_line;
 use node::{Certificate, Invitation};
@@ -13,8 +15,8 @@ use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents};
 use wire::quota::QuotaChange;
 use wire::record::{AccountRecord, EventRecord};
 use wire::{
-    AccountId, Audience, ChangeAccess, ClientKey, Duration, FixedPart, JobId, MasterAddress, NodeId, Record, Role,
-    Scope, ShareJob,
+    AccountId, Audience, ChangeAccess, ClientKey, Duration, FixedPart, JobId, MasterAddress, Record, Role, Scope,
+    ShareJob,
 };
 
 use crate::{ClientError, Cluster, Connection};
@@ -22,41 +24,20 @@ use crate::{ClientError, Cluster, Connection};
 /// Accepts an invitation for a user: registers a new key, and writes the cluster directory `dir` for it. If this is
 /// interrupted, it can be repeated.
 pub fn accept(invitation: &Invitation, dir: &Path) -> Result<Cluster, ClientError> {
-    let failed = |what: &Path, error: &dyn std::fmt::Display| ClientError::local(what.display(), error);
-    let (settings, keys) = (dir.join("cluster.toml"), dir.join("keys"));
-    if invitation.role != Role::Client {
-        let why = format!("this invitation is for a {0}: run zg-{0} --join FILE", invitation.role);
-        return Err(ClientError::local("zg login", why));
-    }
+    let settings = dir.join("cluster.toml");
     if settings.exists() {
-        let why = "already belongs to a cluster. Choose another directory: zg --cluster DIR login FILE";
+        let why = "already belongs to a cluster. Choose another name with --name, or another directory with --cluster";
         return Err(ClientError::local(dir.display(), why));
     }
-    DirBuilder::new().recursive(true).mode(0o700).create(&keys).map_err(|error| failed(&keys, &error))?;
-    let path = keys.join("client.key_secret");
-    let certificate = if path.exists() {
-        Certificate::load(&path).map_err(|error| failed(&path, &error))?
-    } else {
-        let certificate = Certificate::new().with("role", Role::Client).with("node", NodeId::random());
-        let certificate = certificate.with("name", &invitation.account);
-        certificate.save_secret(&path).map_err(|error| failed(&path, &error))?;
-        certificate
-    };
-    if certificate.node().is_none() {
-        return Err(ClientError::local(path.display(), "the certificate has no node ID"));
-    }
-    invitation.register(&certificate).map_err(|error| ClientError::local("cannot log in", error))?;
+    let own = ProcessDir(dir.to_owned()).certificate(Role::Client, &invitation.account);
+    own.and_then(|own| invitation.register(&own, false)).map_err(|error| ClientError::local("cannot log in", error))?;
     write_new(&settings, &masters_line(&invitation.masters))?;
     Cluster::load(dir)
 }
 
 /// Writes an invitation to a file that only its owner can read. An existing file is not replaced.
-pub fn save(invitation: &Invitation, path: &Path) -> Result<(), ClientError> {
-    let use_it = match invitation.role {
-        Role::Client => "zg login FILE".to_owned(),
-        role => format!("zg-{role} --join FILE"),
-    };
-    write_new(path, &invitation.to_text(&use_it))
+pub fn save(invitation: &InvitationFile, path: &Path) -> Result<(), ClientError> {
+    write_new(path, &invitation.to_text())
 }
 
 fn write_new(path: &Path, text: &str) -> Result<(), ClientError> {
@@ -85,13 +66,35 @@ impl Connection {
         uses: u32,
         valid: Duration,
     ) -> Result<Invitation, ClientError> {
+        self.add_invitation(|key| NewInvitation { uses, ..NewInvitation::new(account, key, role, valid.as_secs()) })
+    }
+
+    /// Invites the guest worker of one allocation.
+    pub fn invite_guest(
+        &mut self,
+        account: AccountId,
+        allocation: &str,
+        valid: Duration,
+    ) -> Result<Invitation, ClientError> {
+        let allocation = Some(allocation.to_owned());
+        self.add_invitation(|key| NewInvitation {
+            allocation,
+            ..NewInvitation::new(account, key, Role::Worker, valid.as_secs())
+        })
+    }
+
+    /// `describe` gets the public key of the new invitation.
+    fn add_invitation(&mut self, describe: impl FnOnce(ClientKey) -> NewInvitation) -> Result<Invitation, ClientError> {
         let certificate = Certificate::new();
-        let invitation = NewInvitation { account, key: certificate.public, role, uses, seconds: valid.as_secs() };
-        self.change_access(&AccessChange::Invite(invitation))?;
+        let new = describe(certificate.public);
+        self.change_access(&AccessChange::Invite(new.clone()))?;
         let nodes = self.nodes()?;
         let masters = nodes.iter().filter_map(MasterAddress::of);
         let masters = masters.map(|MasterAddress { endpoint, key }| Server { endpoint, key }).collect();
-        Ok(Invitation::new(role, account.name().unwrap_or_default().into(), &certificate, masters))
+        let mut invitation =
+            Invitation::new(new.role, new.account.name().unwrap_or_default().into(), &certificate, masters);
+        invitation.allocation = new.allocation;
+        Ok(invitation)
     }
 
     /// Creates an access token, which lets a gateway act on behalf of `account`.
@@ -155,7 +158,7 @@ impl Connection {
         self.change_access(&AccessChange::Revoke { key, with_joined })
     }
 
-    fn change_access(&mut self, change: &AccessChange) -> Result<bool, ClientError> {
+    pub(crate) fn change_access(&mut self, change: &AccessChange) -> Result<bool, ClientError> {
         let sender = self.cluster.node;
         let body = change.to_record();
         Ok(self.commit(|request| ChangeAccess { request, ..ChangeAccess::DEFAULT }.frame(sender, &body))? > 0)
@@ -182,10 +185,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ann.invitation");
         let masters = vec![Server { endpoint: "tcp://10.0.0.1:7001".into(), key: Certificate::new().public }];
-        let invitation = Invitation::new(Role::Client, "ann".into(), &Certificate::new(), masters);
+        let invitation =
+            InvitationFile::Single(Invitation::new(Role::Client, "ann".into(), &Certificate::new(), masters));
         save(&invitation, &path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(Invitation::load(Some(&path)).unwrap().account, "ann");
+        assert_eq!(InvitationFile::load(Some(&path)).unwrap().for_role(Role::Client).unwrap().account, "ann");
         assert!(save(&invitation, &path).is_err(), "it is not replaced");
     }
 }

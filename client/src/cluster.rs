@@ -17,9 +17,13 @@ use wire::{ClientKey, NodeId, Role};
 
 use crate::ClientError;
 use crate::key::Secret;
+use crate::known_clusters::KnownClusters;
 
 /// The environment variable with the path of the cluster directory.
 pub const CLUSTER_VARIABLE: &str = "ZG_CLUSTER";
+
+/// Number of endpoints of one master that cluster.toml keeps.
+const ENDPOINTS_PER_MASTER_MAX: usize = 3;
 
 /// The contents of a cluster directory that a client needs.
 #[derive(Debug, Clone)]
@@ -59,7 +63,7 @@ impl Cluster {
         if file.masters.is_empty() {
             return Err(broken("cluster.toml lists no masters".into()));
         }
-        let path = dir.join("keys/client.key_secret");
+        let path = dir.join(node::directory::CLIENT_CERTIFICATE);
         let certificate = Certificate::load(&path).map_err(|error| broken(error.to_string()))?;
         if certificate.secret.is_none() {
             return Err(broken(format!("{} has no secret key", path.display())));
@@ -89,6 +93,20 @@ impl Cluster {
         })
     }
 
+    /// Makes a master the first in cluster.toml. Its other endpoints stay, because they may work from elsewhere.
+    pub(crate) fn put_first(&self, endpoint: &str, key: ClientKey) -> Result<(), ClientError> {
+        let first = Server { endpoint: endpoint.to_owned(), key };
+        self.change_masters(|masters| {
+            masters.retain(|master| *master != first);
+            masters.insert(0, first);
+            let mut own = 0;
+            masters.retain(|master| {
+                own += usize::from(master.key == key);
+                master.key != key || own <= ENDPOINTS_PER_MASTER_MAX
+            });
+        })
+    }
+
     /// Removes a master from cluster.toml, unless it is the last one. Open connections are not affected.
     pub fn remove_master(&self, key: ClientKey) -> Result<(), ClientError> {
         self.change_masters(|masters| masters.retain(|master| master.key != key))
@@ -108,7 +126,7 @@ impl Cluster {
             return Err(broken("cannot remove the last master from cluster.toml".into()));
         }
         let text = masters_line(&masters);
-        let fresh = self.dir.join(format!("cluster.toml.{}.new", std::process::id()));
+        let fresh = self.dir.join(format!("cluster.toml.{}.new", NodeId::random()));
         let written = write_like(&path, &fresh, &text).map_err(|error| broken(format!("cluster.toml: {error}")));
         // The endpoint may contain characters that break the file.
         let is_valid = || read(&fresh).is_ok_and(|file: ClusterFile| file.masters == masters);
@@ -125,26 +143,16 @@ impl Cluster {
         replaced
     }
 
-    /// Finds the cluster directory: `given`, else `ZG_CLUSTER`, else that of `zg login`, else that of the running `zg
-    /// dev`. A cluster that the person has chosen wins over one that happens to run.
+    /// Finds the cluster directory: `given`, else `ZG_CLUSTER`, else the chosen one, else that of the running `zg dev`.
+    /// A cluster that the person has chosen wins over one that happens to run. The first two may be names.
     pub fn find(given: Option<&Path>) -> Result<PathBuf, ClientError> {
-        if let Some(dir) = given {
-            return Ok(dir.to_owned());
+        let known = KnownClusters::of_user();
+        let variable = std::env::var_os(CLUSTER_VARIABLE).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+        if let Some(dir) = given.map(Path::to_owned).or(variable) {
+            let named = || known.as_ref()?.find(dir.to_str()?).filter(|_| !dir.join("cluster.toml").exists());
+            return Ok(named().unwrap_or(dir));
         }
-        if let Some(dir) = std::env::var_os(CLUSTER_VARIABLE).filter(|dir| !dir.is_empty()) {
-            return Ok(dir.into());
-        }
-        Self::of_login().or_else(|| running_dir(&notes_dir())).ok_or(ClientError::NoCluster)
-    }
-
-    /// The cluster directory that `zg login` has written, if there is one.
-    pub fn of_login() -> Option<PathBuf> {
-        Self::home().filter(|dir| dir.join("cluster.toml").exists())
-    }
-
-    /// The cluster directory in the user's home directory.
-    pub fn home() -> Option<PathBuf> {
-        std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config/ziggurat"))
+        known.and_then(|known| known.chosen()).or_else(running_dev).ok_or(ClientError::NoCluster)
     }
 }
 
@@ -199,6 +207,11 @@ pub fn forget_running(notes: &Path, pid: u32) -> std::io::Result<()> {
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty || is_gone(&error) => Ok(()),
         outcome => outcome,
     }
+}
+
+/// The cluster directory of this user's newest `zg dev` that is still running.
+pub fn running_dev() -> Option<PathBuf> {
+    running_dir(&notes_dir())
 }
 
 /// The cluster directory of the newest `zg dev` that is still running.

@@ -6,6 +6,8 @@
 //! - A follower redirects to the leader, which gets the request next, even if `cluster.toml` does not list it.
 //! - A master that is busy or starting gets the request again after a pause that grows each time.
 //! - If a master is silent or not connected, the others are probed for the current leader.
+//!
+//! The last known leader is first in `cluster.toml`. Connections to the others are opened only if it fails.
 
 use std::collections::BTreeMap;
 
@@ -68,8 +70,10 @@ pub struct Connection {
     /// During a transfer of several files: the size of the completed files and the size of all files, in bytes.
     pub(crate) transfer: Option<(u64, u64)>,
     pub(crate) endpoint: Endpoint,
-    /// The masters of `cluster`, in the same order. Masters learned from redirects are added to both.
+    /// The masters of `cluster`, and those learned from redirects.
     masters: Masters,
+    /// The master that is first in `cluster.toml`.
+    first: PeerId,
     /// Connections to storage nodes, each with the node's endpoint.
     pub(crate) storages: BTreeMap<NodeId, (String, PeerId)>,
     /// The storage node that receives uploads, chosen on first use.
@@ -104,7 +108,7 @@ struct Resend {
 }
 
 impl Connection {
-    /// Starts to connect to all masters of `cluster`. Succeeds even if the cluster is down.
+    /// Starts to connect to the first master of `cluster`. Succeeds even if the cluster is down.
     pub fn open(cluster: Cluster) -> Result<Self, ClientError> {
         let failed =
             |error: node::EndpointError| ClientError::Cluster { path: cluster.dir.clone(), why: error.to_string() };
@@ -113,10 +117,16 @@ impl Connection {
         let boot = BootNonce::new(1, upper as u32);
         let config = EndpointConfig::new(cluster.node, boot, cluster.certificate.clone());
         let mut endpoint = Endpoint::open(config).map_err(failed)?;
-        let masters = Masters::new(endpoint.connect_masters(&cluster.masters, &cluster.dir).map_err(failed)?);
-        if masters.target().is_none() {
-            return Err(ClientError::Cluster { path: cluster.dir, why: "no masters".into() });
+        let mut connections = Vec::new();
+        for Server { endpoint: address, key } in cluster.masters.iter().cloned() {
+            let peer = endpoint.connect_on_demand(&address, Some(key), Role::Master, PeerClass::Control);
+            connections.push((peer.map_err(failed)?, MasterAddress { endpoint: address, key }));
         }
+        let masters = Masters::new(connections);
+        let Some(first) = masters.target() else {
+            return Err(ClientError::Cluster { path: cluster.dir, why: "no masters".into() });
+        };
+        endpoint.need(first).map_err(failed)?;
         Ok(Self {
             cluster,
             clock: Clock::new(),
@@ -127,6 +137,7 @@ impl Connection {
             transfer: None,
             endpoint,
             masters,
+            first,
             storages: BTreeMap::new(),
             storage_node: None,
             holders: Vec::new(),
@@ -270,10 +281,20 @@ impl Connection {
                     }
                     answer => {
                         self.note_position(&answer);
+                        self.note_leader(from);
                         return Ok(Some(frame));
                     }
                 }
             }
+        }
+    }
+
+    /// Makes the next process begin with the master that has answered.
+    fn note_leader(&mut self, leader: PeerId) {
+        if let Some((_, address)) = self.masters.addresses().find(|(peer, _)| *peer == leader && leader != self.first) {
+            self.first = leader;
+            // Ignore errors: the file may belong to another user, whose own client will update it.
+            let _ = self.cluster.put_first(&address.endpoint, address.key);
         }
     }
 
@@ -351,6 +372,10 @@ impl Connection {
         if now < due {
             return Some(due);
         }
+        for other in &others {
+            // A master with an unusable address is never connected.
+            let _ = self.endpoint.need(*other);
+        }
         let other = others[resend.probe_count % others.len()];
         if self.endpoint.is_connected(other) {
             let frame = GetStatus.frame(self.cluster.node, resend.probe, 0);
@@ -381,14 +406,14 @@ impl Connection {
     /// Returns the connection to the leader that a redirect names, and opens it if necessary.
     fn connect_named(&mut self, named: MasterAddress) -> Option<PeerId> {
         // A master may also be connected under another endpoint.
-        let has_key = |(server, peer): &(&Server, PeerId)| server.key == named.key && self.endpoint.is_connected(*peer);
-        let by_key = || self.cluster.masters.iter().zip(self.masters.peers()).find(has_key).map(|(_, peer)| peer);
+        let has_key =
+            |(peer, known): &(PeerId, &MasterAddress)| known.key == named.key && self.endpoint.is_connected(*peer);
+        let by_key = || self.masters.addresses().find(has_key).map(|(peer, _)| peer);
         let known = self.masters.at(&named).or_else(by_key);
         if known.is_some() || !self.masters.is_new(&named) {
             return known;
         }
         let peer = self.endpoint.connect(&named.endpoint, Some(named.key), Role::Master, PeerClass::Control).ok()?;
-        self.cluster.masters.push(Server { endpoint: named.endpoint.clone(), key: named.key });
         self.masters.insert(peer, named);
         Some(peer)
     }
@@ -448,7 +473,7 @@ impl Connection {
     }
 
     fn endpoints(&self) -> String {
-        self.cluster.masters.iter().map(|master| master.endpoint.as_str()).collect::<Vec<_>>().join(", ")
+        self.masters.addresses().map(|(_, master)| master.endpoint.as_str()).collect::<Vec<_>>().join(", ")
     }
 }
 

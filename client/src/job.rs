@@ -133,7 +133,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Fails if no connected worker can run a chunk of one of these jobs. The masters check this again.
+    /// Fails if no connected or planned worker can run a chunk of one of these jobs.
+    /// The masters check this again.
     pub fn check_fit(&mut self, drafts: &[JobDraft]) -> Result<(), ClientError> {
         let (nodes, owner, now) = (self.nodes()?, self.own_account()?, self.clock.wall());
         let workers = nodes.iter().filter(|node| node.role == Role::Worker && node.state != NodeState::Lost);
@@ -144,7 +145,12 @@ impl Connection {
         for JobDraft { spec, .. } in drafts.iter().filter(|draft| !draft.spec.start.waits_for_workers) {
             let time_limit = spec.limits.time_limit_ms.map(Duration::from_millis);
             let demand = JobDemand { shape: &JobShape::of(spec), owner, time_limit, pools };
-            if let Some(why) = demand.refusal(workers.iter().map(|(node, kind)| node.facts(kind, now))) {
+            let connected = || workers.iter().map(|(node, kind)| node.facts(kind, now));
+            if demand.refusal(connected()).is_none() {
+                continue;
+            }
+            let planned: Vec<_> = self.allocators(None)?.into_iter().map(|it| (it.kind(), it)).collect();
+            if let Some(why) = demand.refusal(connected().chain(planned.iter().map(|(kind, it)| it.facts(kind)))) {
                 return Err(ClientError::Refused { code: ErrorCode::Impossible, detail: format!("{why}{WAIT_HINT}") });
             }
         }

@@ -5,6 +5,7 @@
 //! its client, and every request can be repeated.
 
 pub mod account;
+mod allocator;
 pub mod argument;
 mod batch;
 mod chunk;
@@ -18,6 +19,7 @@ mod index;
 mod job;
 mod keep;
 pub mod key;
+pub mod known_clusters;
 mod ledger;
 mod member;
 mod output;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::allocator::{AllocatorPlan, AllocatorRecord};
 use wire::explanation::{Explanation, Obstacle, PausedWorker};
 use wire::record::{ChunkRecord, JobRecord, NodeRecord, StatusRecord};
 use wire::{
@@ -16,7 +17,7 @@ use crate::{ClientError, Connection};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WaitReason {
     /// `dependency`, `copies`, `held`, `begin`, `fund`, `cap`, `max_fails`, `no_worker`, `resources`, `limit`, `pool`,
-    /// `priority`, `reserved`, `paused`, `retry` or `unknown`.
+    /// `allocation`, `priority`, `reserved`, `paused`, `retry` or `unknown`.
     pub code: &'static str,
     pub text: String,
     /// The answer of the primary load balancer, if it was asked.
@@ -84,14 +85,38 @@ impl Connection {
         }
         let (status, nodes) = (self.status()?, self.nodes()?);
         if let Some(reason) = reason_of_nodes(job, &nodes, &status) {
-            return Ok(Some(reason));
+            let planned = if reason.code == "no_worker" { self.allocation_reason(job)? } else { None };
+            return Ok(Some(planned.unwrap_or(reason)));
         }
         let Some(queue) = self.ask_primary(job.job)? else {
             return Ok(Some(WaitReason::new("unknown", "the primary load balancer does not answer. See: zg status")));
         };
-        let retry = if queue.obstacle == Obstacle::None { self.retry_reason(job)? } else { None };
-        let reason = retry.unwrap_or_else(|| reason_of_obstacle(job, &queue.obstacle));
+        let mut reason = reason_of_obstacle(job, &queue.obstacle);
+        match queue.obstacle {
+            Obstacle::None => reason = self.retry_reason(job)?.unwrap_or(reason),
+            Obstacle::NoWorker { .. } => reason = self.allocation_reason(job)?.unwrap_or(reason),
+            Obstacle::Scarce { .. } => {
+                reason.text.extend(self.allocation_reason(job)?.map(|planned| format!(". Meanwhile {}", planned.text)));
+            }
+            _ => {}
+        }
         Ok(Some(WaitReason { queue: Some(queue), ..reason }))
+    }
+
+    /// Returns a reason if an allocator can start workers for the job.
+    fn allocation_reason(&mut self, job: &JobRecord) -> Result<Option<WaitReason>, ClientError> {
+        let allocators = self.allocators(Some(job.job))?;
+        let Some(AllocatorRecord { plan, .. }) = allocators.iter().max_by_key(|it| it.plan.queued) else {
+            return Ok(None);
+        };
+        let AllocatorPlan { system, queued, running, allocations_max, .. } = plan;
+        let text = match queued {
+            0 if running >= allocations_max => format!("zg alloc {system} has its maximum of {running} allocations"),
+            0 => format!("zg alloc {system} submits allocations when they are needed; its output shows any failures"),
+            1 => format!("1 allocation is queued in {system}, and {running} are running"),
+            _ => format!("{queued} allocations are queued in {system}, and {running} are running"),
+        };
+        Ok(Some(WaitReason::new("allocation", text)))
     }
 
     /// Asks the primary load balancer why a job waits. `None` if it does not answer in time.

@@ -211,7 +211,6 @@ fn a_redirect_to_an_unknown_leader_is_followed_at_once() {
     assert_eq!(connection.jobs(true).expect("answered"), []);
     assert_eq!((follower.received().len(), leader.received().len()), (1, 2));
     assert!(connection.clock().now().since(begun) < Duration::from_millis(900), "a request was repeated");
-    assert_eq!(connection.cluster().masters.last(), Some(&leader.server));
 }
 
 #[test]

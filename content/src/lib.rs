@@ -27,8 +27,8 @@ pub use pattern::{PathPattern, PatternError};
 pub use put::{Put, PutAction, PutContent, PutError, Source, SourcePart, temporary_file, upload_number};
 pub use quota::Quota;
 pub use receipt::{
-    SealedRange, bulk_address, load_receipt_key, new_receipt_key, receipt, save_receipt_key, seal, seal_key,
-    verify_bulk_token, verify_receipt,
+    SealedRange, bulk_address, gateway_key, load_receipt_key, new_receipt_key, receipt, save_receipt_key, seal,
+    seal_key, verify_bulk_token, verify_receipt,
 };
 pub use serve::{Ask, AskRange, ServeRefusal, Served};
 pub use store::{BlockState, Cached, Commit, CommittedFile, Observation, SEALED_AT, Stat, Store, StoreError};

@@ -59,6 +59,11 @@ pub fn seal_key(key: &[u8; 32]) -> Hash {
     Hash(*blake3::Hasher::new_keyed(key).update(b"seal").finalize().as_bytes())
 }
 
+/// Derives the secret key of the gateways' ledger account, so that masters can give it to a gateway that joins.
+pub fn gateway_key(key: &[u8; 32]) -> Hash {
+    Hash(*blake3::Hasher::new_keyed(key).update(b"gateway account").finalize().as_bytes())
+}
+
 /// The assignment of a range of chunks to a worker, which `seal` authenticates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SealedRange {

@@ -114,7 +114,7 @@ fn only_the_bytes_of_a_piece_are_requested() {
     let (read, ranges) = piece(5, MIB + 2).expect("it is within the file");
     assert!(read == content[5..MIB + 7]);
     assert_eq!(ranges, [(5, MIB as u64), (5 + MIB as u64, 2)]);
-    assert_eq!(piece(7, 0).expect("it is within the file").0, []);
+    assert_eq!(piece(7, 0).expect("it is within the file").0, b"");
     assert!(matches!(piece(3 * MIB - 1, 2), Err(FetchError::OutOfRange { file_length, .. }) if file_length == 3 << 20));
 }
 

@@ -259,8 +259,8 @@ fn membership_changes() -> Vec<Vec<u8>> {
 fn access_changes() -> Vec<Vec<u8>> {
     let account = "ann".parse().expect("it is a valid name");
     let changes = [
-        AccessChange::Invite(NewInvitation { account, key: KEYS[1], role: Role::Client, uses: 1, seconds: 60 }),
-        AccessChange::Join { key: KEYS[2], node: CLIENT },
+        AccessChange::Invite(NewInvitation::new(account, KEYS[1], Role::Client, 60)),
+        AccessChange::Join { key: KEYS[2], node: CLIENT, is_guest: false },
         AccessChange::Remove { account, heir: None },
         AccessChange::Revoke { key: KEYS[2], with_joined: false },
         AccessChange::Revoke { key: KEYS[1], with_joined: true },

@@ -1,25 +1,11 @@
 //! The settings of a gateway: one TOML file.
 //!
-//! ```toml
-//! cluster = "/etc/ziggurat/gateway"       # the directory `gateway` of a cluster directory; ZG_MASTERS overrides the
-//!                                         # masters' addresses
-//! # listen = "127.0.0.1:7700"             # a non-loopback address needs TLS or a proxy
-//! # proxy = "https://example.org/zg"      # address at which a reverse proxy serves this gateway; see doc/nginx.conf
-//! # names = ["zg.example.org"]            # host names of this gateway, besides its address and localhost
-//! # certificate = "gateway.pem"           # TLS: certificate chain in PEM
-//! # key = "gateway.key"                   # TLS: secret key in PEM
-//! # registries = ["docker.io"]            # registries that images may come from, besides this machine's Docker Engine
-//! # docker_socket = "/run/docker.sock"    # socket of that Docker Engine; ignored if it does not exist
-//! # upload_size_max = 1099511627776       # maximum size of a file, in bytes
-//! # upload_dir = "/srv/uploads"           # directory for unfinished uploads, owned by the gateway's user with mode 700;
-//! #                                       # default: one below $TMPDIR, or below /var/tmp
-//! ```
-//!
-//! Relative paths are relative to the directory of the settings file.
+//! The comments on the fields become doc/reference/settings.md.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::proxy::Proxy;
@@ -28,23 +14,35 @@ use crate::proxy::Proxy;
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// The settings, with absolute paths.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
+    /// The gateway's own cluster directory. `ZG_MASTERS` overrides the masters in it.
     pub cluster: PathBuf,
+    /// Address of the HTTP server. One that other machines can reach needs TLS or a proxy.
     #[serde(default = "default_listen")]
     pub listen: SocketAddr,
+    /// Host names of this gateway, besides its address and localhost.
     #[serde(default)]
     pub names: Vec<String>,
+    /// Address at which a reverse proxy serves this gateway, such as `https://example.org/zg`.
+    #[schemars(with = "Option<String>")]
     pub proxy: Option<Proxy>,
+    /// For TLS: the certificate chain in PEM.
     pub certificate: Option<PathBuf>,
+    /// For TLS: the secret key in PEM.
     pub key: Option<PathBuf>,
+    /// Registries that images may come from, besides this machine's Docker Engine.
     #[serde(default = "default_registries")]
     pub registries: Vec<String>,
+    /// Socket of that Docker Engine; ignored if it does not exist.
     #[serde(default = "default_docker_socket")]
     pub docker_socket: Option<PathBuf>,
+    /// Maximum size of a file, in bytes.
     #[serde(default = "default_upload_size_max")]
     pub upload_size_max: u64,
+    /// Directory for unfinished uploads, owned by the gateway's user with mode 700. Default: one below `$TMPDIR` or
+    /// `/var/tmp`.
     upload_dir: Option<PathBuf>,
 }
 

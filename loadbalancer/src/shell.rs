@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use node::metrics::{About, Exporter};
-use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
+use node::{Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
 use wire::{Duration, Instant, Role};
 
 use crate::config::Config;
@@ -34,7 +34,8 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
     let about = About { role: Role::LoadBalancer, name: config.name.clone(), dir: config.dir.clone() };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
-    let control = config.endpoint.clone().unwrap_or_else(|| endpoint.bound()[0].clone());
+    let announcer = Announcer::new(config.address.as_deref(), config.masters.iter().map(|master| &*master.endpoint));
+    let control = announcer.endpoint(config.endpoint.as_deref(), &endpoint.bound()[0]);
     tracing::info!(node = %identity.node, boot = ?identity.boot, dir = %config.dir.display(), "load balancer is up");
     println!("ready: {control}");
 
@@ -67,6 +68,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
                 perform(&mut endpoint, action, &mut load_balancer, config, now, &mut actions);
             }
         }
+        endpoint.check_membership()?;
         exporter.publish(|to| {
             metrics::report(&load_balancer, to);
             endpoint.traffic().write_metrics(to);

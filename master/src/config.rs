@@ -1,58 +1,6 @@
 //! The settings of a master: the TOML file, and the configuration of the core.
 //!
-//! ```toml
-//! dir = "/var/lib/ziggurat/master"         # data directory: identity, log, snapshots
-//! name = "m1"                              # shown to users
-//! # node = "6e4cd0a6-…"                    # uuid for a new data directory; random by default
-//! certificate = "keys/m1.key_secret"       # this master's certificate with its secret key (ZeroMQ format)
-//! # certificates_dir = "keys"              # public certificates (*.key) of the first nodes and operators
-//! bind = "tcp://0.0.0.0:7001"              # address of the control socket
-//! # endpoint = "tcp://10.0.0.1:7001"       # address at which others reach it, if it differs from `bind`
-//! # raft_bind = "tcp://0.0.0.0:7002"       # address for other masters; required in a group of several
-//! # raft_endpoint = "tcp://10.0.0.1:7002"  # address at which they reach it, if it differs from `raft_bind`
-//! # metrics = "127.0.0.1:9100"             # serves metrics at http://…/metrics in OpenMetrics format; off by default
-//! receipt_key = "receipt.key"              # 64 hexadecimal digits, the same for all storage nodes and masters
-//! # copies = 2                             # storage nodes that keep each file; the same for all masters
-//! # free_bytes_min = 67108864              # below this, new jobs are refused; below a quarter of it, all writes
-//!
-//! # [[masters]]                            # the other initial masters; later ones are found automatically
-//! # node = "00112233-4455-6677-8899-aabbccddeeff"
-//! # endpoint = "tcp://10.0.0.2:7002"       # the other master's `raft_endpoint`
-//! # key = "rq:rM>}U?@Lns47E1%kR.o@n%FcmmsL/@{H8]yf7"  # its public key
-//!
-//! # [timings]                              # in milliseconds, except `snapshot_entries`
-//! # tick_ms = 30                           # length of one Raft tick
-//! # grace_ms = 5000                        # silence after which a worker may be declared lost
-//! # load_balancer_silence_ms = 600         # silence after which another load balancer becomes primary
-//! # epoch_hold_down_ms = 3000              # minimum time between two changes of the primary
-//! # watch_hold_ms = 1000                   # how long a watch without events stays open
-//! # results_interval_ms = 5                # results that arrive within this time share a log entry
-//! # snapshot_entries = 10000               # log entries between two snapshots
-//! # ledger_tick_ms = 1000                  # time between two blocks of the ledger
-//!
-//! # [records]                              # records of ended chunks
-//! # segment_chunks = 65536                 # chunks per archive file
-//! # bytes_max = 268435456                  # memory for unarchived records; when it is full, results must wait
-//!
-//! # [ledger]                               # accounts and contracts; used once, when the ledger is created
-//! # operators = { operator = "fd1724385aa0c75b64fb78cd602fa1d991fdebf76b13c58ed702eac835e9f618" }  # names and public keys
-//! # gateways = { gateway = "8139770ea87d175f56a35466c34c7ecccb8d8a91b4ee37a25df60f5b8fc9b394" }    # accounts of gateways
-//! # open_registration = true               # anyone with a key may create an account for it
-//! # tester_count = 2                       # workers that monitor each market agreement
-//! # rotate_testers_every = 0               # blocks between changes of the testers; 0 = never
-//! # ack_blocks = 30                        # blocks within which a worker must acknowledge an agreement
-//! # heartbeat_window = 60                  # blocks without a heartbeat after which a worker counts as down
-//! # cancel_unprovisioned = false           # cancel reservations that are not provided in time by all nodes
-//! # farmer_payment_proof = false           # node owners may confirm only payments that the ledger contains
-//! # meter_flush_ticks = 60                 # blocks between two recordings of a researcher's CPU time
-//!
-//! # [retention]                            # in seconds
-//! # jobs_s = 2592000                       # delete ended jobs and their outputs after this time
-//! # remains_s = 259200                     # delete outputs of failed attempts and canceled chunks after this time
-//! # idle_files_s = 86400                   # delete unused files after this time, unless pinned
-//! ```
-//!
-//! Relative paths are relative to the directory of the settings file.
+//! The comments on the fields become doc/reference/settings.md.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -60,41 +8,65 @@ use std::path::{Path, PathBuf};
 
 use ledger::{Genesis, MarketRules};
 use node::SettingsError;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use wire::limit::{COPIES_DEFAULT, COPIES_MAX, MIB, SEGMENT_CHUNKS_MAX};
 use wire::record::AdmittedKey;
 use wire::{BootNonce, ClientKey, Duration, NodeId};
 
 /// The settings file.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
+    /// Data directory: identity, log and snapshots.
     pub dir: PathBuf,
+    /// Uuid for a new directory. Default: a random one.
     #[serde(default, deserialize_with = "node::settings::optional_node")]
+    #[schemars(with = "Option<String>")]
     pub node: Option<NodeId>,
+    /// Name that people see.
     pub name: String,
+    /// Its certificate with the secret key, in the format of ZeroMQ.
     pub certificate: PathBuf,
+    /// Directory with the public certificates (`*.key`) of the first nodes and operators. The leader imports them into
+    /// the log.
     pub certificates_dir: Option<PathBuf>,
+    /// Address of its control socket, such as `tcp://0.0.0.0:PORT`.
     pub bind: String,
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if that is `0.0.0.0`, the
+    /// address from which it reaches the masters, found at each start.
+    #[serde(default, deserialize_with = "node::settings::optional_host")]
+    pub address: Option<String>,
+    /// The whole address that others connect to, if the port differs from that in `bind` too. Overrides `address`.
     pub endpoint: Option<String>,
+    /// Address of the socket for other masters. Required in a group of several.
     pub raft_bind: Option<String>,
+    /// The whole address at which other masters reach that socket. Overrides `address`.
     pub raft_endpoint: Option<String>,
+    /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
+    /// File with 64 hexadecimal digits, the same for all masters and storage nodes.
     pub receipt_key: PathBuf,
-    /// The other masters that start the group together with this one (its founders).
+    /// The other masters to contact first. Later ones are found automatically.
     #[serde(default)]
     pub masters: Vec<Master>,
+    /// Number of storage nodes that keep each file; the same for all masters.
     #[serde(default = "default_copies", deserialize_with = "copies")]
     pub copies: u32,
+    /// With less free disk space, new jobs are refused; with less than a quarter of it, all writes.
     #[serde(default = "default_free_bytes_min")]
     pub free_bytes_min: u64,
+    /// Time limits, and the interval of snapshots.
     #[serde(default)]
     pub timings: Timings,
+    /// The records of ended chunks.
     #[serde(default)]
     pub records: Records,
-    /// Initial state of the ledger.
+    /// The initial state of the ledger; used once, when it is created.
     #[serde(default, deserialize_with = "genesis")]
+    #[schemars(with = "Option<LedgerTable>")]
     pub ledger: Option<Genesis>,
+    /// How long ended jobs and unused files are kept.
     #[serde(default)]
     pub retention: Retention,
 }
@@ -109,31 +81,63 @@ impl Config {
 }
 
 /// Another master of the group.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Master {
+    /// Its uuid.
     #[serde(deserialize_with = "node::settings::text")]
+    #[schemars(with = "String")]
     pub node: NodeId,
+    /// Address of its socket for other masters.
     pub endpoint: String,
+    /// Its public key.
     #[serde(deserialize_with = "node::settings::public_key")]
+    #[schemars(with = "String")]
     pub key: ClientKey,
 }
 
 /// The table `[ledger]`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
 struct LedgerTable {
+    /// Names and public keys of the accounts that operate the ledger.
     operators: BTreeMap<String, String>,
-    #[serde(default)]
+    /// Names and public keys of the accounts of gateways.
     gateways: BTreeMap<String, String>,
-    open_registration: Option<bool>,
-    tester_count: Option<usize>,
-    rotate_testers_every: Option<u64>,
-    ack_blocks: Option<u64>,
-    heartbeat_window: Option<u64>,
-    cancel_unprovisioned: Option<bool>,
-    farmer_payment_proof: Option<bool>,
-    meter_flush_ticks: Option<u64>,
+    /// Whether anyone with a key may create an account for it.
+    open_registration: bool,
+    /// Number of workers that monitor each market agreement.
+    tester_count: usize,
+    /// Blocks between changes of the testers; 0 = never.
+    rotate_testers_every: u64,
+    /// Blocks within which a worker must acknowledge an agreement.
+    ack_blocks: u64,
+    /// Blocks without a heartbeat after which a worker counts as down.
+    heartbeat_window: u64,
+    /// Whether reservations are canceled that are not provided in time by all nodes.
+    cancel_unprovisioned: bool,
+    /// Whether node owners may confirm only payments that the ledger contains.
+    farmer_payment_proof: bool,
+    /// Blocks between two recordings of a researcher's CPU time.
+    meter_flush_ticks: u64,
+}
+
+impl Default for LedgerTable {
+    fn default() -> Self {
+        let usual = Genesis::new(Vec::new());
+        Self {
+            operators: BTreeMap::new(),
+            gateways: BTreeMap::new(),
+            open_registration: usual.is_registration_open,
+            tester_count: usual.market.tester_count,
+            rotate_testers_every: usual.market.rotate_testers_every,
+            ack_blocks: usual.market.ack_blocks,
+            heartbeat_window: usual.market.heartbeat_window,
+            cancel_unprovisioned: usual.cancels_unprovisioned,
+            farmer_payment_proof: usual.needs_payment_proof,
+            meter_flush_ticks: usual.meter_flush_ticks,
+        }
+    }
 }
 
 fn genesis<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Genesis>, D::Error> {
@@ -144,20 +148,19 @@ fn genesis<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Genesis>,
         table.iter().map(account).collect::<Result<Vec<_>, _>>().map_err(wrong)
     };
     let (operators, gateways) = (accounts(&table.operators)?, accounts(&table.gateways)?);
-    let rules = MarketRules::default();
     let usual = Genesis::new(operators);
     let genesis = Genesis {
         gateways,
-        meter_flush_ticks: table.meter_flush_ticks.unwrap_or(usual.meter_flush_ticks),
-        is_registration_open: table.open_registration.unwrap_or(true),
-        cancels_unprovisioned: table.cancel_unprovisioned.unwrap_or(usual.cancels_unprovisioned),
-        needs_payment_proof: table.farmer_payment_proof.unwrap_or(usual.needs_payment_proof),
+        meter_flush_ticks: table.meter_flush_ticks,
+        is_registration_open: table.open_registration,
+        cancels_unprovisioned: table.cancel_unprovisioned,
+        needs_payment_proof: table.farmer_payment_proof,
         market: MarketRules {
-            tester_count: table.tester_count.unwrap_or(rules.tester_count),
-            rotate_testers_every: table.rotate_testers_every.unwrap_or(rules.rotate_testers_every),
-            ack_blocks: table.ack_blocks.unwrap_or(rules.ack_blocks),
-            heartbeat_window: table.heartbeat_window.unwrap_or(rules.heartbeat_window),
-            ..rules
+            tester_count: table.tester_count,
+            rotate_testers_every: table.rotate_testers_every,
+            ack_blocks: table.ack_blocks,
+            heartbeat_window: table.heartbeat_window,
+            ..MarketRules::default()
         },
         ..usual
     };
@@ -182,24 +185,35 @@ fn default_free_bytes_min() -> u64 {
 }
 
 /// Time limits, and the interval of snapshots.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timings {
+    /// Length of one Raft tick.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub tick_ms: Duration,
+    /// Silence after which a worker may be declared lost.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub grace_ms: Duration,
+    /// Silence after which another load balancer becomes primary.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub load_balancer_silence_ms: Duration,
+    /// Minimum time between two changes of the primary load balancer.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub epoch_hold_down_ms: Duration,
+    /// How long a watch without events stays open.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub watch_hold_ms: Duration,
+    /// Results that arrive within this time share a log entry.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub results_interval_ms: Duration,
+    /// Log entries between two snapshots.
     pub snapshot_entries: u64,
+    /// Time between two blocks of the ledger.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub ledger_tick_ms: Duration,
+    /// Silence towards one leader after which a guest worker and its key are forgotten.
+    #[serde(deserialize_with = "node::settings::milliseconds")]
+    pub guest_silence_ms: Duration,
 }
 
 impl Default for Timings {
@@ -213,16 +227,19 @@ impl Default for Timings {
             results_interval_ms: Duration::from_millis(5),
             snapshot_entries: 10_000,
             ledger_tick_ms: Duration::from_secs(1),
+            guest_silence_ms: Duration::from_secs(600),
         }
     }
 }
 
 /// How records of ended chunks are kept and archived.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Records {
+    /// Chunks per archive file.
     #[serde(deserialize_with = "segment_chunks")]
     pub segment_chunks: u32,
+    /// Memory for records that are not archived. When it is full, results must wait.
     pub bytes_max: u64,
 }
 
@@ -234,13 +251,16 @@ impl Default for Records {
 }
 
 /// How long ended jobs and unused files are kept.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Retention {
+    /// Ended jobs and their outputs are deleted after this time.
     #[serde(deserialize_with = "node::settings::seconds")]
     pub jobs_s: Duration,
+    /// Outputs of failed attempts and canceled chunks are deleted after this time.
     #[serde(deserialize_with = "node::settings::seconds")]
     pub remains_s: Duration,
+    /// Unused files are deleted after this time, unless they are pinned.
     #[serde(deserialize_with = "node::settings::seconds")]
     pub idle_files_s: Duration,
 }
@@ -375,11 +395,8 @@ impl Default for Limits {
 mod tests {
     use super::*;
 
-    /// The example in the documentation of this module.
     fn example() -> String {
-        let source = include_str!("config.rs");
-        let inside = source.split("//! ```").nth(1).expect("an example");
-        inside.lines().skip(1).map(|line| line.trim_start_matches("//!")).collect::<Vec<_>>().join("\n")
+        "dir = 'data'\nname = 'm1'\ncertificate = 'own'\nbind = 'tcp://0.0.0.0:7001'\nreceipt_key = 'key'\n".into()
     }
 
     fn load(text: &str) -> Result<Config, SettingsError> {
@@ -390,25 +407,10 @@ mod tests {
     }
 
     #[test]
-    fn the_documented_example_is_valid() {
+    fn unknown_settings_are_refused() {
         let config = load(&example()).expect("valid settings");
         assert_eq!((config.name.as_str(), config.node), ("m1", None));
         assert!(load(&format!("bidn = 1\n{}", example())).expect_err("unknown key").to_string().contains("bidn"));
-    }
-
-    #[test]
-    fn the_documented_defaults_are_correct() {
-        let example = example();
-        let lines = example.lines().map(|line| line.strip_prefix(" # ").unwrap_or(line));
-        let lines: Vec<&str> = lines.filter(|line| !line.starts_with("node = \"6e4c")).collect();
-        let given = load(&lines.join("\n")).expect("valid settings");
-        assert_eq!(format!("{:?}", given.timings), format!("{:?}", Timings::default()));
-        assert_eq!(format!("{:?}", given.records), format!("{:?}", Records::default()));
-        assert_eq!(format!("{:?}", given.retention), format!("{:?}", Retention::default()));
-        assert_eq!(given.free_bytes_min, default_free_bytes_min());
-        let ledger = given.ledger.expect("a ledger");
-        let (operators, gateways) = (ledger.operators.clone(), ledger.gateways.clone());
-        assert_eq!(ledger, Genesis { gateways, ..Genesis::new(operators) });
     }
 
     #[test]

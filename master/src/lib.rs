@@ -14,5 +14,5 @@ pub use config::{Config, CoreConfig, Limits, Retention, Timings};
 
 /// Runs `zg-master` or `zg master` with the arguments that follow the name.
 pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
-    node::program::run(wire::Role::Master, arguments, |path| shell::run(&Config::load(path)?))
+    node::program::main(wire::Role::Master, arguments, |path| shell::run(&Config::load(path)?))
 }

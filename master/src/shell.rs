@@ -14,7 +14,10 @@ use std::error::Error;
 use std::fmt::Display;
 
 use node::metrics::{About, Exporter};
-use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Identity, PeerClass, SendError, signal};
+use node::{
+    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Identity, PeerClass, Removed, SendError,
+    signal,
+};
 use wire::record::AdmittedKey;
 use wire::{ClientKey, Duration, Instant, NodeId, PeerId, Role};
 
@@ -46,13 +49,15 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let mut endpoint = Endpoint::open(EndpointConfig {
         binds,
         certificates_dir: config.certificates_dir.clone(),
+        answers_revoked: true,
         ..EndpointConfig::new(dir.identity.node, dir.identity.boot, certificate)
     })?;
     let stop = signal::Stop::install(&endpoint.bell());
-    let control = config.endpoint.clone().unwrap_or_else(|| endpoint.bound()[0].clone());
-    let raft_bound = endpoint.bound().get(1).filter(|bound| !bound.contains("//0.0.0.0:")).cloned();
-    let raft_endpoint = config.raft_endpoint.clone().or(raft_bound).unwrap_or_default();
-
+    let announcer = Announcer::new(config.address.as_deref(), config.masters.iter().map(|other| &*other.endpoint));
+    let bound = endpoint.bound();
+    let control = announcer.endpoint(config.endpoint.as_deref(), &bound[0]);
+    let raft_endpoint = bound.get(1).map(|bound| announcer.endpoint(config.raft_endpoint.as_deref(), bound));
+    let raft_endpoint = raft_endpoint.unwrap_or_default();
     let mut masters = BTreeMap::new();
     for other in &config.masters {
         let peer = endpoint.connect(&other.endpoint, Some(other.key), Role::Master, PeerClass::Raft)?;
@@ -130,11 +135,9 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
             shell.endpoint.traffic().write_metrics(to);
         });
         if let Some(why) = shell.halted.take() {
-            return Err(format!(
-                "{why}. This master cannot run again: move its directory {} away. To replace it: zg invite master",
-                config.dir.display()
-            )
-            .into());
+            let dir = config.dir.display();
+            let advice = format!("move its directory {dir} away. To replace it: zg invite master");
+            return Err(Removed(format!("{why}. This master cannot run again: {advice}")).into());
         }
         if !is_announced && (shell.core.is_ready() || shell.core.follows()) {
             println!("ready: {control}");

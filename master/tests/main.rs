@@ -8,6 +8,7 @@ mod copies;
 mod files;
 mod graphs;
 mod group;
+mod guests;
 mod interplay;
 mod leader;
 mod ledger;

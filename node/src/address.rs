@@ -1,5 +1,6 @@
 //! Addresses of sockets, and how each kind is protected.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use wire::NodeId;
@@ -73,6 +74,43 @@ impl SocketAddress {
     }
 }
 
+/// A `tcp://` or `plain://` address, split around its host.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct HostAddress<'a> {
+    scheme: &'a str,
+    /// Without the brackets of an IPv6 address.
+    pub(crate) host: &'a str,
+    /// The port, and the token if there is one.
+    rest: &'a str,
+}
+
+impl<'a> HostAddress<'a> {
+    /// `None` for a local socket, and for text that is not an address.
+    pub(crate) fn split(address: &'a str) -> Option<Self> {
+        let (scheme, host_and_rest) = address.split_once("://").filter(|(scheme, _)| *scheme != "ipc")?;
+        let (host, rest) = host_and_rest.rsplit_once(':')?;
+        Some(Self { scheme, host: host.trim_matches(['[', ']']), rest })
+    }
+
+    /// `None` if the host is a name.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        self.host.parse().ok()
+    }
+
+    /// The host, if it has to be resolved. libzmq refuses the other addresses without a numeric host.
+    pub(crate) fn name(&self) -> Option<&'a str> {
+        let has_port = self.rest.split('/').next().is_some_and(|port| port.parse::<u16>().is_ok());
+        let is_name = self.host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        (has_port && is_name && !self.host.is_empty() && self.ip().is_none()).then_some(self.host)
+    }
+
+    /// The same address with another host.
+    pub(crate) fn with_host(&self, host: &str) -> String {
+        let Self { scheme, rest, .. } = self;
+        if host.contains(':') { format!("{scheme}://[{host}]:{rest}") } else { format!("{scheme}://{host}:{rest}") }
+    }
+}
+
 /// Appends the token to a `plain://` address. Other addresses are returned unchanged.
 pub fn with_token(address: &str, token: &PlainToken) -> String {
     if address.starts_with(PLAIN) { format!("{address}/{}", wire::hex(token)) } else { address.to_owned() }
@@ -90,6 +128,17 @@ mod tests {
         let read = SocketAddress::parse(&address).unwrap();
         assert_eq!(read, SocketAddress { zmq: "tcp://10.0.0.6:7202".into(), token: Some([0xab; 16]), ..bound });
         assert_eq!(with_token("tcp://10.0.0.6:1", &[1; 16]), "tcp://10.0.0.6:1");
+    }
+
+    #[test]
+    fn only_host_names_are_resolved() {
+        let name = |address| HostAddress::split(address).and_then(|address| address.name());
+        assert_eq!(name("tcp://m1.example:7001"), Some("m1.example"));
+        assert_eq!(name("plain://s1:7202/ab"), Some("s1"));
+        for address in ["tcp://10.0.0.1:1", "tcp://[::1]:1", "ipc:///run/a:1", "tcp://h", "tcp://h:x", "tcp://*:1"] {
+            assert_eq!(name(address), None, "{address}");
+        }
+        assert_eq!(HostAddress::split("plain://s1:7202/ab").unwrap().with_host("::1"), "plain://[::1]:7202/ab");
     }
 
     #[test]

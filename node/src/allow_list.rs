@@ -26,6 +26,8 @@ const STAMP_STEP_NS: i64 = 50_000_000;
 #[derive(Debug)]
 pub(crate) struct AllowList {
     dir: Option<PathBuf>,
+    /// See `EndpointConfig::answers_revoked`.
+    answers_revoked: bool,
     state: Mutex<AllowListState>,
     /// Number of changes. The endpoint checks its connections again when it rises.
     version: AtomicU64,
@@ -54,9 +56,14 @@ pub(crate) struct KeyHolder {
 
 impl AllowList {
     /// Reads the directory, if there is one. It must exist.
-    pub(crate) fn open(dir: Option<&Path>) -> io::Result<AllowList> {
+    pub(crate) fn open(dir: Option<&Path>, answers_revoked: bool) -> io::Result<AllowList> {
         dir.map(fs::read_dir).transpose()?;
-        let list = AllowList { dir: dir.map(Path::to_owned), state: Mutex::default(), version: AtomicU64::new(0) };
+        let list = AllowList {
+            dir: dir.map(Path::to_owned),
+            answers_revoked,
+            state: Mutex::default(),
+            version: AtomicU64::new(0),
+        };
         list.refresh();
         Ok(list)
     }
@@ -78,6 +85,11 @@ impl AllowList {
             self.refresh_locked(&mut state);
         }
         state.entries.get(&key).copied()
+    }
+
+    /// True for a revoked key that may connect to be told so.
+    pub(crate) fn is_answered(&self, key: ClientKey) -> bool {
+        self.answers_revoked && self.lock().listed.get(&key).is_some_and(Option::is_none)
     }
 
     /// Admits a key without a certificate in the directory.
@@ -190,7 +202,7 @@ mod tests {
     #[test]
     fn changes_of_the_directory_are_noticed() {
         let dir = tempfile::tempdir().unwrap();
-        let list = AllowList::open(Some(dir.path())).unwrap();
+        let list = AllowList::open(Some(dir.path()), false).unwrap();
         let node = NodeId([3; 16]);
         let late = Certificate::new().with("role", Role::Worker).with("node", node);
         assert_eq!(list.find(late.public), None);

@@ -5,6 +5,7 @@
 //! lose messages when a connection breaks; every other loss is reported as an error. Roles therefore acknowledge and
 //! repeat all important messages.
 
+mod dealer;
 mod receive;
 mod send;
 
@@ -21,22 +22,23 @@ use wire::record::AdmittedKey;
 use wire::{BootNonce, ClientKey, Contacts, Instant, MasterAddress, NodeId, PeerId, Role};
 
 use crate::address::{Protection, SocketAddress, TokenCheck};
-use crate::admission::Grant;
 use crate::allow_list::{AllowList, KeyHolder};
 use crate::bell::Bell;
 use crate::certificate::Certificate;
 use crate::clock::Clock;
 use crate::contacts;
 use crate::context::SharedContext;
-use crate::error::EndpointError;
+use crate::error::{EndpointError, Removed};
 use crate::frame::Frame;
 use crate::inbound::InboundPeers;
 use crate::peer::{Identity, PeerClass};
-use crate::queue::{QueueLimits, SendQueue};
+use crate::queue::QueueLimits;
+use crate::resolver::Resolver;
 use crate::settings;
-use crate::socket::{self, ConnectionChange, KeyPair, Monitor, PolledSocket};
+use crate::socket::{self, KeyPair, PolledSocket};
 use crate::traffic::Traffic;
 use crate::unread::{self, Unread};
+use dealer::Dealer;
 
 /// Maximum number of inbound peers that this endpoint keeps track of.
 const INBOUND_PEERS_MAX: usize = 65_536;
@@ -63,13 +65,24 @@ pub struct EndpointConfig {
     pub token_check: Option<TokenCheck>,
     /// Maximum number of bytes queued for one peer; `send` then fails with `Full`.
     pub queue_bytes_max: usize,
+    /// True if revoked keys may connect, so that their holders learn that they were removed. Nothing else is answered.
+    pub answers_revoked: bool,
 }
 
 impl EndpointConfig {
     pub fn new(node: NodeId, boot: BootNonce, certificate: Certificate) -> EndpointConfig {
         let queue_bytes_max = 64 * wire::limit::MIB;
         let (binds, certificates_dir, token_check) = (Vec::new(), None, None);
-        EndpointConfig { node, boot, certificate, binds, certificates_dir, token_check, queue_bytes_max }
+        EndpointConfig {
+            node,
+            boot,
+            certificate,
+            binds,
+            certificates_dir,
+            token_check,
+            queue_bytes_max,
+            answers_revoked: false,
+        }
     }
 }
 
@@ -90,18 +103,6 @@ struct Router {
     bound: String,
 }
 
-struct Dealer {
-    /// Declared before its monitor, so that it is dropped first.
-    socket: PolledSocket,
-    monitor: Monitor,
-    address: String,
-    server: Option<ClientKey>,
-    grant: Grant,
-    identity: Identity,
-    is_connected: bool,
-    queue: SendQueue,
-}
-
 /// A socket to receive from.
 #[derive(Clone, Copy)]
 enum ReadableSocket {
@@ -118,6 +119,9 @@ pub struct Endpoint {
     token_check: Option<TokenCheck>,
     domain: String,
     bell: Bell,
+    resolver: Resolver,
+    /// True once a master has answered that this node was removed.
+    is_removed: bool,
     routers: Vec<Router>,
     dealers: BTreeMap<PeerId, Dealer>,
     inbound: InboundPeers,
@@ -148,9 +152,10 @@ impl Endpoint {
         let shared = SharedContext::open()?;
         let dir = config.certificates_dir.as_deref();
         let unreadable = |source| EndpointError::Certificates { dir: dir.unwrap_or(Path::new("")).to_owned(), source };
-        let allow_list = Arc::new(AllowList::open(dir).map_err(unreadable)?);
+        let allow_list = Arc::new(AllowList::open(dir, config.answers_revoked).map_err(unreadable)?);
         let domain = format!("endpoint-{}", NUMBER.fetch_add(1, Ordering::Relaxed));
         let public = config.certificate.public;
+        let bell = Bell::new().map_err(EndpointError::Thread)?;
         let mut endpoint = Endpoint {
             node: config.node,
             boot: config.boot,
@@ -159,7 +164,9 @@ impl Endpoint {
             allow_list,
             token_check: config.token_check,
             domain,
-            bell: Bell::new().map_err(EndpointError::Thread)?,
+            resolver: Resolver::new(bell.clone()),
+            bell,
+            is_removed: false,
             routers: Vec::new(),
             dealers: BTreeMap::new(),
             inbound: InboundPeers::new(config.binds.len(), INBOUND_PEERS_MAX),
@@ -274,49 +281,6 @@ impl Endpoint {
         }
     }
 
-    /// Connects to a server with the key `server_key`. The server may send the messages that `role` allows. Messages
-    /// sent before the connection is established are queued for up to 10 seconds.
-    pub fn connect(
-        &mut self,
-        address: &str,
-        server_key: Option<ClientKey>,
-        role: Role,
-        class: PeerClass,
-    ) -> Result<PeerId, EndpointError> {
-        if SocketAddress::parse(address)?.protection == Protection::Curve && server_key.is_none() {
-            return Err(EndpointError::ServerKeyMissing { address: address.into() });
-        }
-        let (socket, monitor) = self.open_dealer(address, server_key)?;
-        let peer = self.next_peer();
-        let identity = Identity { role, node: None, key: server_key.unwrap_or_default(), class, is_account: false };
-        let dealer = Dealer {
-            socket,
-            monitor,
-            address: address.into(),
-            server: server_key,
-            grant: Grant::Server { role },
-            identity,
-            is_connected: false,
-            queue: SendQueue::new(self.queued_total.clone()),
-        };
-        self.dealers.insert(peer, dealer);
-        Ok(peer)
-    }
-
-    fn open_dealer(&self, address: &str, server: Option<ClientKey>) -> Result<(PolledSocket, Monitor), EndpointError> {
-        let parsed = SocketAddress::parse(address)?;
-        let curve = match (server, &self.keys) {
-            (Some(server), Some(keys)) if parsed.protection == Protection::Curve => Some((keys, server)),
-            (Some(_), None) if parsed.protection == Protection::Curve => {
-                return Err(EndpointError::SecretMissing { address: address.into() });
-            }
-            (Some(_) | None, _) => None,
-        };
-        let routing_id = socket::fresh_routing_id(self.node, self.boot, parsed.token.as_ref());
-        socket::dealer(&self.shared.context, &parsed.zmq, curve, &routing_id)
-            .map_err(|source| EndpointError::Connect { address: address.into(), source })
-    }
-
     /// Admits a key that has no certificate in the directory.
     pub fn admit(&self, key: ClientKey, role: Role, node: NodeId) {
         self.allow_list.admit(key, KeyHolder { role: Some(role), node: Some(node), is_account: false });
@@ -340,6 +304,13 @@ impl Endpoint {
         self.waiting.remove(&peer);
     }
 
+    /// Fails once a master has answered that this node was removed from the cluster.
+    pub fn check_membership(&self) -> Result<(), Removed> {
+        let advice = "this node was removed from the cluster, and its key is refused. To use this machine again, move \
+                      its directory away and join with a new invitation";
+        if self.is_removed { Err(Removed(advice.into())) } else { Ok(()) }
+    }
+
     /// True while an outgoing connection is established.
     pub fn is_connected(&self, peer: PeerId) -> bool {
         self.dealers.get(&peer).is_some_and(|dealer| dealer.is_connected)
@@ -350,7 +321,7 @@ impl Endpoint {
     pub fn moving(&mut self) -> Vec<PeerId> {
         let now = self.clock.now();
         let dealers = self.dealers.iter_mut();
-        dealers.filter_map(|(peer, dealer)| dealer.monitor.is_moving(now).then_some(*peer)).collect()
+        dealers.filter_map(|(peer, dealer)| dealer.link.as_mut()?.monitor.is_moving(now).then_some(*peer)).collect()
     }
 
     /// The identity of the peer, as far as it is known.
@@ -375,8 +346,9 @@ impl Endpoint {
             self.polled.extend([polled(router.socket.fd), polled(router.unread.monitor.fd)]);
         }
         for dealer in self.dealers.values_mut() {
-            is_busy |= dealer.socket.has_work(!dealer.queue.is_empty()) || dealer.monitor.is_readable;
-            self.polled.extend([polled(dealer.socket.fd), polled(dealer.monitor.fd)]);
+            let Some(link) = &mut dealer.link else { continue };
+            is_busy |= link.socket.has_work(!dealer.queue.is_empty()) || link.monitor.is_readable;
+            self.polled.extend([polled(link.socket.fd), polled(link.monitor.fd)]);
         }
         self.polled.extend(also.map(|also| polled(also.as_raw_fd())));
         let timeout_ms = if is_busy { 0 } else { self.timeout_ms(deadline) };
@@ -397,11 +369,11 @@ impl Endpoint {
             }
             router.unread.monitor.is_readable |= next();
         }
-        for dealer in self.dealers.values_mut() {
+        for link in self.dealers.values_mut().filter_map(|dealer| dealer.link.as_mut()) {
             if next() {
-                dealer.socket.set_readable();
+                link.socket.set_readable();
             }
-            dealer.monitor.is_readable |= next();
+            link.monitor.is_readable |= next();
         }
     }
 
@@ -412,7 +384,9 @@ impl Endpoint {
         let until_retry = (!self.waiting.is_empty()).then_some(RETRY_INTERVAL);
         let has_connections = self.routers.iter().any(|router| !router.unread.is_empty());
         let until_check = has_connections.then(|| (self.checked_at + unread::CHECK_INTERVAL).since(now));
-        let Some(timeout) = until_deadline.into_iter().chain(until_retry).chain(until_check).min() else { return -1 };
+        let until_lookup = self.dealers.values().filter_map(Dealer::lookup_at).min().map(|at| at.since(now));
+        let timeouts = [until_deadline, until_retry, until_check, until_lookup];
+        let Some(timeout) = timeouts.into_iter().flatten().min() else { return -1 };
         // Rounded up, because waking before the deadline would only cause another short wait.
         timeout.as_micros().div_ceil(1_000).min(TIMEOUT_MAX_MS) as i32
     }
@@ -423,7 +397,7 @@ impl Endpoint {
         self.turn += 1;
         let now = self.clock.now();
         self.refresh_allow_list(now);
-        self.follow_connections();
+        self.follow_connections(now);
         self.check_unread(now);
         self.flush(now);
 
@@ -457,7 +431,8 @@ impl Endpoint {
 
     fn readable(&self) -> VecDeque<ReadableSocket> {
         let routers = self.routers.iter().enumerate().filter(|(_, router)| router.socket.is_readable());
-        let dealers = self.dealers.iter().filter(|(_, dealer)| dealer.socket.is_readable());
+        let is_readable = |dealer: &Dealer| dealer.link.as_ref().is_some_and(|link| link.socket.is_readable());
+        let dealers = self.dealers.iter().filter(|(_, dealer)| is_readable(dealer));
         let routers = routers.map(|(index, _)| ReadableSocket::Router(index));
         routers.chain(dealers.map(|(peer, _)| ReadableSocket::Dealer(*peer))).collect()
     }
@@ -483,42 +458,12 @@ impl Endpoint {
         }
     }
 
-    /// Replaces broken outgoing connections. libzmq would reconnect by itself, but with the same routing id, and the
-    /// server ignores such a connection while it considers the old one alive.
-    fn follow_connections(&mut self) {
-        let mut broken = Vec::new();
-        for (peer, dealer) in &mut self.dealers {
-            while let Some(change) = dealer.monitor.next_change() {
-                let was_connected = std::mem::replace(&mut dealer.is_connected, change == ConnectionChange::Connected);
-                tracing::debug!(address = dealer.address, ?change, "connection");
-                if was_connected && change == ConnectionChange::Disconnected {
-                    broken.push(*peer);
-                }
-            }
-        }
-        for peer in broken {
-            let Some(dealer) = self.dealers.get(&peer) else { continue };
-            match self.open_dealer(&dealer.address, dealer.server) {
-                Ok((socket, monitor)) => {
-                    let dealer = self.dealers.get_mut(&peer).expect("found above");
-                    dealer.socket = socket;
-                    dealer.monitor = monitor;
-                    dealer.is_connected = false;
-                    // Another node may answer at this address now.
-                    dealer.identity.node = None;
-                }
-                // libzmq keeps trying to reconnect the old socket.
-                Err(error) => tracing::error!(%error, "cannot replace a broken connection"),
-            }
-        }
-    }
-
     /// Closes the endpoint, but gives libzmq up to `linger` to deliver messages that were already sent. Dropping an
     /// endpoint does not wait.
     pub fn close(self, linger: Duration) {
         let linger_ms = i32::try_from(linger.as_millis()).unwrap_or(i32::MAX);
         let sockets = self.routers.iter().map(|router| &router.socket);
-        for socket in sockets.chain(self.dealers.values().map(|dealer| &dealer.socket)) {
+        for socket in sockets.chain(self.dealers.values().filter_map(|dealer| Some(&dealer.link.as_ref()?.socket))) {
             socket.set_linger(linger_ms);
         }
     }

@@ -34,6 +34,11 @@ pub enum EndpointError {
     Thread(io::Error),
 }
 
+/// A node can never run again. Supervisors do not restart it: see `program::EXIT_CODE_REMOVED`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Removed(pub String);
+
 /// A message was not sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SendError {

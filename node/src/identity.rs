@@ -103,7 +103,7 @@ fn create(dir: &Path) -> io::Result<()> {
     File::open(parent)?.sync_all()
 }
 
-fn lock(dir: &Path) -> Result<File, IdentityError> {
+pub(crate) fn lock(dir: &Path) -> Result<File, IdentityError> {
     let failed = |source| IdentityError::Io { dir: dir.to_owned(), what: "cannot lock LOCK", source };
     let file = File::options().create(true).truncate(false).write(true).open(dir.join("LOCK")).map_err(failed)?;
     match file.try_lock() {

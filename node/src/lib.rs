@@ -9,18 +9,21 @@
 mod address;
 pub mod admission;
 mod allow_list;
+mod announce;
 pub mod bell;
 pub mod certificate;
 pub mod channel;
 pub mod clock;
 mod contacts;
 mod context;
+pub mod directory;
 pub mod disk;
 pub mod endpoint;
 mod error;
 pub mod frame;
 pub mod identity;
 mod inbound;
+pub mod invitation;
 pub mod join;
 pub mod log;
 pub mod metrics;
@@ -29,6 +32,7 @@ pub mod program;
 pub mod quantity;
 mod queue;
 pub mod remove;
+mod resolver;
 pub mod settings;
 pub mod signal;
 mod socket;
@@ -36,17 +40,23 @@ mod traffic;
 mod unread;
 mod zap;
 
+// Only libzmq calls it, so it would not be linked otherwise.
+#[cfg(feature = "static-zmq")]
+use libsodium_sys as _;
+
 pub use address::{PlainToken, TokenCheck, with_token};
+pub use announce::{Announcer, parse_host};
 pub use bell::Bell;
 pub use certificate::{Certificate, CertificateError};
 pub use channel::{Inbox, Outbox};
 pub use clock::Clock;
 pub use context::AbortOnPanic;
 pub use endpoint::{Bind, Endpoint, EndpointConfig};
-pub use error::{EndpointError, SendError};
+pub use error::{EndpointError, Removed, SendError};
 pub use frame::{Frame, Frames};
 pub use identity::{IdentityError, NodeIdentity};
-pub use join::{Invitation, JoinError};
+pub use invitation::Invitation;
+pub use join::JoinError;
 pub use metrics::{Exporter, Metrics, MetricsError};
 pub use peer::{Identity, PeerClass};
 pub use settings::SettingsError;

@@ -1,154 +1,157 @@
 //! The `main` function that all roles share: it finds the settings, joins a cluster if asked to, and prints errors.
 
+use std::error::Error;
 use std::ffi::{CString, OsString};
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+use tracing::Level;
 use wire::Role;
 
-use crate::join::{self, JOIN_VARIABLE};
+use crate::directory::{ProcessDir, default_dir};
+use crate::invitation::{InvitationFile, JOIN_VARIABLE};
+use crate::join::JoinOptions;
+use crate::{JoinError, Removed, log, signal};
 
-/// The option that only workers have. They remove it before they call `run`.
-pub const TRUST_OPTION: &str = "--trust-all-accounts";
+/// The exit code of a node that was removed from its cluster. Supervisors do not restart it.
+pub const EXIT_CODE_REMOVED: u8 = 78;
 
-/// The command line of a role.
-#[derive(Default)]
-struct Arguments {
-    settings: Option<PathBuf>,
-    /// Path of an invitation.
-    join: Option<PathBuf>,
-    dir: Option<PathBuf>,
+/// The arguments that all roles have.
+#[derive(Args, Debug)]
+pub struct RoleArguments {
+    /// Settings file
+    #[arg(value_name = "SETTINGS.toml", conflicts_with_all = ["join", "dir", "address", "name"])]
+    pub settings: Option<PathBuf>,
+    /// Join a cluster with an invitation; - reads standard input [default: the text in $ZG_JOIN]
+    ///
+    /// The file is needed only at the first start.
+    #[arg(long, value_name = "FILE")]
+    pub join: Option<PathBuf>,
+    #[command(flatten)]
+    pub place: PlaceArguments,
 }
 
-impl Arguments {
-    /// `None` = the arguments are not valid.
-    fn parse(words: impl IntoIterator<Item = OsString>) -> Option<Self> {
-        let mut arguments = Self::default();
-        let mut words = words.into_iter();
-        while let Some(word) = words.next() {
-            let (place, value) = match word.to_str() {
-                Some("--join") => (&mut arguments.join, words.next()?),
-                Some("--dir") => (&mut arguments.dir, words.next()?),
-                Some(option) if option.starts_with('-') => return None,
-                Some(_) | None => (&mut arguments.settings, word),
-            };
-            if place.replace(value.into()).is_some() {
-                return None;
-            }
+/// Where a process or a server keeps its files, and how others find it.
+#[derive(Args, Clone, Debug)]
+pub struct PlaceArguments {
+    /// Directory for keys, settings and data [default: below /var/lib/ziggurat, or ~/.local/state/ziggurat]
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Host name or IP address at which other machines reach this one [default: found at each start]
+    #[arg(long, value_name = "HOST", value_parser = crate::parse_host)]
+    pub address: Option<String>,
+    /// Name that people see; used at the first start only [default: from the host name]
+    #[arg(long, value_parser = parse_name)]
+    pub name: Option<String>,
+}
+
+fn parse_name(text: &str) -> Result<String, String> {
+    wire::resources::check_word("a name", text).map(|()| text.to_owned())
+}
+
+impl PlaceArguments {
+    pub fn dir_of(&self, role: Role) -> ProcessDir {
+        ProcessDir(self.dir.clone().unwrap_or_else(|| default_dir(role.word())))
+    }
+
+    pub fn join_options(&self) -> JoinOptions {
+        JoinOptions { name: self.name.clone(), address: self.address.clone(), ..JoinOptions::default() }
+    }
+
+    /// Returns the path of the role's settings. At the first start, joins the cluster with the invitation.
+    pub fn settle(
+        &self,
+        role: Role,
+        invitation: impl FnOnce() -> Result<InvitationFile, JoinError>,
+    ) -> Result<PathBuf, JoinError> {
+        let dir = self.dir_of(role);
+        if dir.is_complete() {
+            dir.certificate(role, "")?;
+            let text = format!("{} has a {role} already, so the invitation is not used", dir.0.display());
+            log::print(Level::INFO, &format!("{text}; a new {role} needs another --dir"));
+        } else {
+            invitation()?.for_role(role)?.accept(&dir, &self.join_options())?;
         }
-        Some(arguments)
+        if let Some(address) = self.address.as_deref().filter(|_| role != Role::Gateway) {
+            dir.set_address(address)?;
+        }
+        Ok(dir.settings())
     }
 }
 
-/// What a role does, in one line.
-pub fn about(role: Role) -> &'static str {
-    match role {
+impl RoleArguments {
+    /// The path of the settings: the given one, or that of `PlaceArguments::settle`.
+    pub fn settings(&self, role: Role) -> Result<PathBuf, JoinError> {
+        if let Some(path) = &self.settings {
+            return Ok(path.clone());
+        }
+        let dir = self.place.dir_of(role);
+        // The settings of a running process stay as they are.
+        let _lock = dir.is_complete().then(|| crate::identity::lock(&dir.0)).transpose()?;
+        self.place.settle(role, || InvitationFile::load(self.join.as_deref()))
+    }
+}
+
+/// The command line of a role, named as the role.
+pub fn command(role: Role) -> Command {
+    let about = match role {
         Role::Master => "Run a master, which keeps the replicated log of jobs and results",
         Role::LoadBalancer => "Run a load balancer, which assigns chunks to workers",
         Role::Storage => "Run a storage node, which keeps files",
         Role::Worker => "Run a worker, which runs the programs of jobs",
         Role::Gateway => "Run a gateway, which serves the REST API and the web page",
         Role::Client => "Run arrays of programs on many machines",
+    };
+    let command = RoleArguments::augment_args(Command::new(role.word())).about(about).long_about(None);
+    command.after_help(format!("`zg {role}` and `zg-{role}` are the same."))
+}
+
+/// Reads the `arguments`, without the name of the program. Exits after a usage error, `--help` or `--version`.
+pub fn parse(command: Command, arguments: Vec<OsString>) -> (RoleArguments, ArgMatches) {
+    let name = format!("zg-{}", command.get_name());
+    let mut command =
+        command.bin_name(&name).display_name(&name).version(env!("CARGO_PKG_VERSION")).no_binary_name(true);
+    let matches = command.try_get_matches_from_mut(arguments).unwrap_or_else(|error| error.exit());
+    let common = RoleArguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    if common.settings.is_none() && common.join.is_none() && std::env::var_os(JOIN_VARIABLE).is_none() {
+        let message = "a settings file or --join FILE is required";
+        command.error(clap::error::ErrorKind::MissingRequiredArgument, message).exit();
     }
+    (common, matches)
 }
 
-/// The text of a role's `--help`.
-pub fn help(role: Role) -> String {
-    format!(
-        "{}\n\n{}\n\n`zg {role}` and `zg-{role}` are the same. Both take --help and --version.\n",
-        about(role),
-        usage(role)
-    )
+/// Runs a role that has no options of its own. `run` gets the path of the settings.
+pub fn main(role: Role, arguments: Vec<OsString>, run: impl FnOnce(&Path) -> Result<(), Box<dyn Error>>) -> ExitCode {
+    let (arguments, _) = parse(command(role), arguments);
+    execute(role, || run(&arguments.settings(role)?)).into()
 }
 
-fn usage(role: Role) -> String {
+/// Makes this process one of the role, calls `run`, and prints its error. Returns the exit code.
+pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> u8 {
     let name = format!("zg-{role}");
-    let mut usage = format!("usage: {name} SETTINGS.toml");
-    if role != Role::Gateway {
-        let dir = join::default_dir(role);
-        usage += &format!(
-            "\n       {name} --join FILE [--dir DIR]\n\n  --join FILE  Join a cluster with an invitation from zg invite \
-             {role}; - = standard input.\n               {JOIN_VARIABLE} can hold the text of the file instead.\n  \
-             --dir DIR    Directory for keys, settings and data [default: {}]",
-            dir.display()
-        );
-    }
-    if role == Role::Worker {
-        usage += &format!(
-            "\n  {TRUST_OPTION}\n               Run the jobs of all accounts even if this worker cannot change its \
-             user.\n               Their programs can then read and write all files of that user.\n  \
-             --label KEY=VALUE\n               Add a label, which jobs can ask for with --require.\n  \
-             --resource NAME=N\n               Offer a pool, from which jobs take with --resource.\n  \
-             --until TIME Stop after a duration such as 8h, or at @SECONDS since 1970."
-        );
-    }
-    usage
-}
-
-/// Reads the `arguments`, without the name of the program, starts logging, and calls `run` with the path of the
-/// settings.
-pub fn run<E: Display>(
-    role: Role,
-    arguments: impl IntoIterator<Item = OsString>,
-    run: impl FnOnce(&Path) -> Result<(), E>,
-) -> ExitCode {
-    let name = format!("zg-{role}");
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
-    if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
-        print!("{}", help(role));
-        return ExitCode::SUCCESS;
-    }
-    if arguments.iter().any(|argument| argument == "--version" || argument == "-V") {
-        println!("{name} {}", env!("CARGO_PKG_VERSION"));
-        return ExitCode::SUCCESS;
-    }
     // Tools such as top show this name. Without it, every role that `zg` runs would be called zg.
     let _ = rustix::thread::set_name(&CString::new(name.as_str()).expect("it has no NUL"));
-    let settings = match Arguments::parse(arguments) {
-        Some(Arguments { settings: Some(path), join: None, dir: None }) => Ok(path),
-        Some(Arguments { settings: None, join, dir })
-            if join.is_some() || std::env::var_os(JOIN_VARIABLE).is_some() =>
-        {
-            crate::log::init();
-            join::settings(role, join.as_deref(), &dir.unwrap_or_else(|| join::default_dir(role)))
-        }
-        Some(_) | None => {
-            eprintln!("{}", usage(role));
-            return ExitCode::from(2);
-        }
-    };
-    crate::log::init();
-    let outcome = match settings {
-        Ok(path) => run(&path).map_err(|error| error.to_string()),
-        Err(error) => Err(error.to_string()),
-    };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{name}: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    log::init(&name);
+    signal::ignore_hangup();
+    let Err(error) = run() else { return 0 };
+    log::print(Level::ERROR, &format!("{name}: {error}"));
+    if error.is::<Removed>() { EXIT_CODE_REMOVED } else { 1 }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Option<(Option<PathBuf>, Option<PathBuf>, Option<PathBuf>)> {
-        let words = text.split_whitespace().map(OsString::from);
-        Arguments::parse(words).map(|Arguments { settings, join, dir }| (settings, join, dir))
-    }
-
     #[test]
     fn a_process_starts_from_settings_or_joins() {
-        let path = |text: &str| Some(PathBuf::from(text));
-        assert_eq!(parse("w1.toml"), Some((path("w1.toml"), None, None)));
-        assert_eq!(parse("--join - --dir d"), Some((None, path("-"), path("d"))));
-        assert_eq!(parse("--dir d --join i"), Some((None, path("i"), path("d"))));
-        for wrong in ["a b", "--join", "--join a --join b", "--fast", "-x"] {
-            assert_eq!(parse(wrong), None, "{wrong}");
+        let is_valid =
+            |text: &str| command(Role::Master).no_binary_name(true).try_get_matches_from(text.split(' ')).is_ok();
+        for right in ["m1.toml", "--join - --dir d", "--dir d --join i --address m1.example"] {
+            assert!(is_valid(right), "{right}");
+        }
+        for wrong in ["a b", "--join", "--join a --join b", "--fast", "a --dir d", "--join i --address h:1"] {
+            assert!(!is_valid(wrong), "{wrong}");
         }
     }
 }

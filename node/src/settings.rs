@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 
@@ -43,7 +44,7 @@ pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T, String> {
 /// Resolves relative `paths` against the directory of the settings file.
 pub fn resolve<'a>(settings: &Path, paths: impl IntoIterator<Item = &'a mut PathBuf>) {
     let base = settings.parent().unwrap_or(Path::new(""));
-    paths.into_iter().for_each(|path| *path = base.join(&path));
+    paths.into_iter().for_each(|path| *path = base.join(&path).components().collect());
 }
 
 /// A duration in whole milliseconds: `#[serde(deserialize_with = "node::settings::milliseconds")]` on a field `.._ms`.
@@ -66,6 +67,11 @@ pub fn optional_node<'de, D: Deserializer<'de>>(from: D) -> Result<Option<wire::
     text(from).map(Some)
 }
 
+/// An optional host name or IP address. The field also needs `default`.
+pub fn optional_host<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    crate::parse_host(&String::deserialize(from)?).map(Some).map_err(D::Error::custom)
+}
+
 /// A public key in Z85, as in certificates.
 pub fn public_key<'de, D: Deserializer<'de>>(from: D) -> Result<wire::ClientKey, D::Error> {
     let text = String::deserialize(from)?;
@@ -75,11 +81,14 @@ pub fn public_key<'de, D: Deserializer<'de>>(from: D) -> Result<wire::ClientKey,
 
 /// A server to connect to: the endpoint of its control socket, and the public key in its certificate (40 characters of
 /// Z85).
-#[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Server {
+    /// Address of its control socket, such as `tcp://10.0.0.1:7001`.
     pub endpoint: String,
+    /// The public key in its certificate: 40 characters of Z85.
     #[serde(deserialize_with = "public_key")]
+    #[schemars(with = "String")]
     pub key: wire::ClientKey,
 }
 

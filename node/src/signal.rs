@@ -29,6 +29,12 @@ impl Stop {
     }
 }
 
+/// Makes SIGHUP have no effect. Unlike an ignored signal, a handler is not inherited by programs that this process starts.
+pub fn ignore_hangup() {
+    extern "C" fn on_hangup(_: libc::c_int) {}
+    set_action(libc::SIGHUP, on_hangup as extern "C" fn(libc::c_int) as libc::sighandler_t);
+}
+
 extern "C" fn on_signal(_: libc::c_int) {
     // SAFETY: __errno_location points to this thread's errno.
     let errno = unsafe { *libc::__errno_location() };
@@ -51,7 +57,7 @@ fn set_action(signal: libc::c_int, handler: libc::sighandler_t) {
         libc::sigemptyset(&mut action.sa_mask);
         libc::sigaction(signal, &action, ptr::null_mut())
     };
-    assert_eq!(status, 0, "SIGTERM, SIGINT and SIGPIPE can be caught");
+    assert_eq!(status, 0, "this signal can be caught");
 }
 
 #[cfg(test)]

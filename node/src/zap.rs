@@ -80,7 +80,7 @@ fn authenticate(question: &[Vec<u8>], domains: &Domains) -> Result<ClientKey, &'
     let (b"CURVE", [key]) = (&mechanism[..], credentials) else { return Err("only CURVE is admitted") };
     let key = ClientKey(key.as_slice().try_into().map_err(|_| "a CURVE key has 32 bytes")?);
     let list = std::str::from_utf8(domain).ok().and_then(|domain| domains.find(domain)).ok_or("unknown domain")?;
-    list.find(key).map(|_| key).ok_or("unknown key")
+    if list.find(key).is_some() || list.is_answered(key) { Ok(key) } else { Err("unknown key") }
 }
 
 /// Logs the first refusal of each key. A refused peer tries again every second.
@@ -117,7 +117,7 @@ mod tests {
         other.save_public(dir.path().join("other.txt")).unwrap();
         fs::write(dir.path().join("broken.key"), "curve\n").unwrap();
         let domains = Domains::default();
-        domains.insert("a".into(), Arc::new(AllowList::open(Some(dir.path())).unwrap()));
+        domains.insert("a".into(), Arc::new(AllowList::open(Some(dir.path()), false).unwrap()));
 
         assert_eq!(authenticate(&question("a", "CURVE", &ours.public.0), &domains), Ok(ours.public));
         assert!(authenticate(&question("a", "CURVE", &other.public.0), &domains).is_err());

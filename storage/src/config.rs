@@ -1,67 +1,67 @@
 //! The settings of a storage node: one TOML file.
 //!
-//! ```toml
-//! dir = "/var/lib/ziggurat/storage"        # files, and the identity of this node
-//! name = "s1"                              # display name
-//! # node = "6e4cd0a6-…"                    # uuid for a new directory; omit for a random one
-//! certificate = "keys/s1.key_secret"       # this node's certificate with its secret key (ZeroMQ certificate file)
-//! # certificates_dir = "keys"              # public certificates (*.key) of peers that may connect without the masters
-//! bind = "tcp://0.0.0.0:7201"              # control socket
-//! bulk_bind = "ipc:///run/zg/s1.bulk"      # socket for file contents (tcp:// or ipc://); omit to use `bind`
-//! # bulk_encryption = "off"                # sends file contents unencrypted, about ten times as fast; access and
-//!                                          # content are still checked, but anyone on the network can eavesdrop
-//! # endpoint = "tcp://10.0.0.5:7201"       # address that others connect to, if it differs from `bind`
-//! # bulk_endpoint = "…"                    # the same for the bulk socket
-//! # metrics = "127.0.0.1:9100"             # serves OpenMetrics at http://…/metrics; omit for none
-//! receipt_key = "receipt.key"              # 64 hexadecimal digits, the same for all storage nodes and masters
-//! # weight = 500                           # share of the files relative to other nodes; default: disk size in GiB
-//! # failure_domain = "rack 3"              # copies of a file go to different domains if possible
-//! # lease_s = 3600                         # seconds for which a file is kept after it was reported to a peer as
-//!                                          # stored; workers need at least 1800
-//! # trash_s = 3600                         # seconds for which deleted files can be restored by hand, if there is room
-//!
-//! [[masters]]                              # every master, unless ZG_MASTERS lists them; none for a stand-alone node
-//! endpoint = "tcp://10.0.0.1:7001"
-//! key = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"   # public key from the master's certificate
-//! ```
-//!
-//! Relative paths are resolved against the directory of the settings file.
+//! The comments on the fields become doc/reference/settings.md.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use node::SettingsError;
 use node::settings::Server;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use wire::{Duration, NodeId};
 
 use crate::core::StorageLimits;
 
-/// The parsed settings file. The module documentation describes each key.
-#[derive(Clone, Debug, Deserialize)]
+/// The settings file.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
+    /// Data directory: the files, and the identity of this node.
     pub dir: PathBuf,
+    /// Uuid for a new directory. Default: a random one.
     #[serde(default, deserialize_with = "node::settings::optional_node")]
+    #[schemars(with = "Option<String>")]
     pub node: Option<NodeId>,
+    /// Name that people see.
     pub name: String,
+    /// Its certificate with the secret key, in the format of ZeroMQ.
     pub certificate: PathBuf,
+    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the masters list.
     pub certificates_dir: Option<PathBuf>,
+    /// Address of its control socket, such as `tcp://0.0.0.0:PORT`.
     pub bind: String,
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if that is `0.0.0.0`, the
+    /// address from which it reaches the masters, found at each start.
+    #[serde(default, deserialize_with = "node::settings::optional_host")]
+    pub address: Option<String>,
+    /// Address of the socket for file contents, `tcp://` or `ipc://`. Default: `bind` is used.
     pub bulk_bind: Option<String>,
+    /// `off` sends file contents unencrypted, about ten times as fast. Access and content are still checked, but anyone
+    /// on the network can eavesdrop. Default: `on`.
     #[serde(default)]
+    #[schemars(with = "String")]
     pub bulk_encryption: BulkEncryption,
+    /// The whole address that others connect to, if the port differs from that in `bind` too. Overrides `address`.
     pub endpoint: Option<String>,
+    /// The whole address at which others reach the socket for file contents. Overrides `address`.
     pub bulk_endpoint: Option<String>,
+    /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
+    /// File with 64 hexadecimal digits, the same for all masters and storage nodes.
     pub receipt_key: PathBuf,
+    /// Its share of the files, relative to other nodes. Default: the size of its disk in GiB.
     pub weight: Option<u32>,
+    /// A rack or room. The copies of a file go to different domains if possible.
     #[serde(default)]
     pub failure_domain: String,
+    /// How long a file is kept after it was reported to a peer as stored. Workers need at least 1800.
     #[serde(default = "default_lease", deserialize_with = "node::settings::seconds")]
     pub lease_s: Duration,
+    /// How long deleted files can be restored by hand, if there is room.
     #[serde(default = "default_trash", deserialize_with = "node::settings::seconds")]
     pub trash_s: Duration,
+    /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found automatically.
     #[serde(default)]
     pub masters: Vec<Server>,
 }
@@ -105,24 +105,21 @@ impl Config {
 mod tests {
     use super::*;
 
-    /// The example in the documentation of this file.
     fn example() -> String {
-        let source = include_str!("config.rs");
-        let inside = source.split("//! ```").nth(1).expect("an example");
-        inside.lines().skip(1).map(|line| line.trim_start_matches("//!")).collect::<Vec<_>>().join("\n")
+        "dir = 'data'\nname = 's1'\ncertificate = 'own'\nbind = 'tcp://0.0.0.0:1'\nreceipt_key = 'receipt.key'\n".into()
     }
 
     #[test]
-    fn the_documented_example_is_valid() {
+    fn only_tcp_addresses_become_plain_and_unknown_keys_are_refused() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("storage.toml");
         std::fs::write(&path, example()).expect("written");
         let config = Config::load(&path).expect("the example is valid");
-        assert_eq!((config.name.as_str(), config.masters.len(), config.node), ("s1", 1, None));
+        assert_eq!((config.name.as_str(), config.node), ("s1", None));
         assert_eq!(config.receipt_key, dir.path().join("receipt.key"));
         let addresses = |config: &Config| ["tcp://h:1", "ipc:///s"].map(|setting| config.bulk_address(setting));
         assert_eq!(addresses(&config), ["tcp://h:1", "ipc:///s"]);
-        std::fs::write(&path, example().replace("# bulk_encryption", "bulk_encryption")).expect("written");
+        std::fs::write(&path, example() + "bulk_encryption = 'off'").expect("written");
         assert_eq!(addresses(&Config::load(&path).expect("the example is valid")), ["plain://h:1", "ipc:///s"]);
         std::fs::write(&path, format!("bidn = 1\n{}", example())).expect("written");
         assert!(Config::load(&path).expect_err("misspelled key").to_string().contains("bidn"));

@@ -15,5 +15,5 @@ pub use core::{
 
 /// Runs `zg-storage` or `zg storage` with the arguments that follow the name.
 pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
-    node::program::run(wire::Role::Storage, arguments, |path| shell::run(&Config::load(path)?))
+    node::program::main(wire::Role::Storage, arguments, |path| shell::run(&Config::load(path)?))
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use content::{LocalIdentity, Store};
 use node::metrics::{About, Exporter};
-use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Frames, NodeIdentity, PeerClass, signal};
+use node::{
+    Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Frames, NodeIdentity, PeerClass, signal,
+};
 use wire::record::Placement;
 use wire::{Duration, Instant, PeerId, Role};
 
@@ -50,11 +52,10 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
 
     let bound = endpoint.bound();
-    let control = config.endpoint.clone().unwrap_or_else(|| bound[0].clone());
-    // Peers cannot connect to a wildcard address. They use the control socket instead.
-    let is_reachable = |address: &String| !["//0.0.0.0:", "//[::]:"].iter().any(|wildcard| address.contains(wildcard));
+    let announcer = Announcer::new(config.address.as_deref(), config.masters.iter().map(|master| &*master.endpoint));
+    let control = announcer.endpoint(config.endpoint.as_deref(), &bound[0]);
     let bulk = config.bulk_endpoint.as_deref().map(|setting| config.bulk_address(setting));
-    let bulk = bulk.or_else(|| bound.get(1).cloned().filter(is_reachable)).unwrap_or_default();
+    let bulk = bulk.or_else(|| Some(announcer.endpoint(None, bound.get(1)?))).unwrap_or_default();
     let about = About { role: Role::Storage, name: config.name.clone(), dir: config.dir.clone() };
     let exporter = Exporter::start(config.metrics, about, endpoint.bell())?;
     let disk = StoreThreads::start(&store, &ourselves, &endpoint.bell())
@@ -92,6 +93,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let mut shell = Shell { dir: config.dir.clone(), endpoint, disk, core, clock, now, actions: Vec::new() };
     while !stop.requested() {
         shell.turn();
+        shell.endpoint.check_membership()?;
         exporter.publish(|to| {
             metrics::report(&shell.core, &store, to);
             shell.endpoint.traffic().write_metrics(to);

@@ -1,4 +1,4 @@
-//! Prints doc/wire.md, generated from the tables of this crate: `cargo xtask wire-doc` writes it to its place.
+//! Prints doc/wire.md, generated from the tables of this crate: `cargo xtask reference` writes it to its place.
 
 fn main() {
     print!("{}", wire::doc::markdown());

@@ -1,6 +1,7 @@
 //! The bodies of the requests that change jobs, files, nodes and access. Each is a record.
 
 use crate::BootNonce;
+use crate::allocator::AllocatorPlan;
 use crate::job::JobControl;
 use crate::quota::QuotaChange;
 use crate::{AccountId, Audience, ClientKey, NodeId, Role, Scope, WallTime, choice_record};
@@ -135,7 +136,12 @@ pub enum AccessChange {
     Invite(NewInvitation),
     /// Registers a key of the invited person or node. The sender connects with the invitation's key.
     #[bilrost(tag(2), message)]
-    Join { key: ClientKey, node: NodeId },
+    Join {
+        key: ClientKey,
+        node: NodeId,
+        /// True for a worker whose key is dropped when it leaves, or has been silent for long.
+        is_guest: bool,
+    },
     /// Removes an account and cancels its jobs. Without an heir, only operators can use its files.
     #[bilrost(tag(3), message)]
     Remove { account: AccountId, heir: Option<AccountId> },
@@ -157,12 +163,18 @@ pub enum AccessChange {
     /// Changes the limits of accounts, or the pools of the cluster.
     #[bilrost(tag(8), message)]
     SetQuotas { changes: Vec<QuotaChange> },
+    /// Records or renews the plan of an allocator of the sender's account.
+    #[bilrost(9)]
+    SetAllocator(AllocatorPlan),
+    /// Removes the plan of an allocator of the sender's account.
+    #[bilrost(tag(10), message)]
+    RemoveAllocator { name: String },
 }
 
-choice_record!(AccessChange, 1 - 8);
+choice_record!(AccessChange, 1 - 10);
 
 /// An invitation to create.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct NewInvitation {
     /// The account to join. Nodes that join the operators serve all accounts.
     #[bilrost(1)]
@@ -178,6 +190,16 @@ pub struct NewInvitation {
     /// Time until it expires.
     #[bilrost(5)]
     pub seconds: u64,
+    /// The name of the allocation whose guest worker is invited. Such an invitation admits only guests.
+    #[bilrost(6)]
+    pub allocation: Option<String>,
+}
+
+impl NewInvitation {
+    /// An invitation for one use.
+    pub fn new(account: AccountId, key: ClientKey, role: Role, seconds: u64) -> Self {
+        Self { account, key, role, uses: 1, seconds, allocation: None }
+    }
 }
 
 /// An access token to create.

@@ -22,7 +22,7 @@ macro_rules! error_codes {
                 match self { $(Self::$code => $exit),* }
             }
 
-            /// The explanation in doc/wire.md.
+            /// The explanation in the manual.
             pub fn meaning(self) -> &'static str {
                 match self { $(Self::$code => $meaning),* }
             }
@@ -49,7 +49,7 @@ error_codes! {
     NotReady = 16 "not_ready" http 503 exit 1: "the receiver is still starting; retry",
     ReceiptInvalid = 17 "receipt_invalid" http 400 exit 1: "the storage receipt does not prove that the file is stored",
     UnknownNode = 18 "unknown_node" http 404 exit 3: "no such node",
-    Excluded = 20 "excluded" http 400 exit 3: "this master was removed, or another process uses its identity",
+    Excluded = 20 "excluded" http 400 exit 3: "this node was removed, or another process uses the identity of this master",
 
     // Clients and gateways find these themselves, so no `error` message has them.
     Usage = 100 "usage" http 400 exit 2: "the command line is wrong",
@@ -77,7 +77,7 @@ error_codes! {
     InUse = 122 "in_use" http 409 exit 1: "another process uses the directory",
     System = 123 "system" http 500 exit 1: "the operating system has refused",
     Library = 124 "library" http 500 exit 1: "the ZeroMQ library lacks a feature",
-    RoleFailed = 125 "role_failed" http 500 exit 1: "a process of `zg dev` has failed",
+    RoleFailed = 125 "role_failed" http 500 exit 1: "a process of `zg dev` or of a server has failed",
     NotStarted = 126 "not_started" http 409 exit 1: "the chunk has not started",
     NotRunning = 127 "not_running" http 409 exit 1: "the chunk is not running",
     SessionLost = 128 "session_lost" http 410 exit 1: "the worker has ended the session",

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 
 mod account;
+pub mod allocator;
 pub mod array_results;
 mod bits;
 pub mod change;
@@ -48,6 +49,7 @@ mod text;
 mod time;
 mod timer;
 pub mod tree;
+pub mod variables;
 mod writer;
 mod z85;
 

@@ -130,6 +130,11 @@ impl Masters {
         one == other || key(one).is_some_and(|of_one| key(other) == Some(of_one))
     }
 
+    /// The connections with their addresses.
+    pub fn addresses(&self) -> impl Iterator<Item = (PeerId, &MasterAddress)> {
+        self.connections.iter().map(|connection| (connection.peer, &connection.address))
+    }
+
     /// The connection to this address.
     pub fn at(&self, address: &MasterAddress) -> Option<PeerId> {
         self.connections.iter().find(|connection| connection.address == *address).map(|connection| connection.peer)

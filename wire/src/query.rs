@@ -2,6 +2,7 @@
 //!
 //! The table at the end of this file lists them all. An answer contains only what the sender may see.
 
+use crate::allocator::{AllocatorRecord, WorkerDemand};
 use crate::job::Input;
 use crate::record::{
     AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord,
@@ -305,6 +306,27 @@ pub struct ClusterSecret {
     pub key: Hash,
 }
 
+/// For gateways: reads the secret key of the ledger account that they share.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetGatewayKey;
+
+/// Lists the allocators whose workers run jobs of the sender.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListAllocators {
+    /// Lists those whose workers could run this job instead.
+    #[bilrost(1)]
+    pub job: Option<JobId>,
+    #[bilrost(2)]
+    pub page: Paging,
+}
+
+/// Computes what the waiting jobs need from an allocator of the sender's account.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetDemand {
+    #[bilrost(1)]
+    pub allocator: String,
+}
+
 /// Reads a view of the ledger.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ViewLedger {
@@ -413,4 +435,7 @@ questions! {
     23 GetReceiptKey "receipt key" -> ClusterSecret;
     24 ViewLedger "ledger" -> LedgerAnswer;
     25 ReadJournal "journal" -> JournalPart;
+    26 GetGatewayKey "gateway key" -> ClusterSecret;
+    27 ListAllocators "allocators" -> [AllocatorRecord];
+    28 GetDemand "demand" -> WorkerDemand;
 }

@@ -7,21 +7,123 @@
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use node::program::TRUST_OPTION;
+use clap::{Args, Command, FromArgMatches};
+use node::invitation::InvitationFile;
+use node::join::JoinOptions;
+use node::program::{self, RoleArguments};
+use node::quantity::{parse_duration_ms, parse_size};
 use wire::Role;
 
+use crate::config::GuestSettings;
+use crate::guest::{self, BatchJob, GuestDir};
+use crate::shell::ShellError;
 use crate::{Config, shell, slot};
 
-/// The options with a value that only workers have.
-const VALUE_OPTIONS: [&str; 3] = ["--label", "--resource", "--until"];
+/// Default of `--idle`.
+const IDLE_MAX: Duration = Duration::from_secs(300);
+
+/// The options that only workers have.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Worker options")]
+pub struct WorkerOptions {
+    /// Number of CPUs to offer [default: all]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
+    pub cpus: Option<u32>,
+    /// Memory to offer, such as 120G [default: all]
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub mem: Option<u64>,
+    /// Add a label, which jobs can ask for with --require
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub labels: Vec<(String, String)>,
+    /// Offer a pool, from which jobs take with --resource
+    #[arg(long = "resource", value_name = "NAME=N", value_parser = parse_pool)]
+    pub resources: Vec<(String, u64)>,
+    /// Stop after a duration such as 8h, or at @SECONDS since 1970
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<String>,
+    /// Run the jobs of all accounts even if this worker cannot change its user
+    ///
+    /// Their programs can then read and write all files of that user.
+    #[arg(long)]
+    pub trust_all_accounts: bool,
+    /// Run as a guest in another system's allocation [default when joining inside a Slurm or PBS job]
+    ///
+    /// A guest offers what its allocation has, stops shortly before the allocation ends, and leaves when it is idle or
+    /// has had no masters for 5 minutes. It keeps its files in a temporary directory, below --dir if that is given.
+    /// The masters forget it and its key when it leaves.
+    #[arg(long)]
+    pub guest: bool,
+    /// Do not run as a guest, even inside a Slurm or PBS job
+    #[arg(long, conflicts_with_all = ["guest", "idle"])]
+    pub no_guest: bool,
+    /// Time without chunks after which a guest leaves, or: never [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = parse_idle)]
+    pub idle: Option<IdleLimit>,
+}
+
+/// `None` = never.
+#[derive(Clone, Copy, Debug)]
+pub struct IdleLimit(pub Option<Duration>);
+
+pub fn parse_label(text: &str) -> Result<(String, String), String> {
+    text.split_once('=').map(|(key, value)| (key.into(), value.into())).ok_or("expected for example site=north".into())
+}
+
+pub fn parse_pool(text: &str) -> Result<(String, u64), String> {
+    let pool = text.split_once('=').and_then(|(name, amount)| Some((name.into(), amount.parse().ok()?)));
+    pool.ok_or("expected for example fpga=2".into())
+}
+
+fn parse_idle(text: &str) -> Result<IdleLimit, String> {
+    let limit_ms = (text != "never").then(|| parse_duration_ms(text)).transpose().map_err(|error| error.to_string())?;
+    Ok(IdleLimit(limit_ms.map(Duration::from_millis)))
+}
+
+impl WorkerOptions {
+    /// The arguments that give these options.
+    pub fn to_arguments(&self) -> Vec<String> {
+        let Self { cpus, mem, labels, resources, until, trust_all_accounts, guest, no_guest, idle } = self;
+        let mut arguments = Vec::new();
+        arguments.extend(cpus.map(|cpus| format!("--cpus={cpus}")));
+        arguments.extend(mem.map(|bytes| format!("--mem={bytes}B")));
+        arguments.extend(labels.iter().map(|(key, value)| format!("--label={key}={value}")));
+        arguments.extend(resources.iter().map(|(name, amount)| format!("--resource={name}={amount}")));
+        arguments.extend(until.iter().map(|until| format!("--until={until}")));
+        let limit =
+            |IdleLimit(limit)| limit.map_or("never".into(), |limit: Duration| format!("{}ms", limit.as_millis()));
+        arguments.extend(idle.map(|idle| format!("--idle={}", limit(idle))));
+        let flags = [("--trust-all-accounts", trust_all_accounts), ("--guest", guest), ("--no-guest", no_guest)];
+        arguments.extend(flags.into_iter().filter(|(_, is_set)| **is_set).map(|(flag, _)| flag.to_owned()));
+        arguments
+    }
+
+    fn load(&self, settings: &Path) -> Result<Config, ShellError> {
+        let mut config = Config::load(settings)?;
+        config.slots = self.cpus.or(config.slots);
+        config.memory = self.mem.or(config.memory);
+        config.labels.extend(self.labels.iter().cloned());
+        config.resources.extend(self.resources.iter().cloned());
+        config.until = self.until.clone().or(config.until);
+        config.trust_all_accounts |= self.trust_all_accounts;
+        Ok(config)
+    }
+}
+
+/// The command line of a worker.
+pub fn command() -> Command {
+    let common = program::command(Role::Worker);
+    let about = common.get_about().cloned().unwrap_or_default();
+    WorkerOptions::augment_args(common).about(about).long_about(None)
+}
 
 /// Runs a worker or one of its helper processes, with the arguments that follow the name of the program.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     match &arguments[..] {
         [word] if word == "slot" => slot::process::run(),
         [word, mount, source] if word == "watch" && source.to_str().is_some() => {
-            node::log::init();
+            node::log::init("zg-worker");
             crate::watch::run(Path::new(mount), &source.to_string_lossy());
             ExitCode::SUCCESS
         }
@@ -29,50 +131,41 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
             contain(what, Path::new(socket), &name.to_string_lossy())
         }
         _ => {
-            let (own, others) = take_own_options(arguments);
-            node::program::run(Role::Worker, others, |path| {
-                let mut config = Config::load(path)?;
-                own.iter().try_for_each(|(option, value)| apply_option(&mut config, option, value))?;
-                shell::run(&config)
-            })
+            let (common, matches) = program::parse(command(), arguments);
+            let options = WorkerOptions::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+            program::execute(Role::Worker, || run(&common, &options)).into()
         }
     }
 }
 
-/// Separates the options that only workers have, each with its value, from the other arguments.
-fn take_own_options(arguments: Vec<OsString>) -> (Vec<(String, String)>, Vec<OsString>) {
-    let (mut own, mut others) = (Vec::new(), Vec::new());
-    let mut words = arguments.into_iter();
-    while let Some(word) = words.next() {
-        let text = word.to_string_lossy().into_owned();
-        match text.split_once('=') {
-            Some((option, value)) if VALUE_OPTIONS.contains(&option) => own.push((option.into(), value.into())),
-            _ if VALUE_OPTIONS.contains(&&*text) => {
-                own.push((text, words.next().unwrap_or_default().to_string_lossy().into_owned()));
-            }
-            _ if text == TRUST_OPTION => own.push((text, String::new())),
-            _ => others.push(word),
+fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {
+    slot::check_kernel()?;
+    let batch_job = BatchJob::of_environment();
+    let is_guest = options.guest || !options.no_guest && common.settings.is_none() && batch_job.is_some();
+    if !is_guest {
+        if options.idle.is_some() {
+            return Err("only a guest leaves when it is idle: add --guest, or leave out --idle".into());
         }
+        return shell::run(&options.load(&common.settings(Role::Worker)?)?);
     }
-    (own, others)
-}
-
-fn apply_option(config: &mut Config, option: &str, value: &str) -> Result<(), String> {
-    let invalid = |example: &str| format!("invalid {option} '{value}': expected for example {example}");
-    match option {
-        "--label" => {
-            let (key, value) = value.split_once('=').ok_or_else(|| invalid("site=north"))?;
-            config.labels.insert(key.into(), value.into());
+    // The directory is removed when this function returns.
+    let (dir, settings, allocation) = match &common.settings {
+        Some(settings) => (None, settings.clone(), None),
+        None => {
+            let invitation = InvitationFile::load(common.join.as_deref())?.for_role(Role::Worker)?;
+            let dir = GuestDir::create(common.place.dir.as_deref())?;
+            let name = common.place.name.clone().unwrap_or_else(|| guest::name(batch_job.as_ref()));
+            let join = JoinOptions { name: Some(name), is_guest: true, ..common.place.join_options() };
+            let own = dir.process_dir();
+            invitation.accept(&own, &join)?;
+            (Some(dir), own.settings(), invitation.allocation)
         }
-        "--resource" => {
-            let pool = value.split_once('=').and_then(|(name, amount)| Some((name, amount.parse().ok()?)));
-            let (name, amount) = pool.ok_or_else(|| invalid("fpga=2"))?;
-            config.resources.insert(name.into(), amount);
-        }
-        "--until" => config.until = Some(value.into()),
-        _ => config.trust_all_accounts = true,
-    }
-    Ok(())
+    };
+    let mut config = options.load(&settings)?;
+    config.mount_dir = config.mount_dir.or_else(|| dir.as_ref()?.mount_dir());
+    config.guest = Some(GuestSettings { idle_max: options.idle.map_or(Some(IDLE_MAX), |idle| idle.0), allocation });
+    guest::fit(&mut config, batch_job.as_ref())?;
+    shell::run(&config)
 }
 
 /// Runs a container in its slot, or removes it.
@@ -92,5 +185,21 @@ fn contain(what: &OsStr, socket: &Path, name: &str) -> ExitCode {
             eprintln!("zg-worker: cannot remove container {name}: {why}");
             ExitCode::FAILURE
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_survive_their_conversion_to_arguments() {
+        let parse = |words: Vec<String>| {
+            let matches = command().no_binary_name(true).try_get_matches_from(words).unwrap();
+            WorkerOptions::from_arg_matches(&matches).unwrap()
+        };
+        let line = "--cpus 3 --mem 5G --label a=b --resource c=2 --until 8h --trust-all-accounts --guest --idle 90s";
+        let options = parse(line.split(' ').map(str::to_owned).collect());
+        assert_eq!(format!("{:?}", parse(options.to_arguments())), format!("{options:?}"));
     }
 }

@@ -1,59 +1,6 @@
 //! The settings of a worker: one TOML file.
 //!
-//! ```toml
-//! dir = "/var/lib/ziggurat/worker"         # identity, slots, and cached input files
-//! name = "w1"                              # shown to people
-//! # node = "6e4cd0a6-…"                    # uuid for a new directory; omit for a random one
-//! certificate = "keys/w1.key_secret"       # this worker's certificate with its secret key (ZeroMQ certificate file)
-//! # bind = "tcp://0.0.0.0:7301"            # control socket; omit to accept no connections
-//! # certificates_dir = "certificates"      # public certificates of peers that may connect
-//! # endpoint = "tcp://10.0.0.7:7301"       # address that others connect to, if it differs from `bind`
-//! # metrics = "127.0.0.1:9100"             # serves OpenMetrics at http://…/metrics; omit for none
-//! # cpus = [0, 1]                          # the CPUs that programs may use; default: all that the worker may use
-//! # slots = 2                              # default: the number of CPUs
-//! # memory = 8589934592                    # bytes available to programs; default: all memory of the machine
-//! # default_memory = 268435456             # bytes that a chunk without --mem counts as when it is placed
-//! # labels = { site = "north" }            # for --require; also --label KEY=VALUE
-//! # resources = { fpga = 2 }               # pools of this worker, for --resource; also --resource NAME=N
-//! # until = "8h"                           # stop after this time, or at "@SECONDS" since 1970; also --until
-//! # gpus = [{ uuid = "GPU-5f1e…", minor = 0 }]  # default: those that nvidia-smi lists
-//! # gpu_device_dir = "/dev"                # has nvidia0, nvidiactl and the driver's other device files
-//! # cdi_dirs = ["/etc/cdi", "/var/run/cdi"]     # CDI files, which give containers the driver's files
-//! # grace_max_ms = 120000                  # limit for the --grace of jobs: the time from SIGTERM to SIGKILL
-//! # stage_timeout_ms = 600000              # fetching an input starts again after this long without data
-//! # output_size_max = 68719476736          # bytes of outputs kept per chunk, unless its job sets a limit
-//! # free_bytes_min = 134217728             # with less free disk space, no program starts, and the run that uses
-//! #                                        # the most is killed
-//! # cache_size_max = 68719476736           # bytes of cached inputs; default: half of the disk
-//! # docker_socket = "/run/docker.sock"     # Docker Engine that runs jobs in images; omit to use crun
-//! # groups = true                          # false: no control groups; limits are then less exact
-//! # sandbox = true                         # false: programs see the machine and each other
-//! # trust_all_accounts = false             # true: serve all accounts even if their programs run as this user
-//! # hidden = ["/srv/keys"]                 # further files and directories that programs in a sandbox must not see
-//! # fuse = true                            # false: copy inputs to disk instead of mounting them
-//! # read_timeout_ms = 600000               # a program's read of an input fails after this long without data, and
-//! #                                        # its chunk runs again
-//! # storage_dirs = ["/var/lib/ziggurat/storage"]  # local storage nodes whose files are read in place
-//! # mount_dir = "/run/ziggurat"            # where inputs are mounted; default without root: in $XDG_RUNTIME_DIR
-//!
-//! [[masters]]                              # every master, unless ZG_MASTERS lists them; none for a stand-alone worker
-//! endpoint = "tcp://10.0.0.1:7001"
-//! key = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"   # public key from the master's certificate
-//! ```
-//!
-//! The worker gets the list of load balancers and storage nodes from the masters. It can also run without masters and
-//! connect to a single load balancer, for example to one that implements only the original protocol (message kinds 1 to
-//! 4). In that case, replace `[[masters]]` with:
-//!
-//! ```toml
-//! [[loadbalancers]]
-//! endpoint = "tcp://127.0.0.1:7100"
-//! key = "Yne@$w-vo<fVvi]a<NY6T1ed:M$fCG*[IaLV{hID"
-//!
-//! # [[storage]]                            # storage nodes for inputs and outputs, if any
-//! ```
-//!
-//! Relative paths are resolved against the directory of the settings file.
+//! The comments on the fields become doc/reference/settings.md.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -62,75 +9,129 @@ use std::time::Duration;
 
 use node::SettingsError;
 use node::settings::Server;
+use schemars::JsonSchema;
 use serde::Deserialize;
 use wire::NodeId;
 
-/// The parsed settings file. The module documentation describes each key.
-#[derive(Clone, Debug, Deserialize)]
+/// The settings file.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
+    /// Data directory: identity, slots, and cached input files.
     pub dir: PathBuf,
+    /// Uuid for a new directory. Default: a random one.
     #[serde(default, deserialize_with = "node::settings::optional_node")]
+    #[schemars(with = "Option<String>")]
     pub node: Option<NodeId>,
+    /// Name that people see.
     pub name: String,
+    /// Its certificate with the secret key, in the format of ZeroMQ.
     pub certificate: PathBuf,
+    /// Address of a control socket. Default: it accepts no connections.
     pub bind: Option<String>,
+    /// Host name or IP address at which other machines reach it. Default: the host in `bind`; if that is `0.0.0.0`, the
+    /// address from which it reaches the masters, found at each start.
+    #[serde(default, deserialize_with = "node::settings::optional_host")]
+    pub address: Option<String>,
+    /// Directory with the public certificates (`*.key`) of peers to admit besides those that the masters list.
     pub certificates_dir: Option<PathBuf>,
+    /// The whole address that others connect to, if the port differs from that in `bind` too. Overrides `address`.
     pub endpoint: Option<String>,
+    /// Address at which it serves `/metrics`, such as `127.0.0.1:9100`. Default: none.
     pub metrics: Option<SocketAddr>,
+    /// The numbers of the CPUs that programs may use. Default: all that the worker may use.
     #[serde(default)]
     pub cpus: Vec<u32>,
+    /// Number of CPUs that it offers; also `--cpus`. Default: the number of `cpus`.
     pub slots: Option<u32>,
+    /// Bytes that it offers; also `--mem`. Default: all memory of the machine.
     pub memory: Option<u64>,
+    /// Bytes that a chunk without `--mem` counts as when it is placed.
     #[serde(default = "default_memory")]
     pub default_memory: u64,
+    /// Labels for `--require`, such as `{ site = "north" }`; also `--label`.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// Its own pools for `--resource`, such as `{ fpga = 2 }`; also `--resource`.
     #[serde(default)]
     pub resources: BTreeMap<String, u64>,
+    /// Its end: a duration such as `8h`, or `@` and the seconds since 1970; also `--until`.
     pub until: Option<String>,
+    /// Its GPUs. Default: those that `nvidia-smi` lists.
     pub gpus: Option<Vec<ListedGpu>>,
+    /// Directory with `nvidia0`, `nvidiactl` and the driver's other device files.
     #[serde(default = "gpu_device_dir")]
     pub gpu_device_dir: PathBuf,
+    /// Directories with CDI files, which give containers the driver's files.
     #[serde(default = "cdi_dirs")]
     pub cdi_dirs: Vec<PathBuf>,
+    /// Limit for the `--grace` of jobs: the time from SIGTERM to SIGKILL.
     #[serde(default = "grace_max", deserialize_with = "node::settings::milliseconds", rename = "grace_max_ms")]
     pub grace_max: Duration,
+    /// Fetching an input starts again after this long without data.
     #[serde(default = "stage_timeout", deserialize_with = "node::settings::milliseconds", rename = "stage_timeout_ms")]
     pub stage_timeout: Duration,
+    /// Bytes of outputs that are kept of each chunk.
     #[serde(default = "output_size_max")]
     pub output_size_max: u64,
+    /// Bytes of cached inputs. Default: half of the disk.
     pub cache_size_max: Option<u64>,
+    /// Socket of a Docker Engine that runs jobs in images. Default: `crun` runs them.
     pub docker_socket: Option<PathBuf>,
+    /// Whether it uses control groups. Without them, limits are less exact.
     #[serde(default = "enabled")]
     pub groups: bool,
+    /// Whether programs run in a sandbox. Without one, they see the machine and each other.
     #[serde(default = "enabled")]
     pub sandbox: bool,
+    /// Whether it serves all accounts even if their programs run as the worker's own user; also `--trust-all-accounts`.
     #[serde(default)]
     pub trust_all_accounts: bool,
+    /// Further files and directories that programs in a sandbox must not see.
     #[serde(default)]
     pub hidden: Vec<PathBuf>,
+    /// Whether inputs are mounted. Otherwise they are copied to disk before a chunk starts.
     #[serde(default = "enabled")]
     pub fuse: bool,
+    /// Data directories of storage nodes on this machine, whose files are read in place.
     #[serde(default)]
     pub storage_dirs: Vec<PathBuf>,
+    /// Where inputs are mounted. Default: `/run/ziggurat` for root, else in `$XDG_RUNTIME_DIR`.
     pub mount_dir: Option<PathBuf>,
+    /// A program's read of an input fails after this long without data, and its chunk runs again.
     #[serde(default = "read_timeout", deserialize_with = "node::settings::milliseconds", rename = "read_timeout_ms")]
     pub read_timeout: Duration,
+    /// With less free disk space, no program starts, and the run that uses the most is killed.
     #[serde(default = "free_bytes_min")]
     pub free_bytes_min: u64,
+    /// The masters to contact first. `ZG_MASTERS` overrides them. Further masters are found automatically.
     #[serde(default)]
     pub masters: Vec<Server>,
+    /// For a worker without masters: the load balancers to connect to.
     #[serde(default)]
     pub loadbalancers: Vec<Server>,
+    /// For a worker without masters: the storage nodes for inputs and outputs.
     #[serde(default)]
     pub storage: Vec<Server>,
+    /// Set by the command line, for a guest.
+    #[serde(skip)]
+    pub guest: Option<GuestSettings>,
+}
+
+/// The settings of a guest worker.
+#[derive(Clone, Debug)]
+pub struct GuestSettings {
+    /// It leaves after this time without chunks; `None` = never.
+    pub idle_max: Option<Duration>,
+    /// See `WorkerOffer::allocation`.
+    pub allocation: Option<String>,
 }
 
 /// A GPU in the settings.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListedGpu {
+    /// Its UUID, as `nvidia-smi` shows it.
     pub uuid: String,
     /// The number in the name of its device file.
     pub minor: u32,
@@ -189,28 +190,15 @@ impl Config {
 mod tests {
     use super::*;
 
-    /// Returns the example with this number from the module documentation.
-    fn example(number: usize) -> String {
-        let source = include_str!("config.rs");
-        let inside = source.split("//! ```").nth(2 * number + 1).expect("the example is fenced");
-        inside.lines().skip(1).map(|line| line.trim_start_matches("//!")).collect::<Vec<_>>().join("\n")
-    }
-
     #[test]
-    fn the_documented_examples_are_valid_settings() {
+    fn paths_are_relative_to_the_file_and_unknown_keys_are_refused() {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("worker.toml");
-        std::fs::write(&path, example(0)).expect("written");
-        let config = Config::load(&path).expect("readable");
-        assert_eq!((config.name.as_str(), config.masters.len(), config.slots), ("w1", 1, None));
-        assert_eq!((config.grace_max, config.free_bytes_min), (Duration::from_secs(120), 134_217_728));
-        assert_eq!(config.certificate, dir.path().join("keys/w1.key_secret"));
-
-        let by_hand = format!("dir = 'w'\nname = 'w'\ncertificate = 'k'\nslots = 1\n{}", example(1));
-        std::fs::write(&path, &by_hand).expect("written");
-        let config = Config::load(&path).expect("readable");
-        assert_eq!((config.masters.len(), config.loadbalancers.len(), config.slots), (0, 1, Some(1)));
-        std::fs::write(&path, format!("slotz = 1\n{by_hand}")).expect("written");
-        assert!(Config::load(&path).expect_err("a misspelt key").to_string().contains("slotz"));
+        let (path, text) = (dir.path().join("worker.toml"), "dir = 'w'\nname = 'w'\ncertificate = 'keys/w'\n");
+        std::fs::write(&path, text).expect("written");
+        assert_eq!(Config::load(&path).expect("readable").certificate, dir.path().join("keys/w"));
+        for key in ["slotz", "guest"] {
+            std::fs::write(&path, format!("{key} = 1\n{text}")).expect("written");
+            assert!(Config::load(&path).expect_err("an unknown key").to_string().contains(key));
+        }
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! A worker talks to load balancers, masters and storage nodes. It never decides which chunk runs where.
 
-mod command_line;
+pub mod command_line;
 pub mod config;
 pub mod core;
 mod directory_state;
+pub mod guest;
 pub mod listing;
 pub mod mount;
 pub mod shell;

@@ -13,7 +13,7 @@ use std::{io, thread};
 
 use content::LocalIdentity;
 use node::metrics::{About, Exporter};
-use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
+use node::{Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, NodeIdentity, PeerClass, signal};
 use wire::WallTime;
 use wire::record::WorkerOffer;
 use wire::{Duration, FixedPart, Instant, JobId, MasterAddress, PeerId, Role, SandboxLevel, SessionReply};
@@ -54,6 +54,9 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 /// How long to wait for outgoing messages at exit.
 const LINGER: Duration = Duration::from_millis(200);
 
+/// Time without a leader after which a guest leaves.
+const GUEST_LEADERLESS_MAX: Duration = Duration::from_secs(300);
+
 /// An error that ends the worker. It is only printed.
 pub type ShellError = Box<dyn std::error::Error>;
 
@@ -67,8 +70,9 @@ fn slots_failed(error: io::Error) -> ShellError {
 
 /// Runs a worker until SIGTERM or SIGINT, and ends everything that it started.
 ///
-/// Once the worker is up, it prints `ready: ENDPOINT` to standard output, without an endpoint if it binds none.
+/// Once the worker is up, it prints `ready: ENDPOINT` to standard output, or that it binds none.
 pub fn run(config: &Config) -> Result<(), ShellError> {
+    Directory::check_own(&config.dir)?;
     let identity = NodeIdentity::open(&config.dir, config.node)?;
     let directory =
         Directory::open(&config.dir).map_err(|error| format!("data directory {}: {error}", config.dir.display()))?;
@@ -84,7 +88,9 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let about = About { role: Role::Worker, name: config.name.clone(), dir: config.dir.clone() };
     let exporter = Exporter::start(config.metrics, about, bell.clone())?;
     let clock = Clock::new();
-    let control = config.endpoint.clone().or_else(|| endpoint.bound().first().cloned()).unwrap_or_default();
+    let announcer = Announcer::new(config.address.as_deref(), config.masters.iter().map(|master| &*master.endpoint));
+    let bound = endpoint.bound().first().cloned().unwrap_or_default();
+    let control = announcer.endpoint(config.endpoint.as_deref(), &bound);
 
     let host =
         endpoint.bound().first().and_then(|bound| Some(bound.strip_prefix("tcp://")?.parse::<SocketAddr>().ok()?.ip()));
@@ -106,11 +112,15 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     }
     let containers = runtime.as_ref().ok().map(ContainerRuntime::executor);
     let masters = endpoint.connect_masters(&config.masters, &config.dir)?;
-    let cpus = runs::usable_cpus(&config.cpus).map_err(slots_failed)?;
+    let mut cpus = runs::usable_cpus(&config.cpus).map_err(slots_failed)?;
     let gpus = Arc::new(Gpus::find(config)?);
     let offer = offer(config, &gpus, &groups, clock.wall())?;
     let ends_at = offer.ends_at.map(|end| clock.now() + Duration::from_micros(end.0.saturating_sub(clock.wall().0)));
     let common = settings(config, &identity, &certificate, control.clone());
+    // A guest that may use more CPUs than it was given shares them with others, who would choose the same ones.
+    if config.guest.is_some() && (common.slots as usize) < cpus.len() {
+        cpus.clear();
+    }
     let settings = CoreConfig { containers, masters, cpus, offer, ends_at, ..common };
     let mut startup = Startup {
         config,
@@ -133,7 +143,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let settings = CoreConfig { sandbox: runs.level, serves_one_account, left, ..settings };
 
     tracing::info!(node = %identity.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
-    println!("ready: {control}");
+    println!("ready: {}", if control.is_empty() { "this worker has no port" } else { &control });
     let fixed = settings.load_balancers.clone();
     let mut shell = Shell {
         core: Worker::new(settings, now),
@@ -154,14 +164,15 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         pending: VecDeque::new(),
         actions: Vec::new(),
     };
-    while !stop.requested() && !shell.core.is_over() {
+    while !stop.requested() && !shell.core.is_over() && shell.endpoint.check_membership().is_ok() {
         shell.turn()?;
         exporter.publish(|to| {
             shell.report_metrics(to);
             shell.endpoint.traffic().write_metrics(to);
         });
     }
-    tracing::info!("worker stops");
+    tracing::info!("worker stops: {}", shell.core.end_reason().unwrap_or("it was told to"));
+    let membership = shell.endpoint.check_membership();
     shell.wind_down()?;
     let Shell { core, mut endpoint, runs, inputs, directory, .. } = shell;
     drop(runs);
@@ -173,7 +184,7 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     inputs::volumes::unmount_all(&directory);
     drop(inputs);
     endpoint.close(LINGER);
-    Ok(())
+    Ok(membership?)
 }
 
 fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate, endpoint: String) -> CoreConfig {
@@ -190,9 +201,11 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
         public_key: certificate.public,
         endpoint,
         pid: std::process::id(),
-        memory: config.memory.unwrap_or_else(memory),
+        memory: config.memory.unwrap_or_else(machine_memory),
         load_balancers: servers(&config.loadbalancers),
         grace_max: config.grace_max,
+        idle_max: config.guest.as_ref().and_then(|guest| guest.idle_max),
+        leaderless_max: config.guest.as_ref().map(|_| GUEST_LEADERLESS_MAX),
         ..CoreConfig::new(identity.node, identity.boot, config.slots.unwrap_or(cpus).max(1))
     }
 }
@@ -211,6 +224,7 @@ fn offer(config: &Config, gpus: &Gpus, groups: &Groups, now: WallTime) -> Result
         ends_at: config.until.as_deref().map(|until| node::clock::parse_end(until, now)).transpose()?,
         limits_memory: groups.limits_memory(),
         limits_cpus: groups.limits_cpus(),
+        allocation: config.guest.as_ref().and_then(|guest| guest.allocation.clone()),
     };
     offer.check().map(|()| offer)
 }
@@ -492,7 +506,7 @@ impl Shell {
 }
 
 /// Total memory of this machine, in bytes.
-fn memory() -> u64 {
+pub(crate) fn machine_memory() -> u64 {
     let info = rustix::system::sysinfo();
     info.totalram * u64::from(info.mem_unit)
 }

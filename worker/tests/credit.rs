@@ -149,3 +149,26 @@ fn at_its_end_a_worker_returns_its_chunks_and_starts_none_that_would_pass_it() {
     worker.confirm(1, 9);
     assert!(worker.worker.is_over());
 }
+
+#[test]
+fn a_guest_leaves_when_it_is_idle_or_has_no_leader() {
+    let a_guest = || {
+        let limits = (Some(3_000 * MS), Some(9_000 * MS));
+        a_worker().with_one_load_balancer().with(|it| (it.idle_max, it.leaderless_max) = limits).build()
+    };
+    let mut idle = a_guest();
+    idle.wait(2_000 * MS);
+    assert!(!idle.worker.is_over());
+    idle.wait(2_000 * MS);
+    assert_eq!(idle.worker.end_reason(), Some("it is idle"));
+
+    let mut busy = a_guest();
+    busy.assign(1, job(1), 0, 1);
+    for _ in 0..20 {
+        busy.leads(MASTER, 1);
+        busy.wait(1_000 * MS);
+    }
+    assert!(!busy.worker.is_over());
+    busy.wait(13_000 * MS);
+    assert_eq!(busy.worker.end_reason(), Some("no master answers"));
+}

@@ -122,7 +122,7 @@ fn a_program_starts_with_no_signal_blocked_or_ignored_and_only_its_three_files()
     let stdout = String::from_utf8(dir.stdout()).expect("numbers");
     let [blocked, ignored, files, niceness] = stdout.lines().collect::<Vec<_>>()[..] else { panic!("{stdout}") };
     let signals = |mask| u64::from_str_radix(mask, 16).expect("a hexadecimal mask");
-    // glibc's posix_spawn ignores the two real-time signals that glibc keeps for itself.
+    // glibc keeps two real-time signals for itself. Its posix_spawn, which has started this test, ignores them.
     assert_eq!((signals(blocked), signals(ignored) & !0x1_8000_0000, files), (0, 0, "4"));
     let own = Program::new("nice").output().expect("nice is there");
     let own: i32 = String::from_utf8_lossy(&own.stdout).trim().parse().expect("a number");

@@ -1,25 +1,37 @@
-//! `zg cluster`: creates the keys and settings for a cluster that spans several machines, and sets its pools.
+//! `zg cluster`: chooses among clusters, sets the pools of one, and creates the files for processes that are started one by one.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use client::Cluster;
+use client::cluster::CLUSTER_VARIABLE;
+use client::known_clusters::{DEV, KnownClusters};
 use serde_json::{Value, json};
-use wire::Role;
 use wire::quota::QuotaChange;
+use wire::{ErrorCode, Role};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
-use super::layout::{Layout, NodePlan, Place};
+use super::layout::{Layout, NodePlan, Place, PlaceKind};
 use super::limit;
 
 #[derive(Subcommand)]
 pub enum ClusterCommand {
-    /// Create the keys and settings of a new cluster
+    /// List your clusters
+    List,
+    /// Choose the cluster that commands use
     ///
-    /// All files are written to DIR, which clients use as their cluster directory (ZG_CLUSTER=DIR). Copy each node's
-    /// files to its machine: NAME.toml, NAME/ and keys/NAME.key_secret. Masters and storage nodes also need
-    /// receipt.key, and masters need certificates/. One master is enough to start: all other nodes, including more
-    /// masters, can join later with an invitation. See: zg invite --help
+    /// --cluster and ZG_CLUSTER override the choice, and take names too.
+    Use {
+        /// Name from `zg cluster list`, `dev` for the running zg dev, or a cluster directory to add to the list
+        #[arg(value_name = "CLUSTER")]
+        name: String,
+    },
+    /// Create the files of a new cluster whose processes you start one by one
+    ///
+    /// `zg server init` is the shorter way. This command writes DIR/NAME for each process: copy that directory to its
+    /// machine. DIR itself is the operator's cluster directory (ZG_CLUSTER=DIR). One master is enough to start: all
+    /// other processes can join later with an invitation. See: zg invite --help
     Init {
         /// Directory to create
         dir: PathBuf,
@@ -55,17 +67,22 @@ pub struct OtherPlaces {
     #[arg(long = "worker", value_name = "NAME=HOST[:PORT]",
           value_parser = |text: &str| Place::parse(Role::Worker, text))]
     workers: Vec<Place>,
+    /// Name and address of a gateway; the host must be 127.0.0.1 [default port: 7700]
+    #[arg(long = "gateway", value_name = "NAME=HOST[:PORT]", value_parser = |text: &str| Place::parse(Role::Gateway, text))]
+    gateways: Vec<Place>,
 }
 
 impl OtherPlaces {
     fn places(self) -> Vec<Place> {
-        [self.load_balancers, self.storages, self.workers].concat()
+        [self.load_balancers, self.storages, self.workers, self.gateways].concat()
     }
 }
 
 impl ClusterCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         match self {
+            Self::List => list(context),
+            Self::Use { name } => choose(context, &name),
             Self::Init { dir, masters, others } => init(context, dir, masters, others.places()),
             Self::Pool { changes } => limit::pools(&mut context.connect()?, &context.output, changes),
         }
@@ -84,8 +101,8 @@ fn init(context: &Context, dir: PathBuf, masters: Vec<Place>, others: Vec<Place>
             let message = format!("the name '{}' is used twice", place.name);
             return Err(Failure::usage(message).hint("Give each process its own name"));
         }
-        let Some((host, port)) = &place.address else { continue };
-        if earlier.iter().any(|other| other.address == place.address) {
+        let PlaceKind::At { host, port } = &place.location else { continue };
+        if earlier.iter().any(|other| other.location == place.location) {
             let message = format!("the address {host}:{port} is used twice");
             return Err(Failure::usage(message).hint("Give each process its own port: NAME=HOST:PORT"));
         }
@@ -100,20 +117,65 @@ fn init(context: &Context, dir: PathBuf, masters: Vec<Place>, others: Vec<Place>
 }
 
 fn to_json(nodes: &[NodePlan]) -> Value {
-    nodes.iter().map(|node| json!({"name": node.name, "role": node.role.word(), "endpoint": node.bind})).collect()
+    nodes
+        .iter()
+        .map(|node| json!({"name": node.name, "role": node.role.word(), "endpoint": node.endpoint(&node.bind)}))
+        .collect()
 }
 
-/// Instructions for copying a node's files to its machine and starting it.
+/// Instructions for copying a node's directory to its machine and starting it.
 fn start_steps(node: &NodePlan) -> String {
-    let NodePlan { name, role, bind, .. } = node;
-    let more = match role {
-        Role::Master => " certificates/ receipt.key",
-        Role::Storage => " receipt.key",
-        Role::LoadBalancer | Role::Worker | Role::Gateway | Role::Client => "",
+    let (NodePlan { name, role, .. }, endpoint) = (node, node.endpoint(&node.bind));
+    format!("copy {name}/ to the machine of {endpoint}, and run there: zg-{role} {name}/settings.toml\n")
+}
+
+pub fn known_clusters() -> Result<KnownClusters, Failure> {
+    KnownClusters::of_user().ok_or_else(|| Failure::usage("HOME is not set").hint("Name a directory with --cluster"))
+}
+
+fn list(context: &Context) -> CommandResult {
+    let (known, used) = (known_clusters()?, Cluster::find(context.cluster.as_deref()).ok());
+    let used = used.and_then(|dir| dir.canonicalize().ok());
+    let mut clusters = Vec::new();
+    for name in known.names().into_iter().chain([DEV.to_owned()]) {
+        let Some(dir) = known.find(&name).and_then(|dir| dir.canonicalize().ok()) else { continue };
+        let masters = Cluster::load(&dir).map(|cluster| cluster.masters).unwrap_or_default();
+        let masters: Vec<String> = masters.into_iter().map(|master| master.endpoint).collect();
+        clusters.push((name, used.as_ref() == Some(&dir), masters, dir.display().to_string()));
+    }
+    let to_json =
+        |(name, is_used, masters, dir): &_| json!({ "name": name, "is_used": is_used, "masters": masters, "dir": dir });
+    context.output.value("clusters", clusters.iter().map(to_json).collect(), || {
+        let row = |(name, is_used, masters, dir): (String, bool, Vec<String>, String)| {
+            vec![name, if is_used { "yes" } else { "" }.into(), masters.join(", "), dir]
+        };
+        let rows: Vec<Vec<String>> = clusters.iter().cloned().map(row).collect();
+        context.output.table(&["NAME", "USED", "MASTERS", "DIRECTORY"], &rows)
+    });
+    Ok(0)
+}
+
+fn choose(context: &Context, word: &str) -> CommandResult {
+    let (known, dir) = (known_clusters()?, Path::new(word));
+    let failed = |error| Failure::unwritable(&known.path_of(""), &error);
+    let name = if word == DEV || known.find(word).is_some() {
+        word.to_owned()
+    } else if dir.join("cluster.toml").exists() {
+        let real = dir.canonicalize().map_err(|error| Failure::io(dir, &error))?;
+        known.add(&real.file_name().unwrap_or_default().to_string_lossy(), dir).map_err(failed)?
+    } else {
+        let message = format!("'{word}' is neither the name of a cluster nor a cluster directory");
+        return Err(Failure::new(ErrorCode::NotFound, message).hint("See: zg cluster list"));
     };
-    format!(
-        "{name}: copy {name}.toml {name}/ keys/{name}.key_secret{more} to the machine of {bind}, \
-         and run there: zg-{} {name}.toml\n",
-        role.word()
-    )
+    known.choose(&name).map_err(failed)?;
+    warn_of_variable(context);
+    context.output.value("cluster", name.clone().into(), || format!("zg now uses the cluster {name}\n"));
+    Ok(0)
+}
+
+/// Says so if a choice has no effect in this shell.
+pub fn warn_of_variable(context: &Context) {
+    if std::env::var_os(CLUSTER_VARIABLE).is_some_and(|dir| !dir.is_empty()) {
+        context.output.note(&format!("{CLUSTER_VARIABLE} is set, and overrides this choice: unset {CLUSTER_VARIABLE}"));
+    }
 }

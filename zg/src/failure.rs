@@ -102,10 +102,30 @@ impl Failure {
     }
 }
 
+impl From<node::JoinError> for Failure {
+    fn from(error: node::JoinError) -> Self {
+        use node::JoinError;
+        let code = match error {
+            JoinError::Invitation { .. }
+            | JoinError::Role { .. }
+            | JoinError::Directory { .. }
+            | JoinError::NotEmpty { .. } => ErrorCode::Usage,
+            JoinError::Identity(_) => ErrorCode::InUse,
+            JoinError::Io { .. } => ErrorCode::LocalFile,
+            JoinError::Refused(_) => ErrorCode::NotAllowed,
+            JoinError::Silent { .. } | JoinError::NoLeader { .. } => ErrorCode::NoLeader,
+            JoinError::Certificate(_) | JoinError::Endpoint(_) => ErrorCode::ClusterInvalid,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let hint = match &error {
-            ClientError::NoCluster => "Start one with zg dev --phase 1 --workers 2, or set ZG_CLUSTER",
+            ClientError::NoCluster => {
+                "Start one with zg dev --phase 1 --workers 2, accept an invitation with zg login, or set ZG_CLUSTER"
+            }
             ClientError::Cluster { path, .. } if path.exists() => {
                 &*format!("See: ls -la {}; or choose another with --cluster or ZG_CLUSTER", path.display())
             }

@@ -1,6 +1,7 @@
 //! The `zg` command line. Each group of commands, such as `zg job`, has its own module. All of them use `context`,
 //! `output` and `failure`.
 
+mod alloc;
 mod attend;
 mod audit;
 mod chunk;
@@ -14,6 +15,7 @@ mod file;
 mod get;
 mod graph_file;
 mod job;
+mod join;
 mod json_text;
 mod key;
 mod label;
@@ -34,10 +36,13 @@ mod results;
 mod resume;
 mod role;
 mod script;
+mod server;
+mod service;
 mod shell;
 mod slurm;
 mod status;
 mod submit;
+mod supervisor;
 mod table;
 mod timeline;
 mod token;
@@ -68,7 +73,7 @@ struct Cli {
 #[derive(Args)]
 #[command(next_help_heading = "Global options")]
 struct GlobalFlags {
-    /// Cluster directory [default: $ZG_CLUSTER, ~/.config/ziggurat, or the running `zg dev`]
+    /// Name or directory of a cluster [default: $ZG_CLUSTER, that of `zg cluster use`, or the running `zg dev`]
     #[arg(long, global = true, value_name = "DIR")]
     cluster: Option<PathBuf>,
     /// Print JSON
@@ -115,7 +120,12 @@ enum TopLevelCommand {
     /// Manage access tokens for the REST API and the web page
     #[command(subcommand)]
     Token(token::TokenCommand),
+    /// Found a cluster on this machine, or run its server again
+    #[command(subcommand)]
+    Server(server::ServerCommand),
     Invite(user::InviteCommand),
+    Join(join::JoinCommand),
+    Alloc(alloc::AllocCommand),
     /// List administrative changes and refused requests
     Events,
     /// Print the account of this client
@@ -127,7 +137,7 @@ enum TopLevelCommand {
     /// Each run of a task creates a result, which consists of one or more executions.
     #[command(subcommand)]
     Result(result::ResultCommand),
-    /// Create the keys and settings of a cluster
+    /// Choose among your clusters, and set the pools of one
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Show the ledger, and verify its history
@@ -189,6 +199,9 @@ fn main() -> ExitCode {
         TopLevelCommand::Token(command) => command.execute(&context),
         TopLevelCommand::Whoami => user::whoami(&context),
         TopLevelCommand::Invite(command) => command.execute(&context),
+        TopLevelCommand::Server(command) => command.execute(&context),
+        TopLevelCommand::Join(command) => command.execute(&context),
+        TopLevelCommand::Alloc(command) => command.execute(&context),
         TopLevelCommand::Events => user::events(&context),
         TopLevelCommand::Node(command) => command.execute(&context),
         TopLevelCommand::Account(command) => command.execute(&context),

@@ -49,8 +49,7 @@ pub fn is_built_in(role: Role) -> bool {
 
 /// The roles as subcommands, for the help, the completions and the manual pages.
 pub fn commands() -> impl Iterator<Item = Command> {
-    ROLES.iter().map(|known| {
-        let command = Command::new(known.role.word()).about(node::program::about(known.role));
-        command.override_help(node::program::help(known.role))
-    })
+    let command =
+        |role| if role == Role::Worker { worker::command_line::command() } else { node::program::command(role) };
+    ROLES.iter().map(move |known| command(known.role))
 }

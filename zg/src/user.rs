@@ -3,20 +3,24 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use client::known_clusters::DEV;
 use client::quantity::parse_duration_ms;
 use client::{Cluster, Connection, account, shape};
 use node::Invitation;
+use node::invitation::InvitationFile;
 use serde_json::{Value, json};
 use wire::change::NamedUser;
 use wire::query::GetOwnAccount;
 use wire::record::{AccountRecord, EventRecord};
 use wire::{AccountId, ClientKey, Duration, ErrorCode, KeyKind, Role};
 
+use super::cluster::{known_clusters, warn_of_variable};
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::ledger as ledger_commands;
 use super::limit::{LimitCommand, uses_json, uses_text};
 use super::output::{Output, local_time, printable, quoted};
+use super::server::SERVER_ROLES;
 
 #[derive(Subcommand)]
 pub enum UserCommand {
@@ -80,11 +84,21 @@ pub fn parse_key(text: &str) -> Result<ClientKey, String> {
 
 /// Accept an invitation, and use this cluster from now on
 ///
-/// Registers a new key and writes it to ~/.config/ziggurat, or to the directory in --cluster.
+/// Registers a new key and writes it below ~/.config/ziggurat, or to the directory in --cluster. To switch between
+/// clusters: zg cluster use
 #[derive(Args)]
 pub struct LoginCommand {
     /// Invitation file written by `zg user add`; - reads standard input
     invitation: PathBuf,
+    /// Name for this cluster in `zg cluster list` [default: the host of one of its masters]
+    #[arg(long, value_parser = parse_cluster_name)]
+    name: Option<String>,
+}
+
+fn parse_cluster_name(text: &str) -> Result<String, String> {
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
+    let is_valid = text.starts_with(char::is_alphanumeric) && text.chars().all(is_allowed) && text != DEV;
+    if is_valid { Ok(text.into()) } else { Err("use letters, digits, '.', '_' and '-', but not the name dev".into()) }
 }
 
 impl UserCommand {
@@ -114,7 +128,7 @@ impl UserCommand {
 pub fn add(connection: &mut Connection, output: &Output, name: AccountId, valid: Duration) -> CommandResult {
     let path = PathBuf::from(format!("{name}.invitation"));
     check_new(&path)?;
-    account::save(&connection.invite(Role::Client, name, 1, valid)?, &path)?;
+    account::save(&InvitationFile::Single(connection.invite(Role::Client, name, 1, valid)?), &path)?;
     output.value("invitation", path.to_string_lossy().into(), || {
         let path = quoted(&path);
         format!("wrote {path}. Send it to {name} over a private channel. They log in with: zg login {path}\n")
@@ -130,46 +144,57 @@ fn check_new(path: &Path) -> Result<(), Failure> {
     Err(Failure::new(ErrorCode::Exists, message).hint("Delete it, or run this command in another directory"))
 }
 
-/// Invite nodes to the cluster
+/// Invite machines to the cluster
 ///
-/// Writes ROLE.invitation. On each new machine, run: zg-ROLE --join ROLE.invitation. Only operators can invite nodes
+/// Writes ROLE.invitation. On each new machine, run: zg join ROLE.invitation. Only operators can invite nodes
 /// that serve all users. A worker invited by another user runs only that user's jobs.
 #[derive(Args)]
 pub struct InviteCommand {
-    /// Role to invite: worker, storage, loadbalancer, master, or operator (another administrator)
-    #[arg(value_parser = parse_invited)]
-    role: Role,
-    /// Number of nodes that can join with the file
+    /// What to invite. A server runs a master, a load balancer, a storage node and a gateway; an operator is a person
+    #[arg(value_parser = ["worker", "server", "operator", "master", "loadbalancer", "storage", "gateway"])]
+    role: String,
+    /// Number of times that the file can be used; each start of a guest worker uses it once
     #[arg(long, default_value_t = 1)]
     uses: u32,
     /// How long the invitation is valid
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
     valid: u64,
-    /// File to write [default: ROLE.invitation]
+    /// File to write; - = standard output [default: ROLE.invitation]
     #[arg(short, long)]
     output: Option<PathBuf>,
-}
-
-fn parse_invited(text: &str) -> Result<Role, String> {
-    let role = if text == "operator" { Some(Role::Client) } else { Role::from_word(text) };
-    let is_invited = |role: &Role| text != "client" && *role != Role::Gateway;
-    role.filter(is_invited).ok_or_else(|| "expected worker, storage, loadbalancer, master or operator".into())
 }
 
 impl InviteCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let Self { role, uses, valid, output } = self;
-        let word = if role == Role::Client { "operator" } else { role.word() };
-        let path = output.unwrap_or_else(|| PathBuf::from(format!("{word}.invitation")));
+        let path = output.unwrap_or_else(|| PathBuf::from(format!("{role}.invitation")));
         check_new(&path)?;
         let mut connection = context.connect()?;
         let own = connection.own_account()?;
-        account::save(&connection.invite(role, own, uses, Duration::from_millis(valid))?, &path)?;
+        if role == "operator" && own.name().is_some() {
+            let refusal = Failure::new(ErrorCode::NotAllowed, "only operators can invite an operator");
+            return Err(refusal.hint("For another machine of your own: zg key add"));
+        }
+        let mut invite = |role| connection.invite(role, own, uses, Duration::from_millis(valid));
+        let file = match &*role {
+            "server" => InvitationFile::Server(SERVER_ROLES.into_iter().map(invite).collect::<Result<_, _>>()?),
+            word => InvitationFile::Single(invite(Role::from_word(word).unwrap_or(Role::Client))?),
+        };
+        if path == Path::new("-") {
+            let text = file.to_text();
+            context.output.value("invitation", text.clone().into(), || text);
+            return Ok(0);
+        }
+        account::save(&file, &path)?;
         context.output.value("invitation", path.to_string_lossy().into(), || {
             let path = quoted(&path);
-            match role {
-                Role::Client => format!("wrote {path}. The new operator runs: zg login {path}\n"),
-                _ => format!("wrote {path}. Copy it to the new machine, and run there: zg-{role} --join {path}\n"),
+            match &*role {
+                "operator" => format!("wrote {path}. The new operator runs: zg login {path}\n"),
+                "server" => format!(
+                    "wrote {path}. Copy it to the new machine, and run there: zg join {path}\n\
+                     Servers do not share your key. Keep a second one on another machine: zg invite operator\n"
+                ),
+                _ => format!("wrote {path}. Copy it to the new machine, and run there: zg join {path}\n"),
             }
         });
         Ok(0)
@@ -237,15 +262,21 @@ fn list(connection: &mut Connection, output: &Output) -> CommandResult {
 
 impl LoginCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let dir = match &context.cluster {
-            Some(dir) => dir.clone(),
-            None => Cluster::home().ok_or_else(|| {
-                Failure::usage("HOME is not set").hint("Choose a directory: zg --cluster DIR login FILE")
-            })?,
+        let invitation = InvitationFile::load(Some(&self.invitation)).and_then(|file| file.for_role(Role::Client));
+        let invitation = invitation.map_err(|error| Failure::usage(error.to_string()))?;
+        let (dir, listed) = match &context.cluster {
+            Some(dir) => (dir.clone(), None),
+            None => {
+                let known = known_clusters()?;
+                let name = self.name.unwrap_or_else(|| known.free_name(&default_name(&invitation)));
+                (known.path_of(&name), Some((known, name)))
+            }
         };
-        let path = (self.invitation != Path::new("-")).then_some(&*self.invitation);
-        let invitation = Invitation::load(path).map_err(|error| Failure::usage(error.to_string()))?;
         let cluster = account::accept(&invitation, &dir)?;
+        if let Some((known, name)) = listed {
+            known.choose(&name).map_err(|error| Failure::unwritable(&dir, &error))?;
+            warn_of_variable(context);
+        }
         // An answer to this request proves that the key works.
         let mut connection = Connection::open(cluster)?;
         let own = connection.own_account()?;
@@ -256,6 +287,12 @@ impl LoginCommand {
         context.output.value("account", name.into(), || logged_in(name.unwrap_or("an operator"), &dir, context));
         Ok(0)
     }
+}
+
+/// The host of an invitation's first master.
+fn default_name(invitation: &Invitation) -> String {
+    let address = invitation.masters[0].endpoint.trim_start_matches("tcp://");
+    address.rsplit_once(':').and_then(|(host, _)| parse_cluster_name(host).ok()).unwrap_or_else(|| "cluster".into())
 }
 
 fn logged_in(account: &str, dir: &Path, context: &Context) -> String {

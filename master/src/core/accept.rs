@@ -270,8 +270,8 @@ impl Core {
         Ok(())
     }
 
-    /// Explains why no connected worker can run a job. It looks at one worker of each kind, and at those that the job
-    /// names. Others are needed only if that one is excluded or ends too early.
+    /// Explains why no worker can run a job, whether connected or planned by an allocator. It looks at one worker of
+    /// each kind, and at those that the job names. Others are needed only if that one is excluded or ends too early.
     fn refusal(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Option<String> {
         let is_up = |node: &NodeRecord| {
             !node.has_left && self.presence.is_alive(node.node, turn.now, self.config.timings.grace_ms)
@@ -283,7 +283,10 @@ impl Core {
             let count = if is_settled(kind) { 1 } else { usize::MAX };
             workers.filter(|node| is_up(node)).take(count).map(move |node| (kind, node))
         });
-        demand.refusal(named.chain(samples).map(|(kind, node)| node.facts(kind, turn.wall)))
+        let allocators = self.state.directory.allocators.serving(demand.owner, turn.wall);
+        let planned: Vec<_> = allocators.map(|allocator| (allocator, allocator.kind())).collect();
+        let connected = named.chain(samples).map(|(kind, node)| node.facts(kind, turn.wall));
+        demand.refusal(connected.chain(planned.iter().map(|(allocator, kind)| allocator.facts(kind))))
     }
 
     fn check_job_change(&self, change: JobChange, turn: &Turn<'_>) -> Check {

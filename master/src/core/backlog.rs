@@ -28,6 +28,8 @@ pub(super) enum RequestKey {
     Epoch,
     /// The runs of this worker that have survived its loss.
     Survived { worker: NodeId },
+    /// The removal of a silent guest worker.
+    GuestGone { node: NodeId },
     /// A stored segment or shard.
     Archive,
     /// The deletion of old jobs and unused files.

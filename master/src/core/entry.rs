@@ -318,7 +318,7 @@ impl Cancel {
 }
 
 /// Maximum number of keys that one invitation can register.
-const USES_MAX: u32 = 10_000;
+const USES_MAX: u32 = 1_000_000_000;
 /// Maximum size of an access token's note, in bytes.
 const NOTE_SIZE_MAX: usize = 100;
 /// Maximum size of the address of a gateway, in bytes.
@@ -330,8 +330,11 @@ const USER_ID_MIN: u32 = 1_000;
 fn check_access_change(change: &AccessChange) -> Result<(), String> {
     let key = match change {
         AccessChange::Invite(invited) => {
-            if invited.role == Role::Gateway {
-                return Err("cannot create an invitation for a gateway".into());
+            if let Some(name) = &invited.allocation {
+                wire::resources::check_word("the name of an allocation", name)?;
+                if invited.role != Role::Worker {
+                    return Err(format!("an allocation runs a worker, not a {}", invited.role));
+                }
             }
             if !(1..=USES_MAX).contains(&invited.uses) {
                 return Err(format!("an invitation must allow 1 to {USES_MAX} uses, not {}", invited.uses));
@@ -349,6 +352,8 @@ fn check_access_change(change: &AccessChange) -> Result<(), String> {
             return if is_plain && url.starts_with("http") { Ok(()) } else { Err("the address is not a URL".into()) };
         }
         AccessChange::SetQuotas { changes } => return changes.iter().try_for_each(QuotaChange::check),
+        AccessChange::SetAllocator(plan) => return plan.check(),
+        AccessChange::RemoveAllocator { .. } => return Ok(()),
         AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
         AccessChange::Remove { account, .. } | AccessChange::SetUnixUser { account, .. } if account.is_operators() => {
             return Err("the name of the account is missing".into());

@@ -293,6 +293,7 @@ impl Core {
         self.leading_since = None;
         self.presence = Default::default();
         self.archiver = Default::default();
+        self.guests = Default::default();
         self.mailbox = Default::default();
         let (term, index) = (self.raft.term(), self.state.index);
         turn.log(LogLevel::Info, format!("no longer leading: term {term}, index {index}"));

@@ -19,6 +19,7 @@ pub mod entry;
 mod event;
 mod file_sync;
 mod group;
+mod guests;
 mod heartbeat;
 mod leader;
 mod output;
@@ -62,6 +63,7 @@ use backlog::{Backlog, ReplyKind, RequestKey};
 use clocks::MasterClocks;
 use event::{ErrorReply, Received, Turn};
 use file_sync::FileSync;
+use guests::GuestWatch;
 use output::{ChunkRequest, OutputRelay};
 use peers::MasterPeers;
 use presence::Presence;
@@ -123,6 +125,7 @@ pub struct Core {
     succession: Succession,
     retention: RetentionClock,
     archiver: Archiver,
+    guests: GuestWatch,
     /// Messages between accounts, which are never in the log.
     mailbox: Mailbox,
     /// Time at which the last block of the ledger was proposed.
@@ -175,6 +178,7 @@ impl Core {
             succession: Succession::default(),
             retention: RetentionClock::default(),
             archiver: Archiver::default(),
+            guests: GuestWatch::default(),
             mailbox: Mailbox::default(),
             ledger_tick_at: None,
             refused: AdminEvents::default(),
@@ -319,6 +323,7 @@ impl Core {
                     self.consider_ledger(turn.now);
                     self.consider_seeds();
                     self.consider_begins(turn.wall);
+                    self.consider_guests(turn.now);
                     self.expire_output_reads(turn);
                     self.presence.expire_runs(turn.now, self.config.timings.grace_ms);
                 }

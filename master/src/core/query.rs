@@ -1,6 +1,7 @@
 //! Answers queries, from the replicated state and the latest heartbeats.
 
 mod chunks;
+mod demand;
 mod jobs;
 mod nodes;
 mod page;
@@ -120,6 +121,11 @@ impl Core {
             }
             AnyQuestion::ListEvents(list) => encoded(list, self.events(by, list.page)),
             AnyQuestion::GetReceiptKey(get) => encoded(get, ClusterSecret { key: Hash(self.config.receipt_key) }),
+            AnyQuestion::GetGatewayKey(get) => {
+                encoded(get, ClusterSecret { key: content::gateway_key(&self.config.receipt_key) })
+            }
+            AnyQuestion::ListAllocators(list) => encoded(list, self.allocators(asker, list)?),
+            AnyQuestion::GetDemand(get) => encoded(get, self.worker_demand(asker, &get.allocator)?),
             AnyQuestion::ViewLedger(view) => encoded(view, self.ledger_view(by, &view.path)?),
             AnyQuestion::ReadJournal(_) => unreachable!("the shell reads it"),
         })
@@ -221,5 +227,6 @@ fn is_about_runs(question: &AnyQuestion) -> bool {
             | AnyQuestion::ListStates(_)
             | AnyQuestion::ListRunning(_)
             | AnyQuestion::GetStatus(_)
+            | AnyQuestion::GetDemand(_)
     )
 }

@@ -6,6 +6,7 @@
 pub mod access;
 mod admin_events;
 mod adoption;
+mod allocators;
 mod archive;
 mod canceled;
 mod copies;
@@ -232,6 +233,7 @@ impl State {
                     Ok(()) => {
                         let account = self.directory.acting_account(by);
                         let event = describe(self, account, &request);
+                        let event = event.filter(|text| !self.admin_events.is_routine(account, text, self.stamp));
                         let outcome = self.apply_request(request, (by, key), applied);
                         if let (Some(event), RequestOutcome::Changed { changed: 1.. }) = (event, &outcome) {
                             self.admin_events.push(self.stamp, account, event);
@@ -388,9 +390,13 @@ impl State {
         let maker = Some(sender).filter(|key| *key != ClientKey::default());
         let changed = match (change, self.caller(sender)) {
             (AccessChange::SetQuotas { changes }, _) => return self.set_quotas(changes, applied),
+            (AccessChange::SetAllocator(plan), by) => return self.directory.allocators.set(by.account(), plan, stamp),
+            (AccessChange::RemoveAllocator { name }, by) => {
+                return Ok(self.directory.allocators.remove(by.account(), &name));
+            }
             (AccessChange::Invite(invited), _) => self.directory.invite(&invited, maker, stamp)?,
-            (AccessChange::Join { key, node }, Caller::Invited(invitation)) => {
-                self.directory.join(invitation, key, node, stamp)?
+            (AccessChange::Join { key, node, is_guest }, Caller::Invited(invitation)) => {
+                self.directory.join(invitation, key, node, is_guest, stamp)?
             }
             (AccessChange::Join { .. }, _) => return Err(RequestOutcome::refused("this key is not an invitation")),
             (AccessChange::SetUnixUser { account, user }, _) => self.directory.set_unix_user(account, user)?,

@@ -286,11 +286,11 @@ pub fn account(name: &str) -> AccountId {
 
 /// Creates an invitation that admits one key within a minute.
 pub fn invite(key: ClientKey, name: &str, role: Role) -> Vec<u8> {
-    change_access(AccessChange::Invite(NewInvitation { account: account(name), key, role, uses: 1, seconds: 60 }))
+    change_access(AccessChange::Invite(NewInvitation::new(account(name), key, role, 60)))
 }
 
 pub fn join(key: ClientKey, node: NodeId) -> Vec<u8> {
-    change_access(AccessChange::Join { key, node })
+    change_access(AccessChange::Join { key, node, is_guest: false })
 }
 
 pub fn remove_account(name: &str, heir: Option<&str>) -> Vec<u8> {

@@ -1,6 +1,6 @@
 //! Receives messages, identifies their senders, and passes on those that admission accepts.
 
-use wire::{ClientKey, ErrorCode, Kind, PeerId, Role};
+use wire::{ClientKey, ErrorCode, Kind, PeerId, Role, ToClient};
 
 use super::Endpoint;
 use crate::address::Protection;
@@ -8,7 +8,7 @@ use crate::admission::{self, Grant, Refusal};
 use crate::certificate::parse_z85;
 use crate::frame::Frame;
 use crate::inbound::InboundPeer;
-use crate::peer::Identity;
+use crate::peer::{Identity, PeerClass};
 use crate::queue::SendQueue;
 use crate::socket::{self, ReceivedMessage};
 
@@ -63,7 +63,8 @@ impl Endpoint {
                     Protection::Curve | Protection::Path => "the certificate of this connection is no longer admitted",
                 };
                 let kind = first.first().and_then(|number| Kind::from_number(*number));
-                Err(Refusal { code: ErrorCode::NotAllowed, kind, detail: detail.into() })
+                let code = if list.is_answered(key) { ErrorCode::Excluded } else { ErrorCode::NotAllowed };
+                Err(Refusal { code, kind, detail: detail.into() })
             }
         };
         match verdict {
@@ -94,12 +95,15 @@ impl Endpoint {
         each: &mut dyn FnMut(PeerId, &Identity, Vec<Frame>),
     ) -> Option<bool> {
         let dealer = self.dealers.get_mut(&peer)?;
-        let ReceivedMessage { frames, count, .. } = dealer.socket.receive(wire::limit::FRAMES_MAX + 1)?;
+        let ReceivedMessage { frames, count, .. } =
+            dealer.link.as_mut()?.socket.receive(wire::limit::FRAMES_MAX + 1)?;
         let first = frames.first().map_or(&[][..], |frame| frame);
         let (class, bound) = (dealer.identity.class, dealer.identity.node);
         match admission::admit(first, count, dealer.grant, class, bound, |_| false) {
             Ok(admitted) => {
                 dealer.identity.node = Some(admitted.node);
+                let is_from_master = dealer.identity.role == Role::Master && class == PeerClass::Control;
+                self.is_removed |= is_from_master && admitted.kind == Kind::Error && is_exclusion(first);
                 self.traffic.note_received(first[0], size(&frames));
                 each(peer, &dealer.identity, frames);
                 Some(true)
@@ -185,6 +189,10 @@ impl Endpoint {
         let is_valid = self.token_check.as_ref().is_some_and(|check| check(node, &token));
         if is_valid { self.allow_list.owner(node) } else { None }
     }
+}
+
+fn is_exclusion(frame: &[u8]) -> bool {
+    matches!(ToClient::decode(frame), Ok(ToClient::Error(error, _)) if error.code == ErrorCode::Excluded as u16)
 }
 
 fn size(frames: &[Frame]) -> usize {

@@ -37,9 +37,10 @@ impl Endpoint {
         assert!(largest <= wire::limit::FRAME_SIZE_MAX, "a frame of {largest} bytes exceeds FRAME_SIZE_MAX");
         assert!(frames.0.len() <= wire::limit::FRAMES_MAX, "{} frames exceed FRAMES_MAX", frames.0.len());
 
+        self.need(to).map_err(|_| SendError::Unreachable)?;
         if let Some(dealer) = self.dealers.get_mut(&to) {
-            let is_sent =
-                dealer.queue.is_empty() && dealer.socket.send([].into_iter(), &mut frames) == SendStatus::Sent;
+            let link = dealer.link.as_mut().filter(|_| dealer.queue.is_empty());
+            let is_sent = link.is_some_and(|link| link.socket.send([].into_iter(), &mut frames) == SendStatus::Sent);
             let is_kept = is_sent || dealer.queue.push(frames, self.clock.now(), self.queue_limits);
             return if is_kept { Ok(()) } else { Err(SendError::Full) };
         }
@@ -65,8 +66,10 @@ impl Endpoint {
     /// Sends queued messages while the sockets accept them.
     pub(super) fn flush(&mut self, now: Instant) {
         for dealer in self.dealers.values_mut() {
-            while let Some(frames) = dealer.queue.front(now) {
-                match dealer.socket.send([].into_iter(), frames) {
+            while let Some(frames) = dealer.queue.front(now)
+                && let Some(link) = &mut dealer.link
+            {
+                match link.socket.send([].into_iter(), frames) {
                     SendStatus::Sent => dealer.queue.pop(),
                     SendStatus::NoRoom | SendStatus::Gone => break,
                 }

@@ -1,9 +1,19 @@
 //! The settings files that `zg` and `--join` write. Each role reads its own part: see its `config.rs`.
 
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixListener};
+
 use serde::{Serialize, Serializer};
 use wire::{ClientKey, NodeId, Role, z85};
 
 use super::Server;
+use crate::Certificate;
+use crate::directory::{CERTIFICATE, RECEIPT_KEY};
+
+/// Number of ports that `free_port` tries.
+const PORTS_TRIED: u16 = 10;
 
 /// The settings of one process. Empty values are left out.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -16,20 +26,16 @@ pub struct ProcessSettings {
     pub certificate: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub certificates_dir: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub bind: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub endpoint: String,
     /// Masters: the socket for other masters.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub raft_bind: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub raft_endpoint: String,
     /// Storage nodes: the socket for file contents.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub bulk_bind: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub bulk_endpoint: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub receipt_key: String,
     /// Workers: the CPUs that programs may use, the number of CPUs offered, and the memory offered in bytes.
@@ -70,6 +76,25 @@ impl From<&Server> for MasterEntry {
 }
 
 impl ProcessSettings {
+    /// The settings of a process in its own directory. `binds` are the addresses of its control socket and of its
+    /// second one, if its role has one. An empty address is not bound.
+    pub fn new(own: &Certificate, (bind, second): (String, String), masters: Vec<MasterEntry>) -> Self {
+        let common = Self {
+            dir: ".".into(),
+            name: own.name().unwrap_or_default().to_owned(),
+            node: own.node().unwrap_or_default(),
+            certificate: CERTIFICATE.into(),
+            bind,
+            masters,
+            ..Self::default()
+        };
+        match own.role() {
+            Some(Role::Master) => Self { raft_bind: second, receipt_key: RECEIPT_KEY.into(), ..common },
+            Some(Role::Storage) => Self { bulk_bind: second, receipt_key: RECEIPT_KEY.into(), ..common },
+            Some(Role::LoadBalancer | Role::Worker | Role::Gateway | Role::Client) | None => common,
+        }
+    }
+
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("texts and lists of tables can be written as TOML")
     }
@@ -89,8 +114,33 @@ pub fn default_port(role: Role) -> u16 {
         Role::Master => 7001,
         Role::LoadBalancer => 7101,
         Role::Storage => 7201,
-        Role::Worker | Role::Gateway | Role::Client => 7301,
+        Role::Worker | Role::Client => 7301,
+        Role::Gateway => 7700,
     }
+}
+
+/// The default port of the role, or the first one in steps of ten that is free together with the next.
+pub fn free_port(role: Role) -> u16 {
+    let is_free = |port: u16| TcpListener::bind(("0.0.0.0", port)).is_ok();
+    let mut candidates = (0..PORTS_TRIED).map(|step| default_port(role) + 10 * step);
+    candidates.find(|port| is_free(*port) && is_free(port + 1) && claim(*port)).unwrap_or(default_port(role))
+}
+
+/// Keeps other processes from choosing this port while this one runs: a port is chosen some time before it is bound.
+fn claim(port: u16) -> bool {
+    let name = SocketAddr::from_abstract_name(format!("ziggurat-port-{port}"));
+    match name.and_then(|name| UnixListener::bind_addr(&name)) {
+        Ok(held) => std::mem::forget(held),
+        Err(error) => return error.kind() != ErrorKind::AddrInUse,
+    }
+    true
+}
+
+/// The addresses to bind for a control socket at `port`, and a second one at the next, on all interfaces. `host` is an
+/// address of this machine or of a peer; it decides between IPv4 and IPv6.
+pub fn binds_on_all_interfaces(port: u16, host: Option<&str>) -> (String, String) {
+    let any = if host.is_some_and(|host| host.contains(':')) { "[::]" } else { "0.0.0.0" };
+    (format!("tcp://{any}:{port}"), format!("tcp://{any}:{}", port + 1))
 }
 
 fn text<S: Serializer>(node: &NodeId, to: S) -> Result<S::Ok, S::Error> {

@@ -54,13 +54,11 @@ impl Guests {
         let account = account.parse().expect("it is a valid name");
         let (own, nobody) = (self.key(GuestStep::Join), ClientKey::default());
         let node = |step| NodeId(*self.key(step).0.first_chunk().expect("a key is longer"));
-        let invite = |role| {
-            AccessChange::Invite(NewInvitation { account, key: self.key(self.step), role, uses: 1, seconds: 3_600 })
-        };
+        let invite = |role| AccessChange::Invite(NewInvitation::new(account, self.key(self.step), role, 3_600));
         let (change, key, sender) = match self.step {
             GuestStep::Invite => (invite(Role::Client), nobody, operator),
             GuestStep::Join | GuestStep::JoinAgain => {
-                let join = AccessChange::Join { key: self.key(self.step), node: node(self.step) };
+                let join = AccessChange::Join { key: self.key(self.step), node: node(self.step), is_guest: false };
                 (join, self.key(GuestStep::Invite), node(self.step))
             }
             GuestStep::Use | GuestStep::UseAgain => (invite(Role::Worker), own, node(GuestStep::Join)),

@@ -22,10 +22,7 @@ pub fn creation(account: AccountId) -> [AccessChange; 2] {
     let mut invitation_key = key_of(account);
     invitation_key.0[31] = 0xff;
     let token = NewToken { account, key: key_of(account), scope: Scope::Write, seconds: None, note: String::new() };
-    [
-        AccessChange::Invite(NewInvitation { account, key: invitation_key, role: Role::Client, uses: 1, seconds: 60 }),
-        AccessChange::AddToken(token),
-    ]
+    [AccessChange::Invite(NewInvitation::new(account, invitation_key, Role::Client, 60)), AccessChange::AddToken(token)]
 }
 
 pub fn limit(account: AccountId, kind: LimitKind, amount: u64) -> QuotaChange {

@@ -235,7 +235,11 @@ impl<'a> JobDemand<'a> {
         let name = match misfit {
             Misfit::Size(name) => name,
             Misfit::Containers => return " (install crun, or set docker_socket)".into(),
-            Misfit::Account | Misfit::Name | Misfit::Label(_) | Misfit::End => return String::new(),
+            Misfit::End => {
+                let longest = workers.filter_map(|worker| worker.time_left).max().unwrap_or_default();
+                return format!(" (longest: {} s)", longest.as_secs());
+            }
+            Misfit::Account | Misfit::Name | Misfit::Label(_) => return String::new(),
         };
         let amount = |Resources { cpus_milli, memory, gpus_milli, named }: &Resources| match name {
             ResourceName::Cpus => *cpus_milli,

@@ -91,6 +91,9 @@ pub struct WorkerOffer {
     /// True if control groups limit their CPU time.
     #[bilrost(8)]
     pub limits_cpus: bool,
+    /// The name of the allocation that the worker runs in, if an allocator has started it.
+    #[bilrost(9)]
+    pub allocation: Option<String>,
 }
 
 impl WorkerOffer {
@@ -99,6 +102,7 @@ impl WorkerOffer {
         if self.gpus > GPUS_MAX || self.pools.len() + self.labels.len() > LABELS_MAX {
             return Err(format!("a worker can have at most {GPUS_MAX} GPUs, and {LABELS_MAX} resources and labels"));
         }
+        self.allocation.iter().try_for_each(|name| check_word("the name of an allocation", name))?;
         self.pools.keys().try_for_each(|name| check_word("the name of a resource", name))?;
         self.labels
             .iter()
@@ -424,7 +428,7 @@ pub struct KeyRecord {
     /// Number of keys that can still be registered with an invitation.
     #[bilrost(7)]
     pub uses_left: u32,
-    /// The owner's description of a token.
+    /// The owner's description of a token, or the name of the allocation that an invitation is for.
     #[bilrost(8)]
     pub note: String,
     /// The keys through which this one was made, nearest first: its invitation, the key that made that, and so on.

@@ -52,7 +52,7 @@ use registration::LoadBalancers;
 use result::Results;
 use saves::Saves;
 use slots::{Slots, StopReason};
-use stop::EndStage;
+use stop::{Activity, EndStage};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Timer {
@@ -113,6 +113,7 @@ pub struct Worker {
     is_disk_low: bool,
     is_stopping: bool,
     lifetime: EndStage,
+    activity: Activity,
     inputs: InputCounts,
     timers: TimerTable<Timer>,
     /// Time of the last heartbeat.
@@ -147,6 +148,7 @@ impl Worker {
             is_disk_low: false,
             is_stopping: false,
             lifetime: EndStage::Running,
+            activity: Activity::new(now),
             inputs: InputCounts::default(),
             timers,
             heartbeat_at: now,

@@ -216,6 +216,7 @@ impl Worker {
     pub(super) fn on_heartbeat_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.timers.set(Timer::Heartbeat, now + self.settings.heartbeat_interval);
         self.heartbeat_at = now;
+        self.check_activity(now);
         let (num_items, running) = self.running_body(now);
         let status = self.idle_status(num_items);
         // Any master may lead next, and should then know what runs.

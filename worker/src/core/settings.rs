@@ -61,7 +61,7 @@ pub struct CoreConfig {
     pub pid: u32,
     /// CPUs offered to chunks.
     pub slots: u32,
-    /// The numbers of the CPUs that programs may use.
+    /// The numbers of the CPUs that programs may use. Empty = they are not pinned.
     pub cpus: Vec<u32>,
     /// Memory offered to chunks, in bytes.
     pub memory: u64,
@@ -69,6 +69,10 @@ pub struct CoreConfig {
     pub offer: WorkerOffer,
     /// The time of `offer.ends_at` on the monotonic clock.
     pub ends_at: Option<Instant>,
+    /// The worker leaves after this time without chunks; `None` = never.
+    pub idle_max: Option<Duration>,
+    /// The worker leaves after this time without a leader; `None` = never.
+    pub leaderless_max: Option<Duration>,
     /// The executor for chunks with a container image. `None` = this worker cannot run them.
     pub containers: Option<Executor>,
     /// The sandbox level of programs that run without a container.
@@ -113,6 +117,8 @@ impl CoreConfig {
             memory: 4 << 30,
             offer: WorkerOffer { default_memory: DEFAULT_MEMORY, ..WorkerOffer::default() },
             ends_at: None,
+            idle_max: None,
+            leaderless_max: None,
             containers: Some(Executor::Crun),
             sandbox: SandboxLevel::None,
             serves_one_account: false,

@@ -4,14 +4,14 @@
 //! the results of the last moments are not trusted: they are held back for `RESULT_HOLD`, and returned as well.
 //!
 //! A worker that reaches its own end first ends its runs with a cause of their own, so that the masters can count how
-//! often that happens to a chunk. Then it stops like any other.
+//! often that happens to a chunk. Then it stops like any other. So does a guest that is no longer needed.
 
-use wire::{Cause, FixedPart, Instant, Inventory, PeerId};
+use wire::{Cause, Duration, FixedPart, Instant, Inventory, PeerId};
 
 use super::event::{Action, SlotIndex};
 use super::settings::{END_WAIT_MAX, RETURN_DELAY_MAX};
 use super::slots::StopReason;
-use super::{Timer, Worker};
+use super::{EndedCounts, Timer, Worker};
 
 /// The stages of a worker that has an end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,6 +21,25 @@ pub(super) enum EndStage {
     Ended,
     /// It no longer waits for the confirmation of their results.
     Overdue,
+    /// It has had no chunks for `idle_max`.
+    Idle,
+    /// It has had no leader for `leaderless_max`.
+    Leaderless,
+}
+
+/// When a worker was last of use.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Activity {
+    busy_at: Instant,
+    led_at: Instant,
+    /// The chunks that had ended at `busy_at`. Short ones start and end between two checks.
+    ended: EndedCounts,
+}
+
+impl Activity {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { busy_at: now, led_at: now, ended: EndedCounts::default() }
+    }
 }
 
 impl Worker {
@@ -29,7 +48,34 @@ impl Worker {
         match self.lifetime {
             EndStage::Running => false,
             EndStage::Ended => self.running_count() == 0 && self.unconfirmed_count() == 0,
-            EndStage::Overdue => true,
+            EndStage::Overdue | EndStage::Idle | EndStage::Leaderless => true,
+        }
+    }
+
+    /// Why the worker stops by itself, if it does.
+    pub fn end_reason(&self) -> Option<&'static str> {
+        match self.lifetime {
+            EndStage::Running => None,
+            EndStage::Ended | EndStage::Overdue => Some("it has reached its end"),
+            EndStage::Idle => Some("it is idle"),
+            EndStage::Leaderless => Some("no master answers"),
+        }
+    }
+
+    /// Ends a guest that has been idle, or without a leader, for too long.
+    pub(super) fn check_activity(&mut self, now: Instant) {
+        let has_chunks = self.running_count() + self.unconfirmed_count() > 0 || self.queued_count() > 0;
+        if has_chunks || self.ended != self.activity.ended {
+            self.activity = Activity { busy_at: now, ended: self.ended, ..self.activity };
+        }
+        if self.masters.leader().is_some() {
+            self.activity.led_at = now;
+        }
+        let exceeds = |since: Instant, max: Option<Duration>| max.is_some_and(|max| now.since(since) >= max);
+        if self.lifetime == EndStage::Running && exceeds(self.activity.led_at, self.settings.leaderless_max) {
+            self.lifetime = EndStage::Leaderless;
+        } else if self.lifetime == EndStage::Running && exceeds(self.activity.busy_at, self.settings.idle_max) {
+            self.lifetime = EndStage::Idle;
         }
     }
 

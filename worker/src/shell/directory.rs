@@ -39,6 +39,9 @@ use wire::{JobId, OutputStream};
 use super::sweep::Sweeper;
 use crate::directory_state::{DEFAULT_ACL, DirState, directory_state};
 
+/// The subdirectories that are emptied at each start.
+const CLEARED: [&str; 8] = ["slot", "jobs", "images", "outbox", "previous", "trash", "points", "software"];
+
 /// The paths below a worker's data directory.
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
@@ -48,6 +51,16 @@ pub(super) struct Directory {
 }
 
 impl Directory {
+    /// Refuses a directory that no node has used yet, if a start would delete something in it.
+    pub(super) fn check_own(root: &Path) -> Result<(), String> {
+        match CLEARED.iter().map(|name| root.join(name)).find(|path| path.exists()) {
+            Some(path) if !root.join("NODE").exists() => {
+                Err(format!("a worker would delete {}: give it a directory of its own", path.display()))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Deletes leftovers of the previous process and creates the directories. The path becomes absolute, because
     /// programs see it.
     pub(super) fn open(root: &Path) -> io::Result<Self> {
@@ -58,7 +71,7 @@ impl Directory {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        for name in ["slot", "jobs", "images", "outbox", "previous", "trash", "points", "software"] {
+        for name in CLEARED {
             remove_tree(&directory.root.join(name))?;
             fs::create_dir(directory.root.join(name))?;
         }

@@ -100,7 +100,7 @@ pub(super) fn usable_cpus(chosen: &[u32]) -> io::Result<Vec<u32>> {
 fn hidden_paths(startup: &Startup<'_>) -> Vec<PathBuf> {
     let Startup { config, directory, .. } = startup;
     let mut paths = ["/etc/ziggurat", "/var/lib/ziggurat", "/run/ziggurat"].map(PathBuf::from).to_vec();
-    paths.extend([directory.root().to_owned(), config.certificate.clone()]);
+    paths.extend([node::directory::state_dir(), directory.root().to_owned(), config.certificate.clone()]);
     paths.extend(config.certificates_dir.clone());
     paths.extend(directory.mount.clone());
     paths.extend(config.storage_dirs.iter().chain(&config.hidden).cloned());

@@ -126,6 +126,6 @@ fn inputs_options(inputs: &CStr) -> CString {
     CString::new([b"lowerdir=", inputs.to_bytes(), rest].concat()).expect("both contain no NUL")
 }
 
-fn last_errno() -> Errno {
+pub(super) fn last_errno() -> Errno {
     Errno::from_io_error(&io::Error::last_os_error()).expect("a failed system call sets errno")
 }

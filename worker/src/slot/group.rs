@@ -477,8 +477,30 @@ impl OomScore {
     }
 }
 
-/// Returns the directory of this process's group in the hierarchy with this controller.
+/// The smallest memory limit of this process's group and of the groups above it, in bytes.
+pub fn own_memory_limit() -> Option<u64> {
+    let (own, mounts) =
+        (fs::read_to_string("/proc/self/cgroup").ok()?, fs::read_to_string("/proc/self/mountinfo").ok()?);
+    let group = group_in_hierarchy(&own, &mounts, MEMORY)?;
+    let files =
+        group.ancestors().flat_map(|group| ["memory.max", "memory.limit_in_bytes"].map(|name| group.join(name)));
+    files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok()).min()
+}
+
+/// Returns the directory of this process's group, if that has the controller.
 fn own_group(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
+    let has_it = |path: &PathBuf| match fs::read_to_string(path.join("cgroup.controllers")) {
+        Ok(controllers) => controllers.split_ascii_whitespace().any(|name| name == controller),
+        // Version 1 has a hierarchy for each controller.
+        Err(_) => {
+            own.lines().filter_map(|line| line.split(':').nth(1)).any(|list| list.split(',').any(|it| it == controller))
+        }
+    };
+    group_in_hierarchy(own, mounts, controller).filter(has_it)
+}
+
+/// Returns the directory of this process's group in the hierarchy of a controller, or else in the unified one.
+fn group_in_hierarchy(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
     let mut unified = None;
     for line in own.lines() {
         let mut fields = line.splitn(3, ':').skip(1);
@@ -490,11 +512,7 @@ fn own_group(own: &str, mounts: &str, controller: &str) -> Option<PathBuf> {
             unified = mounted(mounts, "cgroup2", "", group);
         }
     }
-    let is_in = |path: &PathBuf| {
-        let controllers = fs::read_to_string(path.join("cgroup.controllers")).unwrap_or_default();
-        controllers.split_ascii_whitespace().any(|name| name == controller)
-    };
-    unified.filter(is_in)
+    unified
 }
 
 /// Returns the directory of a group according to `/proc/self/mountinfo`.

@@ -33,7 +33,7 @@ mod streams;
 pub use credentials::Credentials;
 pub(crate) use credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
 pub(crate) use group::TASKS_MAX;
-pub use group::{Group, Groups};
+pub use group::{Group, Groups, own_memory_limit};
 pub use link::{SlotEvent, SlotLink, WORKER_EXECUTABLE, WORKER_NAME};
 pub use pack::{OUTPUTS_MAX, PackManifest, PackOrder, PackScope, PackedFile, WorkingDirectory};
 pub use process_tree::{Ancestry, is_ending, origin_of};
@@ -41,3 +41,4 @@ pub use protocol::{
     ENGINE_AWAY, ShownDirectory, SlotCommand, SlotReport, SlotSettings, StartError, StartProgram, c_string,
 };
 pub(crate) use sandbox::{SLOT, USER_FILES};
+pub use setup::check_kernel;

@@ -1,6 +1,6 @@
 //! The main loop of a slot process: receives commands, starts programs, reaps processes, and sends reports.
 //!
-//! Running a short program costs one read, two pipes, one `posix_spawn`, calls of `wait4` until no child is left, and
+//! Running a short program costs one read, two pipes, one `clone` and `execve`, calls of `wait4` until no child is left, and
 //! one write. `/proc` is walked only if processes remain after the main process has ended. They are killed before the
 //! end is reported, unless they have time left after a SIGTERM (`grace.rs`).
 //!
@@ -228,8 +228,8 @@ impl SlotProcess {
     ) -> io::Result<SlotProcess> {
         Ok(SlotProcess {
             link,
-            launcher: Launcher::new(false)?,
-            joiner: Launcher::new(true)?,
+            launcher: Launcher { has_terminal: false },
+            joiner: Launcher { has_terminal: true },
             null: rustix::fs::open(c"/dev/null", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?,
             memory,
             cpu_time,

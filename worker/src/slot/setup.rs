@@ -6,7 +6,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 use libc::sigset_t;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::fcntl_dupfd_cloexec;
 use rustix::process::{
     Pid, Signal, WaitOptions, chdir, getpid, kill_process, nice, set_child_subreaper, setsid, waitpid,
@@ -20,6 +20,17 @@ const NICENESS: i32 = 5;
 
 /// Size of the read buffer in bytes, enough for a typical `StartProgram`.
 pub(super) const READ_SIZE: usize = 4 * 1024;
+
+/// Fails if the kernel lacks the newest system call that slot processes need.
+pub fn check_kernel() -> Result<(), String> {
+    // SAFETY: no descriptor has this number, so nothing is closed.
+    let closed = check(unsafe { libc::syscall(libc::SYS_close_range, u32::MAX, u32::MAX, 0) } as i32);
+    let opened = openat2(CWD, c"/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::empty());
+    closed.and(opened.map(drop).map_err(io::Error::from)).map_err(|error| {
+        let release = rustix::system::uname().release().to_string_lossy().into_owned();
+        format!("a worker needs close_range and openat2 of Linux 5.9 or later, but on {release} they fail: {error}")
+    })
+}
 
 /// Turns this new process into a slot process, and returns its link, which it received as standard input.
 pub(super) fn prepare() -> io::Result<UnixStream> {

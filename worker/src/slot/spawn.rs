@@ -1,23 +1,26 @@
-//! Starts a program with `posix_spawn`, and reports failures as a shell does.
+//! Starts a program, and reports failures as a shell does.
 //!
-//! `posix_spawn` shares the caller's memory with the child until the program is executed, so its cost does not depend
-//! on the size of the caller. `std::process::Command` does the same, but passes on the caller's signal mask, and a slot
-//! process blocks all signals.
+//! As with `posix_spawn`, the child shares the caller's memory until the program is executed, so the cost does not depend
+//! on the size of the caller. `posix_spawn` itself can change the directory and close descriptors only since glibc 2.34,
+//! and `std::process::Command` passes on the caller's signal mask, in which a slot process blocks all signals.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 use std::ffi::{CStr, CString, OsStr};
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::ptr;
 
-use libc::{c_char, pid_t};
-use rustix::fs::{Access, CWD, Mode, OFlags, ResolveFlags, access, openat, openat2};
+use libc::{c_char, c_int, c_void, pid_t};
+use rustix::fs::{Access, CWD, Mode, OFlags, ResolveFlags, access, openat2};
 use rustix::io::{Errno, fcntl_dupfd_cloexec};
+use rustix::process::{Pid, WaitOptions, fchdir, setpgid, setsid, waitpid};
+use rustix::stdio::{dup2_stderr, dup2_stdin, dup2_stdout};
 
-use super::container::{ContainerLaunch, LaunchStep};
+use super::container::{ContainerLaunch, LaunchStep, last_errno};
 use super::link::{WORKER_EXECUTABLE, WORKER_NAME};
 use super::protocol::{StartError, StartProgram};
 
@@ -27,6 +30,9 @@ const PATH_DEFAULT: &[u8] = b"/bin:/usr/bin";
 /// Runs scripts that do not name an interpreter.
 const SHELL: &CStr = c"/bin/sh";
 
+/// Bytes of stack that a new process has until it executes its program.
+const CHILD_STACK_SIZE: usize = 32 * 1024;
+
 const EXIT_CODE_NOT_FOUND: u8 = 127;
 pub(super) const EXIT_CODE_NOT_STARTABLE: u8 = 126;
 
@@ -35,33 +41,14 @@ pub(super) fn not_startable(what: &str, path: &CStr, errno: Errno) -> StartError
     StartError { exit_code: EXIT_CODE_NOT_STARTABLE, errno: errno.raw_os_error(), message }
 }
 
-/// Attributes shared by all starts: a new process group or session, and no blocked signals. All signals already have
-/// their default actions in the slot process.
+/// Starts programs in a new process group or session, and with no blocked signals. All signals already have their
+/// default actions in the slot process.
 pub(super) struct Launcher {
     /// True if each program leads a new session, controlled by the terminal on its standard streams.
-    has_terminal: bool,
-    // Boxed because a `posix_spawnattr_t` must not be moved after its initialization.
-    attributes: Box<libc::posix_spawnattr_t>,
+    pub(super) has_terminal: bool,
 }
 
 impl Launcher {
-    pub(super) fn new(has_terminal: bool) -> io::Result<Launcher> {
-        let mut attributes = Box::new(MaybeUninit::uninit());
-        let group = if has_terminal { libc::POSIX_SPAWN_SETSID.into() } else { libc::POSIX_SPAWN_SETPGROUP };
-        let flags = group | libc::POSIX_SPAWN_SETSIGMASK;
-        // SAFETY: `init` initialises the attributes, and the others change them; `sigemptyset` initialises the mask.
-        unsafe {
-            check(libc::posix_spawnattr_init(attributes.as_mut_ptr()))?;
-            let mut attributes = attributes.assume_init();
-            let mut mask = MaybeUninit::uninit();
-            libc::sigemptyset(mask.as_mut_ptr());
-            check(libc::posix_spawnattr_setflags(&mut *attributes, flags as libc::c_short))?;
-            check(libc::posix_spawnattr_setpgroup(&mut *attributes, 0))?;
-            check(libc::posix_spawnattr_setsigmask(&mut *attributes, mask.as_ptr()))?;
-            Ok(Launcher { has_terminal, attributes })
-        }
-    }
-
     /// Starts the program with these standard streams, and returns its process id.
     pub(super) fn launch(&self, start: &StartProgram, files: &[OwnedFd; 3]) -> Result<pid_t, StartError> {
         let program = find_program(start)?;
@@ -91,13 +78,16 @@ impl Launcher {
         if !is_own && let Err(Errno::LOOP) = open_plain(&directory, &program, OFlags::empty()) {
             return Err(not_startable("cannot run", &start.program, Errno::LOOP));
         }
-        let actions = FileActions::new(files, &directory, self.has_terminal)
-            .map_err(|errno| not_startable("cannot prepare the start of", &start.program, errno))?;
-        let started = match self.spawn(&program, &actions, &arguments, &variables) {
+        let spawn = |program, arguments: &[*const c_char]| {
+            let (has_terminal, directory) = (self.has_terminal, &directory);
+            NewProcess { program, arguments, variables: &variables, files, directory, has_terminal, errno: None }
+                .spawn()
+        };
+        let started = match spawn(&program, &arguments) {
             Err(Errno::NOEXEC) => {
                 let rest = start.arguments.iter().skip(1).map(CString::as_c_str);
                 let arguments = pointers([SHELL, &program].into_iter().chain(rest));
-                self.spawn(SHELL, &actions, &arguments, &variables)
+                spawn(SHELL, &arguments)
             }
             outcome => outcome,
         };
@@ -111,76 +101,73 @@ impl Launcher {
         let files = [null()?, null()?, fcntl_dupfd_cloexec(io::stderr(), 0)?];
         // This descriptor must stay open until the program has started.
         let directory = open_plain(CWD, c"/", OFlags::DIRECTORY)?;
-        let actions = FileActions::new(&files, &directory, false)?;
         let arguments_list = pointers(arguments.iter().map(CString::as_c_str));
         let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
         let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() { &own } else { &arguments[0] };
-        self.spawn(program, &actions, &arguments_list, &[ptr::null()])
-    }
-
-    /// `arguments` and `variables` end in a null pointer and point to strings that outlive the call.
-    fn spawn(
-        &self,
-        program: &CStr,
-        actions: &FileActions,
-        arguments: &[*const c_char],
-        variables: &[*const c_char],
-    ) -> Result<pid_t, Errno> {
-        let mut pid = 0;
-        // SAFETY: everything pointed to lives until the call returns, and the call changes none of the strings; its
-        // type says otherwise for historical reasons only.
-        let errno = unsafe {
-            libc::posix_spawn(
-                &mut pid,
-                program.as_ptr(),
-                &*actions.0,
-                &*self.attributes,
-                arguments.as_ptr().cast(),
-                variables.as_ptr().cast(),
-            )
-        };
-        check(errno).map(|()| pid)
+        let (arguments, variables, files, directory) = (&arguments_list[..], &[ptr::null()][..], &files, &directory);
+        NewProcess { program, arguments, variables, files, directory, has_terminal: false, errno: None }.spawn()
     }
 }
 
-impl Drop for Launcher {
-    fn drop(&mut self) {
-        // SAFETY: initialised in `new`, not used afterwards.
-        unsafe { libc::posix_spawnattr_destroy(&mut *self.attributes) };
-    }
+/// Everything that a new process needs until it executes its program.
+struct NewProcess<'a> {
+    program: &'a CStr,
+    /// `arguments` and `variables` both end in a null pointer.
+    arguments: &'a [*const c_char],
+    variables: &'a [*const c_char],
+    files: &'a [OwnedFd; 3],
+    directory: &'a OwnedFd,
+    has_terminal: bool,
+    /// Set by the new process if it fails.
+    errno: Option<Errno>,
 }
 
-/// Actions of the new process before it executes the program: assign its standard streams and change the directory.
-struct FileActions(Box<libc::posix_spawn_file_actions_t>);
+impl NewProcess<'_> {
+    /// Returns the process id once the program has been executed.
+    fn spawn(mut self) -> Result<pid_t, Errno> {
+        extern "C" fn in_child(this: *mut c_void) -> c_int {
+            // SAFETY: it points to the `NewProcess` of the caller of `clone`, which is suspended.
+            let this = unsafe { &mut *this.cast::<NewProcess<'_>>() };
+            this.errno = this.become_program().err();
+            EXIT_CODE_NOT_STARTABLE.into()
+        }
+        // `u128` gives the stack its alignment. It grows downwards from its end.
+        let mut stack = [const { MaybeUninit::<u128>::uninit() }; CHILD_STACK_SIZE / size_of::<u128>()];
+        let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::SIGCHLD;
+        // SAFETY: this thread is suspended until the child has executed the program or ended. The child makes only
+        // system calls, on its own stack, and no signal has a handler that could run in it.
+        let pid = unsafe { libc::clone(in_child, stack.as_mut_ptr_range().end.cast(), flags, (&raw mut self).cast()) };
+        let child = Pid::from_raw(pid.max(0)).ok_or_else(last_errno)?;
+        let Some(errno) = self.errno else { return Ok(pid) };
+        let _ = waitpid(Some(child), WaitOptions::empty());
+        Err(errno)
+    }
 
-impl FileActions {
-    fn new(files: &[OwnedFd; 3], directory: &OwnedFd, has_terminal: bool) -> Result<FileActions, Errno> {
-        let mut actions = Box::new(MaybeUninit::uninit());
-        // SAFETY: `init` initialises the actions, the others then add to them and copy what they are given.
+    /// Runs in the new process. Returns only if it fails.
+    fn become_program(&self) -> Result<Infallible, Errno> {
+        if self.has_terminal { setsid().map(drop) } else { setpgid(None, None) }?;
+        let [input, output, error] = self.files;
+        dup2_stdin(input)?;
+        dup2_stdout(output)?;
+        dup2_stderr(error)?;
+        if self.has_terminal {
+            // A terminal controls the new session as soon as its leader opens it.
+            dup2_stdin(rustix::fs::open(c"/proc/self/fd/1", OFlags::RDWR, Mode::empty())?)?;
+        }
+        fchdir(self.directory)?;
+        // SAFETY: this process has its own copy of the descriptors, and uses none of them again. `sigemptyset`
+        // overwrites the zeroed mask. The strings outlive the call, and both lists end in a null pointer.
         unsafe {
-            check(libc::posix_spawn_file_actions_init(actions.as_mut_ptr()))?;
-            let mut actions = FileActions(actions.assume_init());
-            for (target, file) in (0..).zip(files) {
-                check(libc::posix_spawn_file_actions_adddup2(&mut *actions.0, file.as_raw_fd(), target))?;
-            }
-            if has_terminal {
-                // A terminal controls the new session as soon as its leader opens it.
-                let terminal = c"/proc/self/fd/1".as_ptr();
-                check(libc::posix_spawn_file_actions_addopen(&mut *actions.0, 0, terminal, libc::O_RDWR, 0))?;
-            }
-            check(libc::posix_spawn_file_actions_addfchdir_np(&mut *actions.0, directory.as_raw_fd()))?;
             // The kernel resolves the interpreter of a script before it closes descriptors, and some of ours lead out
             // of the sandbox.
-            check(libc::posix_spawn_file_actions_addclosefrom_np(&mut *actions.0, 3))?;
-            Ok(actions)
+            if libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0) == 0 {
+                let mut mask = std::mem::zeroed();
+                libc::sigemptyset(&mut mask);
+                libc::sigprocmask(libc::SIG_SETMASK, &mask, ptr::null_mut());
+                libc::execve(self.program.as_ptr(), self.arguments.as_ptr(), self.variables.as_ptr());
+            }
         }
-    }
-}
-
-impl Drop for FileActions {
-    fn drop(&mut self) {
-        // SAFETY: initialised in `new`, not used afterwards.
-        unsafe { libc::posix_spawn_file_actions_destroy(&mut *self.0) };
+        Err(last_errno())
     }
 }
 
@@ -188,11 +175,7 @@ impl Drop for FileActions {
 /// files that this process has open and that the sandbox hides.
 fn open_plain(at: impl AsFd, path: &CStr, flags: OFlags) -> Result<OwnedFd, Errno> {
     let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
-    match openat2(&at, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS) {
-        // Linux before 5.6.
-        Err(Errno::NOSYS) => openat(at, path, flags, Mode::empty()),
-        opened => opened,
-    }
+    openat2(&at, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)
 }
 
 /// Returns the path of the program: as given if it contains a slash, otherwise the first match in the run's `PATH`.
@@ -219,7 +202,7 @@ fn find_program(start: &StartProgram) -> Result<Cow<'_, CStr>, StartError> {
     Err(explain(start, errno))
 }
 
-/// Translates an error of `posix_spawn`.
+/// Translates an error of `NewProcess::spawn`.
 fn explain(start: &StartProgram, errno: Errno) -> StartError {
     let directory = Path::new(OsStr::from_bytes(start.directory.as_bytes()));
     // Changing the directory and executing the program fail with the same error numbers.
@@ -260,9 +243,4 @@ fn interpreter(script: &Path) -> Option<String> {
 
 fn pointers<'a>(strings: impl Iterator<Item = &'a CStr>) -> Vec<*const c_char> {
     strings.map(CStr::as_ptr).chain([ptr::null()]).collect()
-}
-
-/// Converts the return value of a function that returns 0 or an error number.
-fn check(returned: i32) -> Result<(), Errno> {
-    if returned == 0 { Ok(()) } else { Err(Errno::from_raw_os_error(returned)) }
 }

@@ -70,8 +70,10 @@ impl Peer {
         came
     }
 
+    /// A worker that has exited may have left requests behind. Their answers are dropped.
     pub fn send(&mut self, to: PeerId, frame: Vec<u8>) {
-        self.endpoint.send(to, frame).expect("the worker is there");
+        let sent = self.endpoint.send(to, frame);
+        assert!(matches!(sent, Ok(()) | Err(node::SendError::Unreachable)), "{sent:?}");
     }
 }
 

@@ -43,7 +43,7 @@ impl Machines {
         let addresses = names.iter().copied().enumerate().map(address);
         output_of(Command::new(programs.join("zg")).args(["cluster", "init"]).arg(dir()).args(addresses))?;
         for name in WORKERS {
-            let settings = dir().join(format!("{name}.toml"));
+            let settings = dir().join(format!("{name}/settings.toml"));
             write(&settings, format!("slots = {SLOTS_PER_WORKER}\n{}", read(&settings)?))?;
         }
         let mut processes = Vec::new();
@@ -137,6 +137,11 @@ fn command(name: &str, programs: &Path) -> Result<Command> {
     let log = log.map_err(|error| format!("cannot write the log of {name}: {error}"))?;
     let mut command = network::command(name, &programs.join("zg"));
     command.arg(role(name));
-    command.arg(format!("{name}.toml")).current_dir(dir()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    command
+        .arg(format!("{name}/settings.toml"))
+        .current_dir(dir())
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(log);
     Ok(command)
 }

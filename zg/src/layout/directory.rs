@@ -1,14 +1,14 @@
 //! Creating, checking and locking a cluster directory.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use node::disk::free_bytes;
 use wire::{ErrorCode, NodeId};
 
-use super::plan::{BULK_SOCKET, GATEWAY};
+use super::plan::BULK_SOCKET;
 use crate::failure::Failure;
 
 /// Longest path of a Unix socket: 108 bytes with the final zero.
@@ -19,7 +19,6 @@ const FREE_BYTES_MIN: u64 = node::disk::WORKER_FREE_BYTES_MIN + (32 << 20);
 
 /// Creates a permanent cluster directory, or opens an existing one. Returns its absolute path.
 pub fn open_kept(dir: &Path) -> Result<PathBuf, Failure> {
-    check_path_length(&std::path::absolute(dir).map_err(|error| Failure::io(dir, &error))?)?;
     if dir.exists() && !dir.is_dir() {
         let message = format!("{} is not a directory", dir.display());
         return Err(Failure::usage(message).hint("Choose a directory, or a path that does not exist yet"));
@@ -49,7 +48,7 @@ pub fn create_temporary() -> Result<PathBuf, Failure> {
 }
 
 /// Creates a directory, or sets the mode of an existing one.
-pub fn create_dir(dir: &Path, mode: u32) -> Result<(), Failure> {
+fn create_dir(dir: &Path, mode: u32) -> Result<(), Failure> {
     let created = fs::DirBuilder::new().recursive(true).mode(mode).create(dir);
     created
         .and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(mode)))
@@ -91,42 +90,12 @@ pub fn lock(dir: &Path) -> Result<File, Failure> {
     let file = File::options().create(true).truncate(false).write(true).mode(0o600).open(&path);
     let file = file.map_err(|error| Failure::io(&path, &error))?;
     if file.try_lock().is_err() {
-        let message = format!("another zg dev is running in {}", dir.display());
+        let message = format!("another zg dev or server is running in {}", dir.display());
         return Err(
             Failure::new(ErrorCode::InUse, message).hint(format!("To use it, set ZG_CLUSTER={}", dir.display()))
         );
     }
     Ok(file)
-}
-
-/// Creates the directory `gateway`, with only the files that gateways need. All gateways use the same account.
-pub fn create_for_gateways(dir: &Path) -> Result<(), Failure> {
-    let links = [
-        ("cluster.toml", "../cluster.toml"),
-        ("keys/client.key_secret", "../../keys/gateway.key_secret"),
-        ("accounts/gateway.key", "../../accounts/gateway.key"),
-    ];
-    for (name, target) in links {
-        let link = dir.join(GATEWAY).join(name);
-        create_dir(link.parent().expect("it is in a directory"), 0o700)?;
-        match symlink(target, &link) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(Failure::io(&link, &error)),
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
-/// Creates the key with which storage nodes sign receipts, if there is none.
-pub fn create_receipt_key(path: &Path) -> Result<(), Failure> {
-    if path.exists() {
-        return Ok(());
-    }
-    let mut key = [0; 32];
-    File::open("/dev/urandom")
-        .and_then(|mut random| random.read_exact(&mut key))
-        .map_err(|error| Failure::io(path, &error))?;
-    write(path, &wire::hex(&key), 0o600)
 }
 
 /// Replaces a file atomically.
@@ -153,8 +122,7 @@ mod tests {
         let refused = |dir: &Path| format!("{:?}", open_kept(dir).unwrap_err());
         assert!(refused(dir.path()).contains("is not empty"));
         assert!(refused(&dir.path().join("thesis.tex")).contains("thesis.tex is not a directory"));
-        let long = dir.path().join("x".repeat(90));
-        assert!(refused(&long).contains("too long"), "{}", refused(&long));
+        assert!(format!("{:?}", check_path_length(&dir.path().join("x".repeat(90)))).contains("too long"));
     }
 
     #[test]

@@ -1,38 +1,61 @@
 //! The processes of a cluster: names, machines, identities and endpoints.
 
 use std::io;
-use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 
-use node::Certificate;
-use node::settings::file::default_port;
+use node::directory::ProcessDir;
+use node::settings::file::{binds_on_all_interfaces, default_port, free_port};
+use node::{Announcer, Certificate};
 use serde::Deserialize;
-use wire::{ClientKey, ErrorCode, NodeId, Role};
+use wire::{ErrorCode, NodeId, Role};
 
 use crate::failure::Failure;
+use crate::supervisor::Supervised;
 
+pub const LOOPBACK: &str = "127.0.0.1";
 /// The socket of a storage node for bulk transfers, in its data directory.
 pub const BULK_SOCKET: &str = "bulk.ipc";
-
-/// The directory that gateways use as their cluster directory.
-pub(super) const GATEWAY: &str = "gateway";
 
 /// The name and machine of a process.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Place {
     pub name: String,
+    /// The name of its directory in the cluster directory.
+    pub folder: String,
     pub role: Role,
-    /// Host and port. `None` = this machine, on any free port.
-    pub address: Option<(String, u16)>,
+    pub location: PlaceKind,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PlaceKind {
+    /// This machine, on any free port of its loopback address.
+    Loopback,
+    /// This machine, on all its addresses. `address` is the setting.
+    Here {
+        address: Option<String>,
+    },
+    At {
+        host: String,
+        port: u16,
+    },
 }
 
 impl Place {
+    pub fn new(name: &str, role: Role, location: PlaceKind) -> Self {
+        Self { name: name.to_owned(), folder: name.to_owned(), role, location }
+    }
+
     /// Parses `NAME=HOST[:PORT]`.
     pub fn parse(role: Role, text: &str) -> Result<Self, String> {
         let example = "expected NAME=HOST or NAME=HOST:PORT, e.g. m1=10.0.0.1:7001";
         let (name, address) = text.split_once('=').ok_or(format!("'{text}': {example}"))?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        if name.is_empty() || name.starts_with('.') || !name.chars().all(is_allowed) {
+        if name.is_empty()
+            || name.starts_with('.')
+            || ["keys", "accounts", "lock"].contains(&name)
+            || !name.chars().all(is_allowed)
+        {
             return Err(format!("invalid node name '{name}': use letters, digits, '.', '_' and '-'; {example}"));
         }
         let default_port = default_port(role);
@@ -42,19 +65,16 @@ impl Place {
             }
             _ => (address, default_port),
         };
-        if host.is_empty() || host.contains('/') || host == "0.0.0.0" || host == "*" {
-            return Err(format!("other machines cannot connect to host '{host}': {example}"));
+        let host =
+            node::parse_host(host).map_err(|_| format!("other machines cannot connect to host '{host}': {example}"))?;
+        if role == Role::Gateway && host != "127.0.0.1" {
+            return Err(format!("a gateway needs TLS to listen on '{host}': use 127.0.0.1, and change its settings"));
         }
         // The second socket uses the next port.
         if port == 0 || port == u16::MAX {
             return Err(format!("port {port} cannot be used: {example}"));
         }
-        Ok(Self { name: name.to_owned(), role, address: Some((host.to_owned(), port)) })
-    }
-
-    /// The endpoints of the control socket and of the second socket, if the machine is known.
-    pub fn endpoints(&self) -> Option<(String, String)> {
-        self.address.as_ref().map(|(host, port)| (format!("tcp://{host}:{port}"), format!("tcp://{host}:{}", port + 1)))
+        Ok(Self::new(name, role, PlaceKind::At { host, port }))
     }
 }
 
@@ -64,42 +84,54 @@ pub struct NodePlan {
     pub name: String,
     pub role: Role,
     pub node: NodeId,
-    pub key: ClientKey,
-    /// Endpoint of the control socket.
+    pub certificate: Certificate,
+    /// The address that its control socket binds.
     pub bind: String,
-    /// Endpoint of the second socket, which masters use for Raft and storage nodes for bulk transfers.
+    /// The same for the second socket, which masters use for Raft and storage nodes for bulk transfers.
     pub second_bind: String,
-    pub settings: PathBuf,
-    pub log: PathBuf,
+    /// The setting `address`.
+    pub address: Option<String>,
+    /// The host at which the other processes of the cluster directory reach it.
+    host: String,
+    pub dir: ProcessDir,
 }
 
 impl NodePlan {
-    /// Plans a process of the cluster in `dir`. Its certificate is created if there is none.
-    pub fn new(dir: &Path, place: &Place, (bind, second_bind): (String, String)) -> Result<Self, Failure> {
-        let Place { name, role, .. } = place;
-        let own = certificate(dir, if *role == Role::Gateway { GATEWAY } else { name }, *role)?;
-        let node = own.node().ok_or_else(|| {
-            Failure::new(ErrorCode::ClusterInvalid, format!("the certificate of {name} does not name its node"))
-        })?;
-        let file = |extension| dir.join(format!("{name}.{extension}"));
-        let (settings, log) = (file("toml"), file("log"));
-        Ok(Self { name: name.clone(), role: *role, node, key: own.public, bind, second_bind, settings, log })
+    /// Plans a process of the cluster in `cluster`. Its directory and certificate are created if there are none.
+    pub fn new(cluster: &Path, place: Place, ports: &mut FreePorts) -> Result<Self, Failure> {
+        let Place { name, folder, role, location } = place;
+        let dir = ProcessDir(cluster.join(folder));
+        let ((bind, second_bind), address, host) = match location {
+            PlaceKind::Loopback => (ports.binds(&dir, role)?, None, LOOPBACK.to_owned()),
+            PlaceKind::Here { .. } if role == Role::Gateway => {
+                (binds_at(LOOPBACK, free_port(role)), None, LOOPBACK.to_owned())
+            }
+            PlaceKind::Here { address } => {
+                (binds_on_all_interfaces(free_port(role), address.as_deref()), address, LOOPBACK.to_owned())
+            }
+            PlaceKind::At { host, port } => (binds_at(&host, port), Some(host.clone()), host),
+        };
+        let certificate = dir.certificate(role, &name)?;
+        let node = certificate.node().expect("the certificate of a process names its node");
+        Ok(Self { name, role, node, certificate, bind, second_bind, address, host, dir })
+    }
+
+    /// The endpoint at which the other processes of the cluster directory reach one of its sockets.
+    pub fn endpoint(&self, bind: &str) -> String {
+        Announcer::new(Some(&self.host), []).endpoint(None, bind)
+    }
+
+    /// The process as `zg dev` runs it, with a log beside its directory.
+    pub fn supervised(&self) -> Supervised {
+        let log = Some(self.dir.0.with_added_extension("log"));
+        Supervised { name: self.name.clone(), role: self.role, dir: self.dir.clone(), log }
     }
 }
 
-/// The secret certificate of `name`. A new one, with a new node ID, is created if there is none.
-pub fn certificate(dir: &Path, name: &str, role: Role) -> Result<Certificate, Failure> {
-    let failed = |error: node::CertificateError| Failure::new(ErrorCode::ClusterInvalid, error.to_string());
-    let path = dir.join(format!("keys/{name}.key_secret"));
-    let certificate = if path.exists() {
-        Certificate::load(&path).map_err(failed)?
-    } else {
-        let fresh = Certificate::new().with("role", role).with("node", NodeId::random()).with("name", name);
-        fresh.save_secret(&path).map_err(failed)?;
-        fresh
-    };
-    certificate.save_public(dir.join(format!("certificates/{name}.key"))).map_err(failed)?;
-    Ok(certificate)
+/// The addresses to bind for two sockets at a host. ZeroMQ cannot bind host names.
+fn binds_at(host: &str, port: u16) -> (String, String) {
+    let bind = |ip, port| format!("tcp://{}", SocketAddr::new(ip, port));
+    host.parse().map_or_else(|_| binds_on_all_interfaces(port, None), |ip| (bind(ip, port), bind(ip, port + 1)))
 }
 
 /// Picks free ports of this machine. Each stays bound until all are picked, so that none is picked twice.
@@ -110,27 +142,30 @@ pub struct FreePorts {
 
 /// The endpoints in an existing settings file.
 #[derive(Deserialize)]
-struct BoundEndpoints {
+pub struct BoundEndpoints {
     /// For a gateway, the address has no `tcp://` prefix.
     #[serde(alias = "listen")]
-    bind: String,
+    pub bind: String,
     raft_bind: Option<String>,
+}
+
+impl BoundEndpoints {
+    pub fn of(dir: &ProcessDir) -> Result<Self, Failure> {
+        node::settings::load(dir.settings()).map_err(|error| Failure::new(ErrorCode::ClusterInvalid, error.to_string()))
+    }
 }
 
 impl FreePorts {
     /// The endpoints of a process on this machine. Those in an existing settings file are kept, because other processes
     /// may refer to them.
-    pub fn endpoints(&mut self, dir: &str, place: &Place) -> Result<(String, String), Failure> {
-        let settings = Path::new(dir).join(format!("{}.toml", place.name));
-        let bound = if settings.exists() {
-            node::settings::load(&settings)
-                .map_err(|error| Failure::new(ErrorCode::ClusterInvalid, error.to_string()))?
-        } else {
-            BoundEndpoints { bind: self.pick()?, raft_bind: None }
+    fn binds(&mut self, dir: &ProcessDir, role: Role) -> Result<(String, String), Failure> {
+        let bound = match dir.is_complete() {
+            true => BoundEndpoints::of(dir)?,
+            false => BoundEndpoints { bind: self.pick()?, raft_bind: None },
         };
-        let second = match place.role {
+        let second = match role {
             Role::Master => bound.raft_bind.map_or_else(|| self.pick(), Ok)?,
-            Role::Storage => format!("ipc://{dir}/{}/{BULK_SOCKET}", place.name),
+            Role::Storage => format!("ipc://{}/{BULK_SOCKET}", dir.0.display()),
             Role::LoadBalancer | Role::Worker | Role::Gateway | Role::Client => String::new(),
         };
         Ok((bound.bind, second))
@@ -151,11 +186,13 @@ mod tests {
 
     #[test]
     fn a_place_is_a_name_and_an_address() {
-        let endpoints = |text| Place::parse(Role::Master, text).map(|place| place.endpoints().unwrap());
-        let both = |a: &str, b: &str| Ok((a.to_owned(), b.to_owned()));
-        assert_eq!(endpoints("m1=10.0.0.1"), both("tcp://10.0.0.1:7001", "tcp://10.0.0.1:7002"));
-        assert_eq!(endpoints("m-1=host.example:99"), both("tcp://host.example:99", "tcp://host.example:100"));
-        assert_eq!(endpoints("m1=[::1]:99"), both("tcp://[::1]:99", "tcp://[::1]:100"));
+        let endpoints = |text| Place::parse(Role::Master, text).map(|place| place.location);
+        let at = |host: &str, port| Ok(PlaceKind::At { host: host.into(), port });
+        assert_eq!(endpoints("m1=10.0.0.1"), at("10.0.0.1", 7001));
+        assert_eq!(endpoints("m-1=host.example:99"), at("host.example", 99));
+        assert_eq!(endpoints("m1=[::1]:99"), at("::1", 99));
+        assert_eq!(binds_at("::1", 99), ("tcp://[::1]:99".into(), "tcp://[::1]:100".into()));
+        assert_eq!(binds_at("host.example", 99).0, "tcp://0.0.0.0:99");
         for (text, value) in [
             ("m1", "'m1'"),
             ("=h", "''"),

@@ -30,7 +30,7 @@ job = [
 fn on_one_cluster() {
     let dev = Dev::start(2);
     // Keep the gateway from asking a registry for images that do not exist.
-    let settings = dev.cluster.join("gateway1.toml");
+    let settings = dev.cluster.join("gateway1/settings.toml");
     let text = std::fs::read_to_string(&settings).expect("it has settings");
     std::fs::write(&settings, format!("{text}upload_size_max = {}\nregistries = []\n", 64 << 20)).expect("written");
     signal(Http::process(&dev), libc::SIGKILL);

@@ -244,7 +244,7 @@ impl Dev {
     /// Changes the settings of the given nodes and restarts the nodes.
     pub fn configure(&self, names: &[&str], change: impl Fn(&str) -> String) {
         for name in names {
-            let path = self.cluster.join(format!("{name}.toml"));
+            let path = self.cluster.join(format!("{name}/settings.toml"));
             let settings = fs::read_to_string(&path).expect("its settings");
             fs::write(&path, change(&settings)).expect("written");
         }

@@ -74,7 +74,7 @@ impl Http {
     /// Returns a client for the cluster's gateway, with the access token that `zg dev` created.
     pub fn of(dev: &Dev) -> Self {
         let read = |name: &str| std::fs::read_to_string(dev.cluster.join(name)).ok();
-        let settings = read("gateway1.toml").expect("it has settings");
+        let settings = read("gateway1/settings.toml").expect("it has settings");
         let line = settings.lines().find_map(|line| line.strip_prefix("listen = ")).expect("it listens");
         let address = line.trim_matches('"').to_owned();
         // `zg dev` makes the token after the cluster is ready.
@@ -94,7 +94,7 @@ impl Http {
 
     /// Finds the gateway's pid in `/proc`. The gateway is not a node of the cluster, so no command lists it.
     pub fn process(dev: &Dev) -> libc::pid_t {
-        let settings = dev.cluster.join("gateway1.toml");
+        let settings = dev.cluster.join("gateway1/settings.toml");
         until(|| Some(processes_of(&settings).first()?.0)).expect("there is a gateway")
     }
 

@@ -20,7 +20,7 @@ fn node_in(dir: &Path) -> Option<String> {
 }
 
 #[test]
-fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_directory() {
+fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
     let dev = Dev::start_with(2, &["--masters", "3"]);
     let masters = || {
         let answer = dev.zg(&["--json", "node", "list"]);
@@ -29,7 +29,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_directory() {
         nodes.into_iter().filter(|node| node["role"] == "master").collect::<Vec<_>>()
     };
     let before = dev.submit(&["--array", "0-9", "--", "true"]);
-    fs::remove_dir_all(dev.cluster.join("master2")).expect("it is removed");
+    fs::remove_dir_all(dev.cluster.join("master2/log")).expect("it is removed");
     dev.signal("master2", libc::SIGKILL);
     dev.wait_until("master2 refuses to start", || dev.logs().contains("zg node remove-master"));
     dev.zg(&["invite", "master", "--uses", "3"]).expect_success();
@@ -53,6 +53,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_directory() {
     dev.expect_finished(&before);
     assert_eq!(dev.chunks(&before).len(), 10, "the founders' state is preserved");
     assert!(dev.logs().contains("removed from the group"), "a removed master ends: {}", dev.logs());
+    dev.wait_until("it stays down", || dev.logs().contains("master3 was removed from the cluster, so it is not"));
     // Nodes remember the new masters.
     for node in ["worker1", "loadbalancer1", "storage1"] {
         dev.signal(node, libc::SIGKILL);
@@ -69,14 +70,14 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     // A master that is given a host name listens on all addresses.
     let first = address("m1").replace("127.0.0.1", "localhost");
     let output = zg(&["cluster", "init", "c", "--master", &first]).expect_success().text();
-    assert!(output.contains("zg-master m1.toml"), "{output}");
+    assert!(output.contains("zg-master m1/settings.toml"), "{output}");
     zg(&["cluster", "init", "c", "--master", &first]).expect_error(2, &["already contains a cluster"]);
     zg(&["cluster", "init", "d", "--master", "m1"]).expect_error(2, &["'m1'", "NAME=HOST"]);
     zg(&["cluster", "init", "d", "--master", "a=h", "--master", "b=h"]).expect_error(2, &["2 masters"]);
     zg(&["cluster", "init", "d", "--master", "a=h", "--storage", "a=g"]).expect_error(2, &["'a' is used twice"]);
     zg(&["cluster", "init", "d", "--master", "a=h", "--storage", "b=h:7001"]).expect_error(2, &["h:7001"]);
 
-    let _master = Process::start("zg-master", &dir, "m1.toml", &[]);
+    let _master = Process::start("zg-master", &dir, "m1/settings.toml", &[]);
     let zg = |arguments: &[&str]| zg(&[&["--cluster", "c"][..], arguments].concat());
     let nodes = || serde_json::from_slice::<Value>(&zg(&["--json", "node", "list"]).stdout).ok();
     let has = |id: &str, state: &str| {
@@ -88,7 +89,7 @@ fn a_cluster_grows_from_one_master_with_one_command_per_process() {
     let mut processes = Vec::new();
     for role in ["storage", "loadbalancer", "worker"] {
         let ready = until(|| zg(&["invite", role]).code.filter(|code| *code == 0));
-        assert!(ready.is_some(), "{}", fs::read_to_string(dir.join("m1.toml.log")).unwrap_or_default());
+        assert!(ready.is_some(), "{}", fs::read_to_string(dir.join("m1/settings.toml.log")).unwrap_or_default());
         let invitation = folder.path().join(format!("{role}.invitation"));
         let data = folder.path().join(role);
         processes.push(Process::join(&format!("zg-{role}"), &invitation, &data));

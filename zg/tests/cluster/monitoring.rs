@@ -10,14 +10,20 @@ use serde_json::Value;
 
 use crate::dev::{Dev, until};
 
-/// Fetches the OpenMetrics samples that a process serves.
-fn scrape(address: &str) -> BTreeMap<String, f64> {
+/// Fetches the OpenMetrics text that a process serves.
+pub fn fetch(address: &str) -> String {
     let mut stream = TcpStream::connect(address).expect("it listens");
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n").expect("sent");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("it answers");
     let (head, text) = answer.split_once("\r\n\r\n").expect("it has a head");
     assert!(head.starts_with("HTTP/1.1 200") && head.contains("openmetrics-text; version=1.0.0"), "{head}");
+    text.to_owned()
+}
+
+/// The samples in that text.
+fn scrape(address: &str) -> BTreeMap<String, f64> {
+    let text = fetch(address);
     let lines = text.strip_suffix("# EOF\n").expect("it is whole").lines().filter(|line| !line.starts_with('#'));
     let sample = |line: &str| {
         let (name, value) = line.rsplit_once(' ').expect("a name and a value");
@@ -31,7 +37,7 @@ pub fn sample(dev: &Dev, node: &str, name: &str) -> f64 {
     scrape(&address_of(dev, node)).get(name).copied().unwrap_or(0.0)
 }
 
-fn address_of(dev: &Dev, node: &str) -> String {
+pub fn address_of(dev: &Dev, node: &str) -> String {
     let list = fs::read(dev.cluster.join("metrics.json")).expect("it is there");
     let list: Value = serde_json::from_slice(&list).expect("it is JSON");
     let target = list.as_array().expect("a list").iter().find(|target| target["labels"]["node"] == node);

@@ -94,7 +94,7 @@ pub fn processes_of(dir: &Path) -> Vec<(libc::pid_t, Vec<String>)> {
 /// The mounts of a cluster's workers, as the kernel lists them.
 pub fn mounts_of(cluster: &Path) -> Vec<String> {
     let paths = fs::read_dir(cluster).into_iter().flatten().flatten().map(|entry| entry.path());
-    let settings = paths.filter(|path| path.extension().is_some_and(|end| end == "toml"));
+    let settings = paths.map(|path| path.join("settings.toml"));
     let settings: String = settings.filter_map(|path| fs::read_to_string(path).ok()).collect();
     let nodes: Vec<&str> =
         settings.lines().filter_map(|line| line.strip_prefix("node = \"")?.strip_suffix('"')).collect();
@@ -143,6 +143,11 @@ impl Process {
 
     pub fn signal(&self, number: i32) {
         signal(self.0.id() as libc::pid_t, number);
+    }
+
+    /// Waits until the process has ended, and returns its exit code.
+    pub fn exit_code(&mut self) -> Option<i32> {
+        wait_for(&mut self.0).code()
     }
 
     /// Waits until the process has failed, and returns the last line of its log.

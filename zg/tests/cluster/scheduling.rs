@@ -69,7 +69,9 @@ fn add_worker(dev: &Dev, label: &str, settings: &str, arguments: &[&str], variab
     let (invitation, dir) = (dev.folder().join("worker.invitation"), dev.folder().join(label));
     if !dir.exists() {
         dev.zg(&["invite", "worker"]).expect_success();
-        let path = node::join::settings(wire::Role::Worker, Some(&invitation), &dir).expect("it joins");
+        let place = node::program::PlaceArguments { dir: Some(dir.clone()), address: None, name: None };
+        let load = || node::invitation::InvitationFile::load(Some(&invitation));
+        let path = place.settle(wire::Role::Worker, load).expect("it joins");
         fs::remove_file(invitation).expect("removed");
         let written = fs::read_to_string(&path).expect("written");
         let others: Vec<&str> = written.lines().filter(|line| !line.starts_with("name =")).collect();

@@ -138,12 +138,15 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::ListAccounts(_)
         | AnyQuestion::GetOwnAccount(_)
         | AnyQuestion::ListEvents(_)
+        | AnyQuestion::ListAllocators(_)
+        | AnyQuestion::GetDemand(_)
         | AnyQuestion::GetDefinition(_) => (!is_worker, "clients"),
         AnyQuestion::CheckShown(_) => (is_worker || is_operator, "workers"),
         AnyQuestion::CheckReadable(_) => (is_operator, "nodes"),
         // It contains the signed commands of all accounts, with the parameters of their task runs.
         AnyQuestion::ReadJournal(_) => (is_operator, "operators"),
         AnyQuestion::FindTokenOwner(_) => (is_operator || by == Caller::Account(gateway_account()), "gateways"),
+        AnyQuestion::GetGatewayKey(_) => (role == Some(Role::Gateway), "gateways"),
         AnyQuestion::GetReceiptKey(_) => {
             (matches!(role, Some(Role::Master | Role::Storage)), "masters and storage nodes")
         }
@@ -221,6 +224,9 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
             let detail = "only operators can have tokens with the scope 'admin': use 'write'";
             Err(RequestOutcome::not_allowed(detail))
         }
+        LogRequest::ChangeAccess(AccessChange::SetAllocator(plan)) if plan.serves_all => {
+            Err(needs_operator(account, "start workers for all accounts"))
+        }
         LogRequest::ChangeAccess(AccessChange::SetQuotas { .. }) => Err(needs_operator(account, "set limits or pools")),
         LogRequest::ChangeAccess(change) => {
             let is_own = match change {
@@ -230,6 +236,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
                 }
                 AccessChange::Revoke { key, .. } => state.directory.account_of(*key) == Some(account),
                 AccessChange::AddToken(token) => token.account == account,
+                AccessChange::SetAllocator(_) | AccessChange::RemoveAllocator { .. } => true,
                 // Programs send their tokens to this address.
                 AccessChange::AddGateway { .. } => account == gateway_account(),
                 AccessChange::Join { .. }

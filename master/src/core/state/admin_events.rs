@@ -22,6 +22,13 @@ pub const EVENT_DAYS: u64 = 30;
 /// An account with so many recent events can only revoke keys.
 pub const RECENT_EVENTS_MAX: usize = 10_000;
 
+/// Guest workers come and go all day. These events are recorded at most once in `ROUTINE_INTERVAL_US`, so that they
+/// never reach `RECENT_EVENTS_MAX`.
+const GUESTS_INVITED: &str = "invite guest workers for allocations";
+const GUESTS_JOINED: &str = "register keys for guest workers";
+const GUESTS_UNINVITED: &str = "revoke unused invitations of allocations";
+const ROUTINE_INTERVAL_US: u64 = 3_600_000_000;
+
 /// The events of each account, oldest first.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct AdminEvents(#[bilrost(1)] BTreeMap<AccountId, Vec<EventRecord>>);
@@ -41,6 +48,13 @@ impl AdminEvents {
         if account.is_operators() || events.len() < 2 * RECENT_EVENTS_MAX {
             events.push(EventRecord { at, account, text });
         }
+    }
+
+    /// True for an event of guest workers that was recorded a short time ago.
+    pub fn is_routine(&self, account: AccountId, text: &str, now: WallTime) -> bool {
+        let newest_first = self.0.get(&account).into_iter().flatten().rev();
+        let mut recent = newest_first.take_while(|event| now.0.saturating_sub(event.at.0) < ROUTINE_INTERVAL_US);
+        [GUESTS_INVITED, GUESTS_JOINED, GUESTS_UNINVITED].contains(&text) && recent.any(|event| event.text == text)
     }
 
     /// True if the account has reached `RECENT_EVENTS_MAX`.
@@ -90,6 +104,12 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             Some(format!("{verb} node {}", node(&change.node)))
         }
         LogRequest::ChangeAccess(change) => Some(match change {
+            AccessChange::SetAllocator(_) | AccessChange::RemoveAllocator { .. } => return None,
+            AccessChange::Invite(invited) if invited.allocation.is_some() => GUESTS_INVITED.into(),
+            AccessChange::Join { is_guest: true, .. } => GUESTS_JOINED.into(),
+            AccessChange::Revoke { key, with_joined: false } if state.directory.is_for_allocation(*key) => {
+                GUESTS_UNINVITED.into()
+            }
             AccessChange::Invite(invited) if invited.role == wire::Role::Client => {
                 format!("invite {}", invited.account)
             }

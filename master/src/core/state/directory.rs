@@ -13,11 +13,14 @@ use wire::{AccountId, ClientKey, KeyKind, NodeId, Role, Scope, WallTime};
 
 use wire::change::{NamedUser, NewInvitation, NewToken};
 
+use super::allocators::Allocators;
 use super::outcome::{Changed, RequestOutcome};
 
 const ACCOUNTS_MAX: u32 = 29_999;
 const GATEWAYS_MAX: usize = 8;
 const KEYS_PER_ACCOUNT_MAX: usize = 100;
+/// The keys of guest workers and the invitations of allocations have a limit of their own.
+const GUEST_KEYS_PER_ACCOUNT_MAX: usize = 2_000;
 /// Number of a key's origins that its record lists.
 const ORIGINS_MAX: usize = 16;
 /// Maximum number of keys. Load balancers and storage nodes receive all of them in one message.
@@ -96,6 +99,12 @@ struct ListedKey {
     made_by: Option<ClientKey>,
     #[bilrost(6)]
     added_at: WallTime,
+    /// True for the key of a guest worker, and for an invitation that admits only guests.
+    #[bilrost(7)]
+    is_guest: bool,
+    /// The name of the allocation that an invitation is for.
+    #[bilrost(8)]
+    allocation: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -131,6 +140,9 @@ pub struct AccountDirectory {
     /// The addresses of the gateways, the one that started last first.
     #[bilrost(5)]
     pub gateways: Vec<String>,
+    /// Not counted in `version`.
+    #[bilrost(6)]
+    pub allocators: Allocators,
 }
 
 fn refuse<T>(detail: impl Into<String>) -> Changed<T> {
@@ -209,16 +221,18 @@ impl AccountDirectory {
         let before = self.keys.len();
         for seed in seeds {
             let Some(role) = Role::from_number(seed.role).filter(|_| self.keys.len() < KEYS_MAX) else { continue };
-            let account = if role == Role::Gateway { gateway_account() } else { AccountId::Operators };
-            if !account.is_operators() {
-                let number = self.next_number();
-                self.accounts.entry(account).or_insert(DirectoryAccount { number, created_at: stamp, unix_user: None });
-            }
-            let usage = KeyUse::Holder { node: seed.node };
-            let key = ListedKey { account, role, usage, invitation: None, made_by: None, added_at: stamp };
+            let account = if role == Role::Gateway { self.open_for_gateways(stamp) } else { AccountId::Operators };
+            let key = ListedKey::new(account, role, KeyUse::Holder { node: seed.node }, None, stamp);
             self.keys.entry(seed.key).or_insert(key);
         }
         self.changed((self.keys.len() - before) as u64)
+    }
+
+    /// Returns the account of the gateways, and creates it if there is none.
+    fn open_for_gateways(&mut self, stamp: WallTime) -> AccountId {
+        let (account, number) = (gateway_account(), self.next_number());
+        self.accounts.entry(account).or_insert(DirectoryAccount { number, created_at: stamp, unix_user: None });
+        account
     }
 
     fn changed(&mut self, count: u64) -> u64 {
@@ -228,16 +242,18 @@ impl AccountDirectory {
 
     /// Creates an invitation, and the account if it is new.
     pub(super) fn invite(&mut self, invited: &NewInvitation, made_by: Option<ClientKey>, stamp: WallTime) -> Changed {
-        let NewInvitation { account, key, role, uses, seconds } = *invited;
+        let NewInvitation { account, key, role, uses, seconds, ref allocation } = *invited;
         if let Some(known) = self.keys.get(&key) {
             let is_same = (known.account, known.role) == (account, role);
             let is_invitation = matches!(known.usage, KeyUse::Invitation { .. });
             return if is_same && is_invitation { Ok(0) } else { refuse("this key is in use") };
         }
-        self.make_room(account, stamp)?;
+        let is_guest = allocation.is_some();
+        self.make_room(account, is_guest, stamp)?;
         self.open(account, stamp)?;
         let usage = KeyUse::Invitation { ends_at: after(stamp, seconds), uses_left: uses };
-        self.keys.insert(key, ListedKey { account, role, usage, invitation: None, made_by, added_at: stamp });
+        let listed = ListedKey::new(account, role, usage, made_by, stamp);
+        self.keys.insert(key, ListedKey { is_guest, allocation: allocation.clone(), ..listed });
         Ok(self.changed(1))
     }
 
@@ -248,12 +264,11 @@ impl AccountDirectory {
             let is_repeated = known.account == account && matches!(known.usage, KeyUse::Token { .. });
             return if is_repeated { Ok(0) } else { refuse("this key is in use") };
         }
-        self.make_room(account, stamp)?;
+        self.make_room(account, false, stamp)?;
         self.open(account, stamp)?;
         let ends_at = seconds.map(|seconds| after(stamp, seconds));
         let usage = KeyUse::Token { scope, ends_at, note };
-        self.keys
-            .insert(key, ListedKey { account, role: Role::Client, usage, invitation: None, made_by, added_at: stamp });
+        self.keys.insert(key, ListedKey::new(account, Role::Client, usage, made_by, stamp));
         Ok(self.changed(1))
     }
 
@@ -284,7 +299,7 @@ impl AccountDirectory {
     }
 
     /// Fails if the account cannot have another key. Drops keys that are no longer usable.
-    fn make_room(&mut self, account: AccountId, stamp: WallTime) -> Changed<()> {
+    fn make_room(&mut self, account: AccountId, is_guest: bool, stamp: WallTime) -> Changed<()> {
         self.drop_keys(|_, key| match key.usage {
             KeyUse::Token { ends_at, .. } => has_ended(ends_at, stamp),
             KeyUse::Invitation { ends_at, .. } => ends_at <= stamp,
@@ -298,15 +313,26 @@ impl AccountDirectory {
         if self.keys.len() >= KEYS_MAX {
             return refuse(format!("the cluster has {KEYS_MAX} keys, which is the limit: revoke some"));
         }
-        let used = self.keys.values().filter(|key| key.account == account && key.is_usable()).count();
-        if account.is_operators() || used < KEYS_PER_ACCOUNT_MAX {
+        let is_counted = |key: &&ListedKey| key.account == account && key.is_usable() && key.is_guest == is_guest;
+        let (max, what, remedy) = match is_guest {
+            true => (GUEST_KEYS_PER_ACCOUNT_MAX, "guest workers and queued allocations", "wait until some have ended"),
+            false => (KEYS_PER_ACCOUNT_MAX, "keys and tokens", "revoke some"),
+        };
+        if account.is_operators() || self.keys.values().filter(is_counted).count() < max {
             return Ok(());
         }
-        refuse(format!("this account has {KEYS_PER_ACCOUNT_MAX} keys and tokens, which is the limit: revoke some"))
+        refuse(format!("this account has {max} {what}, which is the limit: {remedy}"))
     }
 
     /// Registers the key of an invited person, or of an invited node. A repeated request changes nothing.
-    pub(super) fn join(&mut self, invitation: ClientKey, key: ClientKey, node: NodeId, stamp: WallTime) -> Changed {
+    pub(super) fn join(
+        &mut self,
+        invitation: ClientKey,
+        key: ClientKey,
+        node: NodeId,
+        is_guest: bool,
+        stamp: WallTime,
+    ) -> Changed {
         let Some(known) = self.keys.get(&invitation).cloned() else { return refuse("this key is not an invitation") };
         let KeyUse::Invitation { ends_at, uses_left } = known.usage else {
             return refuse("this key is not an invitation");
@@ -324,18 +350,16 @@ impl AccountDirectory {
         if node.is_nil() || self.holds(node) {
             return refuse("the uuid of the invited node is missing, or belongs to another node");
         }
-        self.make_room(known.account, stamp)?;
-        let usage = KeyUse::Holder { node };
-        self.keys.insert(
-            key,
-            ListedKey {
-                usage,
-                invitation: Some(invitation),
-                made_by: Some(invitation),
-                added_at: stamp,
-                ..known.clone()
-            },
-        );
+        if is_guest && known.role != Role::Worker {
+            return refuse("only workers can be guests");
+        }
+        if known.is_guest && !is_guest {
+            return refuse("this invitation is for a guest worker: add --guest");
+        }
+        let account = if known.role == Role::Gateway { self.open_for_gateways(stamp) } else { known.account };
+        self.make_room(account, is_guest, stamp)?;
+        let holder = ListedKey::new(account, known.role, KeyUse::Holder { node }, Some(invitation), stamp);
+        self.keys.insert(key, ListedKey { invitation: Some(invitation), is_guest, ..holder });
         let usage = KeyUse::Invitation { ends_at, uses_left };
         self.keys.insert(invitation, ListedKey { usage, ..known });
         Ok(self.changed(1))
@@ -343,6 +367,30 @@ impl AccountDirectory {
 
     fn holds(&self, node: NodeId) -> bool {
         self.keys.values().any(|key| key.usage == KeyUse::Holder { node })
+    }
+
+    /// The guest workers that have keys. Some may not have registered yet.
+    pub fn guests(&self) -> impl Iterator<Item = NodeId> {
+        self.keys.values().filter(|key| key.is_guest).filter_map(|key| match key.usage {
+            KeyUse::Holder { node } => Some(node),
+            KeyUse::Invitation { .. } | KeyUse::Token { .. } | KeyUse::Revoked => None,
+        })
+    }
+
+    /// True for the invitation of an allocation.
+    pub(super) fn is_for_allocation(&self, key: ClientKey) -> bool {
+        self.keys.get(&key).is_some_and(|key| key.allocation.is_some())
+    }
+
+    /// Drops the key of a guest, and the invitation of its allocation. Returns false if the node is not a guest.
+    pub(super) fn drop_guest(&mut self, node: NodeId) -> bool {
+        let is_own = |key: &ListedKey| key.is_guest && key.usage == KeyUse::Holder { node };
+        let Some(invitation) = self.keys.values().find(|key| is_own(key)).map(|key| key.invitation) else {
+            return false;
+        };
+        self.drop_keys(|id, key| is_own(key) || Some(*id) == invitation && key.is_guest && !key.is_usable());
+        self.changed(1);
+        true
     }
 
     /// Removes an account and revokes its keys, and those of its workers.
@@ -483,6 +531,10 @@ impl AccountDirectory {
 }
 
 impl ListedKey {
+    fn new(account: AccountId, role: Role, usage: KeyUse, made_by: Option<ClientKey>, added_at: WallTime) -> Self {
+        Self { account, role, usage, invitation: None, made_by, added_at, is_guest: false, allocation: None }
+    }
+
     /// True if the key is, or was, that of a person or a node.
     fn has_holder(&self) -> bool {
         matches!(self.usage, KeyUse::Holder { .. } | KeyUse::Revoked)
@@ -502,7 +554,7 @@ impl ListedKey {
             added_at: self.added_at,
             ends_at: None,
             uses_left: 0,
-            note: String::new(),
+            note: self.allocation.clone().unwrap_or_default(),
             origins,
         };
         match &self.usage {

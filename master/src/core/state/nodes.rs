@@ -83,7 +83,18 @@ impl State {
     pub(super) fn change_node(&mut self, change: NodeChange, applied: &mut AppliedEntry<'_>) -> Changed {
         let NodeChange { node, step } = change;
         self.check_node_change(change)?;
-        let Some(record) = self.nodes.get(&node).cloned() else { return Ok(0) };
+        let record = self.nodes.get(&node).cloned();
+        let is_final = match step {
+            NodeStep::Leave { boot } => record.as_ref().is_none_or(|record| boot >= record.boot),
+            NodeStep::Forget { .. } => true,
+            NodeStep::Drain | NodeStep::Undrain => false,
+        };
+        if is_final && self.directory.drop_guest(node) {
+            self.keys_version += 1;
+            record.into_iter().for_each(|record| self.remove_node(record, applied));
+            return Ok(1);
+        }
+        let Some(record) = record else { return Ok(0) };
         let state = match step {
             NodeStep::Drain => NodeState::Draining,
             NodeStep::Undrain => NodeState::Up,
@@ -99,6 +110,7 @@ impl State {
             }
             NodeStep::Forget { .. } => {
                 self.directory.revoke_node(node);
+                self.keys_version += 1;
                 if record.role == Role::Storage {
                     self.files.forget_node(node);
                 }

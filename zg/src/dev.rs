@@ -4,15 +4,13 @@
 //! when a job can run. A process that exits is reported and restarted. Ctrl-C or SIGTERM stops all processes, workers
 //! first. If `zg dev` itself is killed, the kernel kills them.
 
-mod process;
-mod signals;
-
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use client::known_clusters::KnownClusters;
 use client::{ClientError, Cluster, Connection, account, cluster};
 use node::disk::free_bytes;
 use node::{Certificate, Endpoint, EndpointConfig};
@@ -20,11 +18,10 @@ use wire::{AccountId, BootNonce, ClientKey, ErrorCode, NodeId, NodeState, Role, 
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
-use super::layout::{self, Layout, Pretence, WorkerOptions};
+use super::layout::{self, Layout, Pretence, WorkerChoices};
 use super::ledger;
 use super::output::{eprint, print, quoted};
-use process::Processes;
-use signals::Signals;
+use super::supervisor::{Processes, Signals};
 
 #[derive(Args)]
 pub struct DevCommand {
@@ -73,16 +70,16 @@ pub struct DevCommand {
 }
 
 /// Interval between checks that the cluster is ready for jobs.
-const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of each request in such a check.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
+pub const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval for checking the free disk space.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Time within which a second Ctrl-C confirms the first.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of the query for the jobs that stopping would affect.
 const LOSS_TIMEOUT: Duration = Duration::from_secs(1);
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
+pub const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl DevCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
@@ -103,10 +100,10 @@ impl DevCommand {
                 .note("this zg was built without the REST API and the web page; cargo build --release has them");
         }
         // This must happen before any thread starts, because threads inherit the signal mask.
-        let signals = Signals::take()?;
+        let signals = Signals::take(true)?;
         check_libzmq()?;
         let sharing = Some(Pretence { cpus: self.cpus, memory: self.mem });
-        let workers = WorkerOptions { sharing, mounts_inputs: !self.no_fuse, reads_storage_dirs: !self.no_borrow };
+        let workers = WorkerChoices { sharing, mounts_inputs: !self.no_fuse, reads_storage_dirs: !self.no_borrow };
         let counts = [
             (Role::Master, masters),
             (Role::LoadBalancer, load_balancers),
@@ -122,7 +119,7 @@ impl DevCommand {
         if self.dir.is_none() {
             context.output.note("it is deleted with all results when zg dev stops; to keep a cluster, add --dir DIR");
         }
-        let mut processes = Processes::new(&layout);
+        let mut processes = Processes::new("zg dev", layout.nodes.iter().map(|node| node.supervised()));
         let result = run(&layout, &mut processes, &signals, &self.users, self.dir.is_none());
         processes.stop(&signals);
         let forgotten = cluster::forget_running(&cluster::notes_dir(), std::process::id());
@@ -167,7 +164,12 @@ fn run(
     let mut connection = Connection::open(cluster)?;
     connection.timeout = PROBE_TIMEOUT;
     let begun = connection.clock().now();
-    while !can_run(&mut connection, layout)? {
+    // A gateway is a client, not a node of the cluster.
+    let members = || layout.nodes.iter().filter(|node| node.role != Role::Gateway);
+    let expected = |processes: &Processes| -> Vec<NodeId> {
+        members().filter(|node| !processes.is_removed(&node.name)).map(|node| node.node).collect()
+    };
+    while !can_run(&mut connection, &expected(processes))? {
         if signals.wait(Some(PROBE_INTERVAL)) {
             return Ok(());
         }
@@ -182,9 +184,11 @@ fn run(
         eprint(&format!("warning: zg without --cluster will not find this cluster: {error}\n"));
     }
     print(&format!("ready: ZG_CLUSTER={}", layout.dir.display()));
-    if let Some(login) = Cluster::of_login() {
+    if let Some(login) = KnownClusters::of_user().and_then(|known| known.chosen()) {
         let (login, dir) = (quoted(&login), quoted(&layout.dir));
-        eprint(&format!("zg uses the cluster of your login in {login}. To use this one: export ZG_CLUSTER={dir}\n"));
+        eprint(&format!(
+            "zg uses the cluster in {login}. To use this one: zg cluster use dev, or export ZG_CLUSTER={dir}\n"
+        ));
     }
     match page_address(&mut connection, layout) {
         Ok(None) => {}
@@ -283,17 +287,16 @@ fn page_address(connection: &mut Connection, layout: &Layout) -> Result<Option<S
     Ok(Some(format!("http://{address}/#token={}", token.trim())))
 }
 
-/// True if all nodes are up and the primary load balancer has received the log.
-fn can_run(connection: &mut Connection, layout: &Layout) -> Result<bool, Failure> {
+/// True if these nodes are up and the primary load balancer has received the log.
+pub fn can_run(connection: &mut Connection, expected: &[NodeId]) -> Result<bool, Failure> {
     let (nodes, status) = match connection.nodes().and_then(|nodes| Ok((nodes, connection.status()?))) {
         Ok(answers) => answers,
         // A master that is still starting either does not answer or refuses the request.
         Err(ClientError::NoMaster { .. } | ClientError::Refused { .. }) => return Ok(false),
         Err(error) => return Err(error.into()),
     };
-    let is_up = |name: &str| nodes.iter().any(|node| node.name == name && node.state == NodeState::Up);
+    let is_up =
+        |id: &NodeId| nodes.iter().any(|node| node.node == *id && node.state != NodeState::Lost && !node.is_learner);
     let has_primary = nodes.iter().any(|node| node.role == Role::LoadBalancer && node.is_primary);
-    // A gateway is a client, not a node of the cluster.
-    let mut members = layout.nodes.iter().filter(|node| node.role != Role::Gateway);
-    Ok(has_primary && status.primary_index > 0 && members.all(|node| is_up(&node.name)))
+    Ok(has_primary && status.primary_index > 0 && expected.iter().all(is_up))
 }

@@ -1,4 +1,9 @@
-//! Starts, restarts and stops the processes of a cluster.
+//! Starts, restarts and stops the processes of `zg dev` or of a server.
+//!
+//! A process that exits is reported and restarted, unless it was removed from the cluster. If the supervisor itself is
+//! killed, the kernel kills its processes.
+
+mod signals;
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -8,13 +13,14 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use node::Clock;
+use node::directory::ProcessDir;
+use node::program::EXIT_CODE_REMOVED;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process, set_parent_process_death_signal};
+use tracing::Level;
 use wire::{ErrorCode, Instant, Role};
 
-use super::signals::Signals;
 use crate::failure::Failure;
-use crate::layout::{Layout, NodePlan};
-use crate::output::eprint;
+pub use signals::Signals;
 
 /// Pause before a process is restarted. It doubles with each restart, and is reset once the process has run for
 /// `STABLE_AFTER`.
@@ -28,15 +34,26 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of log lines shown when a process exits.
 const LAST_LINES: usize = 5;
 
-/// All processes of the cluster.
+/// A process to run.
+#[derive(Clone, Debug)]
+pub struct Supervised {
+    pub name: String,
+    pub role: Role,
+    pub dir: ProcessDir,
+    /// `None` = it writes to the standard error of the supervisor.
+    pub log: Option<PathBuf>,
+}
+
+/// All processes of a supervisor.
 pub struct Processes {
     clock: Clock,
-    dir: PathBuf,
+    /// The command that supervises them, for messages.
+    command: &'static str,
     processes: Vec<NodeProcess>,
 }
 
 struct NodeProcess {
-    plan: NodePlan,
+    plan: Supervised,
     state: ProcessState,
     /// Length of the log file when the process was started.
     log_start: u64,
@@ -48,27 +65,24 @@ struct NodeProcess {
 enum ProcessState {
     Running { child: Child, since: Instant },
     Ended { start_at: Instant },
+    Removed,
 }
 
 impl Processes {
-    pub fn new(layout: &Layout) -> Processes {
-        let process = |plan: &NodePlan| NodeProcess {
-            plan: plan.clone(),
+    pub fn new(command: &'static str, plans: impl IntoIterator<Item = Supervised>) -> Processes {
+        let process = |plan| NodeProcess {
+            plan,
             state: ProcessState::Ended { start_at: Instant(0) },
             log_start: 0,
             pause: RESTART_PAUSE,
             failed_starts: 0,
         };
-        Processes {
-            clock: Clock::new(),
-            dir: layout.dir.clone(),
-            processes: layout.nodes.iter().map(process).collect(),
-        }
+        Processes { clock: Clock::new(), command, processes: plans.into_iter().map(process).collect() }
     }
 
     pub fn start_all(&mut self) -> Result<(), Failure> {
         let now = self.clock.now();
-        self.processes.iter_mut().try_for_each(|process| process.start(&self.dir, now))
+        self.processes.iter_mut().try_for_each(|process| process.start(now))
     }
 
     /// Reports processes that have ended, and restarts them after a pause. With `is_starting`, fails if a process keeps
@@ -83,13 +97,14 @@ impl Processes {
                     status.map(|status| (status, now.since(*since)))
                 }
                 ProcessState::Ended { start_at } if *start_at <= now => {
-                    process.start(&self.dir, now)?;
+                    process.start(now)?;
                     None
                 }
-                ProcessState::Ended { .. } => None,
+                ProcessState::Ended { .. } | ProcessState::Removed => None,
             };
             if let Some((status, lived)) = ended {
-                process.on_ended(status, lived, now, is_starting)?;
+                let report = process.on_ended(status, lived, now, is_starting)?;
+                node::log::print(Level::WARN, &format!("{}: {report}", self.command));
             }
         }
         Ok(())
@@ -100,15 +115,20 @@ impl Processes {
         let now = self.clock.now();
         let waits = self.processes.iter().filter_map(|process| match process.state {
             ProcessState::Ended { start_at } => Some(start_at.since(now)),
-            ProcessState::Running { .. } => None,
+            ProcessState::Running { .. } | ProcessState::Removed => None,
         });
         waits.min()
+    }
+
+    /// True if the process with this name was removed from the cluster.
+    pub fn is_removed(&self, name: &str) -> bool {
+        self.processes.iter().any(|process| process.plan.name == name && matches!(process.state, ProcessState::Removed))
     }
 
     /// The last line of each log.
     pub fn last_lines(&self) -> String {
         let lines = self.processes.iter().map(|process| {
-            let line = last_lines(&process.plan.log, process.log_start, 1).pop().unwrap_or_else(|| "(empty)".into());
+            let line = process.last_lines(1).pop().unwrap_or_else(|| "(empty)".into());
             format!("\n  {}: {line}", process.plan.name)
         });
         format!("Last lines of the logs:{}", lines.collect::<String>())
@@ -130,21 +150,23 @@ impl Processes {
 }
 
 impl NodeProcess {
-    fn start(&mut self, dir: &Path, now: Instant) -> Result<(), Failure> {
+    fn start(&mut self, now: Instant) -> Result<(), Failure> {
         let failed = |what: &str, error: io::Error| {
             Failure::new(ErrorCode::System, format!("cannot start {}: {what}: {error}", self.plan.name))
         };
-        let log = File::options().create(true).append(true).open(&self.plan.log);
-        let log = log.map_err(|error| failed(&self.plan.log.display().to_string(), error))?;
-        let errors = log.try_clone().map_err(|error| failed("its log", error))?;
-        self.log_start = log.metadata().map_err(|error| failed("its log", error))?.len();
         // This path stays valid when the file of the running program is replaced, so all processes have one version.
         let mut command = Command::new("/proc/self/exe");
         command.arg0(format!("zg-{}", self.plan.role));
-        command.arg(&self.plan.settings).current_dir(dir);
-        // Give the process its own group. Ctrl-C then reaches only `zg dev`, which stops the processes in the right
+        command.arg(self.plan.dir.settings()).current_dir(self.plan.dir.0.parent().unwrap_or(Path::new("/")));
+        // Give the process its own group. Ctrl-C then reaches only the supervisor, which stops the processes in the right
         // order.
-        command.stdin(Stdio::null()).stdout(log).stderr(errors).process_group(0);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).process_group(0);
+        if let Some(path) = &self.plan.log {
+            let log = File::options().create(true).append(true).open(path);
+            let log = log.map_err(|error| failed(&path.display().to_string(), error))?;
+            self.log_start = log.metadata().map_err(|error| failed("its log", error))?.len();
+            command.stdout(log.try_clone().map_err(|error| failed("its log", error))?).stderr(log);
+        }
         // The variable may name the masters of another cluster.
         command.env_remove(node::settings::MASTERS_VARIABLE);
         let parent = getpid();
@@ -155,22 +177,33 @@ impl NodeProcess {
         Ok(())
     }
 
+    fn last_lines(&self, count: usize) -> Vec<String> {
+        self.plan.log.as_ref().map_or(Vec::new(), |log| last_lines(log, self.log_start, count))
+    }
+
+    /// Schedules the restart, and returns a report.
     fn on_ended(
         &mut self,
         status: ExitStatus,
         lived: Duration,
         now: Instant,
         is_starting: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<String, Failure> {
         let how = match (status.code(), status.signal()) {
             (Some(code), _) => format!("exit code {code}"),
             (None, Some(signal)) => format!("signal {signal}"),
             (None, None) => status.to_string(),
         };
         let name = &self.plan.name;
-        let lines = last_lines(&self.plan.log, self.log_start, LAST_LINES);
-        let lines: String = lines.iter().map(|line| format!("\n  {line}")).collect();
-        let report = format!("{name} exited ({how}). Last lines of {}:{lines}", self.plan.log.display());
+        let mut report = format!("{name} exited ({how})");
+        if let Some(log) = &self.plan.log {
+            let lines: String = self.last_lines(LAST_LINES).iter().map(|line| format!("\n  {line}")).collect();
+            report += &format!(". Last lines of {}:{lines}", log.display());
+        }
+        if status.code() == Some(EXIT_CODE_REMOVED.into()) {
+            self.state = ProcessState::Removed;
+            return Ok(format!("{report}\n{name} was removed from the cluster, so it is not restarted"));
+        }
         self.failed_starts += 1;
         if is_starting && self.failed_starts >= FAILED_STARTS_MAX {
             return Err(Failure::new(ErrorCode::RoleFailed, format!("{name} failed to start: {report}")));
@@ -178,10 +211,10 @@ impl NodeProcess {
         if lived >= STABLE_AFTER {
             self.pause = RESTART_PAUSE;
         }
-        eprint(&format!("zg dev: {report}\nzg dev: restarting {name} in {} ms\n", self.pause.as_millis()));
+        report += &format!("\nrestarting {name} in {} ms", self.pause.as_millis());
         self.state = ProcessState::Ended { start_at: now + self.pause };
         self.pause = (self.pause * 2).min(RESTART_PAUSE_MAX);
-        Ok(())
+        Ok(report)
     }
 }
 
@@ -193,16 +226,7 @@ fn follow_parent(parent: Pid) -> io::Result<()> {
     if getppid() != Some(parent) {
         return Err(io::Error::from_raw_os_error(libc::ESRCH));
     }
-    // SAFETY: plain system calls on this process; the set is initialised before it is used.
-    unsafe {
-        let mut none: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&mut none);
-        if libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut()) != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        libc::signal(libc::SIGPIPE, libc::SIG_DFL);
-    }
-    Ok(())
+    Signals::restore()
 }
 
 /// Sends SIGTERM, and SIGKILL after a timeout or a second Ctrl-C. Returns when all processes have ended.
@@ -222,7 +246,7 @@ fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals
         is_urgent = signals.wait(Some(rest));
     }
     for child in children {
-        eprint(&format!("zg dev: process {} did not stop; killing it\n", child.id()));
+        node::log::print(Level::WARN, &format!("process {} did not stop; killing it", child.id()));
         // Both fail only if the process has ended in the meantime.
         let _ = child.kill();
         let _ = child.wait();
@@ -230,7 +254,7 @@ fn stop_children(mut children: Vec<&mut Child>, clock: &Clock, signals: &Signals
 }
 
 /// The last `count` lines of a file after byte `start`.
-fn last_lines(path: &Path, start: u64, count: usize) -> Vec<String> {
+pub fn last_lines(path: &Path, start: u64, count: usize) -> Vec<String> {
     const TAIL_SIZE: u64 = 8 * 1024;
     let read = || -> io::Result<Vec<u8>> {
         let mut file = File::open(path)?;

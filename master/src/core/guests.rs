@@ -1,0 +1,44 @@
+//! Finds the guest workers that have ended without leaving, for example because their allocation was killed.
+//!
+//! Silence counts only while this master leads: without a leader, no guest could have been heard.
+
+use std::collections::BTreeMap;
+
+use wire::change::NodeStep;
+use wire::{BootNonce, ChangeNode, Duration, FixedPart, Instant, Kind, NodeId, Record};
+
+use super::Core;
+use super::backlog::RequestKey;
+
+/// Time between two looks at all guests.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The leader's view of the guests.
+#[derive(Debug, Default)]
+pub(super) struct GuestWatch {
+    /// Time at which this leader first saw each guest's key.
+    noticed: BTreeMap<NodeId, Instant>,
+    check_at: Instant,
+}
+
+impl Core {
+    /// Makes the guests leave that have been silent for too long.
+    pub(super) fn consider_guests(&mut self, now: Instant) {
+        if !self.is_ready() || self.is_disk_full || now < self.guests.check_at {
+            return;
+        }
+        let before = &self.guests.noticed;
+        let noticed = self.state.directory.guests().map(|node| (node, before.get(&node).copied().unwrap_or(now)));
+        self.guests = GuestWatch { noticed: noticed.collect(), check_at: now + CHECK_INTERVAL };
+        let silence_max = self.config.timings.guest_silence_ms.max(self.config.timings.grace_ms);
+        let is_gone = |(node, noticed_at): &(&NodeId, &Instant)| {
+            now.since(**noticed_at) >= silence_max && !self.presence.is_alive(**node, now, silence_max)
+        };
+        let gone: Vec<NodeId> = self.guests.noticed.iter().filter(is_gone).map(|(node, _)| *node).collect();
+        for node in gone {
+            let leave = NodeStep::Leave { boot: BootNonce(u64::MAX) }.to_record();
+            let frame = ChangeNode { subject: node, ..ChangeNode::DEFAULT }.frame(self.config.node, &leave);
+            self.propose_own(RequestKey::GuestGone { node }, Kind::ChangeNode, frame);
+        }
+    }
+}

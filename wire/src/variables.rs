@@ -1,0 +1,49 @@
+//! The environment variables of Ziggurat. doc/reference/variables.md is generated from this list, and a test compares
+//! it with the code.
+
+/// Headings, each with the names and meanings of its variables.
+#[rustfmt::skip]
+pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
+    ("Set for every chunk", &[
+        ("ZG_JOB_NUMBER", "The number of the job."),
+        ("ZG_JOB_ID", "The uuid of the job."),
+        ("ZG_CHUNK", "The number of the chunk in the job's array."),
+        ("ZG_CHUNK_COUNT", "The number of chunks that the job has."),
+        ("ZG_ATTEMPT", "The number of this attempt, from 1. It rises after a failure, and after the loss of a worker."),
+        ("ZG_CPUS", "The CPUs of the chunk; may be a fraction."),
+        ("ZG_MEM", "Its memory limit in bytes; 0 = it has none."),
+        ("ZG_SCRATCH_DIR", "Its working directory, with the inputs."),
+        ("ZG_INPUT_DIR", "Its inputs, read-only."),
+        ("ZG_OUTPUT_DIR", "A directory whose files are always kept."),
+        ("ZG_PREVIOUS_DIR", "The files that earlier attempts have left, read-only."),
+        ("ZG_ERROR_FILE", "A file whose contents are appended to the standard error of the chunk."),
+        ("ZG_SUBMIT_DIR", "The directory from which the job was submitted."),
+        ("ZG_NODE_ID", "The uuid of the worker."),
+        ("TMPDIR", "An empty directory of the chunk's own. The job can override it."),
+        ("OMP_NUM_THREADS", "Its whole CPUs, at least 1; so are `PYTHON_CPU_COUNT`, `LOKY_MAX_CPU_COUNT`, `MC_CORES` and \
+                             `R_PARALLELLY_AVAILABLECORES_FALLBACK`. The job can override them."),
+        ("PYTHONUNBUFFERED", "1. The job can override it."),
+    ]),
+    ("Set for some chunks", &[
+        ("ZG_PARAM_name", "The value of the column `name`, if the job has a [table](../tables.md)."),
+        ("ZG_ENTRY", "The chunk's line, with `--each-line`."),
+        ("ZG_GPUS", "Its number of GPUs, on a worker that has some."),
+        ("CUDA_VISIBLE_DEVICES", "The UUIDs of its GPUs, on a worker that has some."),
+        ("PORT", "The port of a reserved container."),
+    ]),
+    ("Read by zg and the Python package", &[
+        ("ZG_CLUSTER", "The name or directory of the cluster to use."),
+        ("ZG_ACCOUNT", "The ledger account that signs."),
+        ("ZG_AS_TOKEN", "An access token for whose account `zg` acts, instead of its own."),
+        ("ZG_URL", "For Python: the address of a gateway. `zg token show` prints it."),
+        ("ZG_TOKEN", "For Python: an access token."),
+        ("NO_COLOR", "Turns colors off."),
+    ]),
+    ("Read by nodes", &[
+        ("ZG_JOIN", "The text of an invitation, instead of its file."),
+        ("ZG_MASTERS", "Overrides the masters in the settings: `ENDPOINT KEY,ENDPOINT KEY`."),
+        ("ZG_LOG", "The log level, such as `debug` or `info,node=trace`."),
+        ("CUDA_VISIBLE_DEVICES", "The GPUs that a worker offers."),
+        ("TMPDIR", "Where a guest worker and `zg dev` keep their files."),
+    ]),
+];

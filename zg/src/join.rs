@@ -1,0 +1,85 @@
+//! `zg join`: adds this machine to a cluster, as whatever its invitation is for.
+
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use clap::Args;
+use node::Invitation;
+use node::invitation::{InvitationFile, JOIN_VARIABLE};
+use node::program::PlaceArguments;
+use wire::{ErrorCode, Role};
+use worker::command_line::WorkerOptions;
+
+use super::context::{CommandResult, Context};
+use super::failure::Failure;
+use super::server;
+use super::service::SystemdUnit;
+
+/// Add this machine to a cluster, and run its server or worker
+///
+/// The first start registers keys and writes settings. Later starts with the same directory find them there.
+#[derive(Args)]
+pub struct JoinCommand {
+    /// Invitation file written by `zg invite`; - reads standard input [default: the text in $ZG_JOIN]
+    #[arg(value_name = "FILE", required = std::env::var_os(JOIN_VARIABLE).is_none())]
+    invitation: Option<PathBuf>,
+    #[command(flatten)]
+    place: PlaceArguments,
+    /// Install and start a systemd unit instead of running in the foreground
+    #[arg(long, conflicts_with_all = ["guest", "idle", "until"])]
+    service: bool,
+    #[command(flatten)]
+    worker: WorkerOptions,
+}
+
+impl JoinCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        let file = InvitationFile::load(self.invitation.as_deref())?;
+        let is_worker = matches!(&file, InvitationFile::Single(invitation) if invitation.role == Role::Worker);
+        if let Some(option) = self.worker.to_arguments().first().filter(|_| !is_worker) {
+            let option = option.split('=').next().unwrap_or_default();
+            return Err(
+                Failure::usage(format!("{option} is for workers, but this invitation is not")).hint("Leave it out")
+            );
+        }
+        match file {
+            InvitationFile::Server(invitations) => server::join(context, &invitations, &self.place, self.service),
+            InvitationFile::Single(Invitation { role: Role::Client, .. }) => {
+                Err(Failure::usage("this invitation is for a person").hint("Run: zg login FILE"))
+            }
+            InvitationFile::Single(invitation) if self.service => self.install(invitation),
+            InvitationFile::Single(invitation) => Err(self.become_role(invitation)),
+        }
+    }
+
+    fn install(&self, invitation: Invitation) -> CommandResult {
+        let (role, dir) = (invitation.role, self.place.dir_of(invitation.role).0);
+        let dir = std::path::absolute(&dir).map_err(|error| Failure::io(&dir, &error))?;
+        let service = SystemdUnit::prepare(role.word(), &dir)?;
+        let place = PlaceArguments { dir: Some(dir), ..self.place.clone() };
+        let settings = place.settle(role, || Ok(InvitationFile::Single(invitation)))?;
+        service.install(
+            &[vec![role.word().into(), settings.display().to_string()], self.worker.to_arguments()].concat(),
+        )?;
+        Ok(0)
+    }
+
+    /// Replaces this process by the program of the role. Returns only if that fails.
+    fn become_role(&self, invitation: Invitation) -> Failure {
+        let PlaceArguments { dir, address, name } = &self.place;
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0(format!("zg-{}", invitation.role)).args(self.worker.to_arguments());
+        let given = [
+            ("--dir", dir.as_deref()),
+            ("--address", address.as_ref().map(Path::new)),
+            ("--name", name.as_ref().map(Path::new)),
+        ];
+        for (option, value) in given.into_iter().filter_map(|(option, value)| Some((option, value?))) {
+            command.arg(option).arg(value);
+        }
+        // The file may have been a pipe, which cannot be read again.
+        let error = command.env(JOIN_VARIABLE, InvitationFile::Single(invitation).to_text()).exec();
+        Failure::new(ErrorCode::System, format!("cannot start zg: {error}"))
+    }
+}
