@@ -2,10 +2,8 @@
 
 services:
   process:
-    image: ziggurat
-    build:
-      context: ..
-      dockerfile: actors/Dockerfile
+    # `cargo xtask dist image` makes it.
+    image: ziggurat:0.1.0
     # Processes bind the addresses by which others reach their machine.
     network_mode: host
     restart: unless-stopped
@@ -24,8 +22,8 @@ services:
       - sh
       - -c
       - >-
-        test -d certificates || zg cluster init .
+        ls */settings.toml >/dev/null 2>&1 || zg cluster init .
         --master m1=127.0.0.1
         --loadbalancer lb1=127.0.0.1 --loadbalancer lb2=127.0.0.1:7102
         --storage s1=127.0.0.1 --storage s2=127.0.0.1:7203
-        --worker w1=127.0.0.1
+        --worker w1=127.0.0.1 --gateway gateway=127.0.0.1

@@ -10,7 +10,7 @@ services:
     extends:
       file: ../process.yml
       service: process
-    command: zg-master m1.toml
+    command: zg-master m1/settings.toml
     depends_on: &cluster
       cluster:
         condition: service_completed_successfully
@@ -20,23 +20,21 @@ services:
     extends:
       file: ../process.yml
       service: process
-    command: zg-loadbalancer lb1.toml
+    command: zg-loadbalancer lb1/settings.toml
     depends_on: *cluster
 
   loadbalancer-auxiliary:
     extends:
       file: ../process.yml
       service: process
-    command: zg-loadbalancer lb2.toml
+    command: zg-loadbalancer lb2/settings.toml
     depends_on: *cluster
 
   gateway:
     extends:
       file: ../process.yml
       service: process
-    command: zg-gateway /dispatchers/gateway.toml
-    volumes:
-      - .:/dispatchers:ro
-      # With this, tasks may name images that were built on this machine; but who breaks into the gateway then owns the machine.
-      # - /run/docker.sock:/run/docker.sock
+    command: zg-gateway gateway/settings.toml
+    # With this, tasks may name images that were built on this machine; but who breaks into the gateway then owns the machine.
+    # volumes: [/run/docker.sock:/run/docker.sock]
     depends_on: *cluster

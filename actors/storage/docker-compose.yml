@@ -1,4 +1,4 @@
-# Who keeps the files: two storage nodes, each with a volume of its own.
+# Who keeps the files: two storage nodes, each with a volume of its own. The first start copies its keys there.
 
 services:
   cluster:
@@ -10,9 +10,9 @@ services:
     extends:
       file: ../process.yml
       service: process
-    command: zg-storage s1.toml
+    command: sh -c 'cp -n s1/* /data && exec zg-storage /data/settings.toml'
     volumes:
-      - primary:/srv/zg/s1
+      - primary:/data
     depends_on: &cluster
       cluster:
         condition: service_completed_successfully
@@ -21,9 +21,9 @@ services:
     extends:
       file: ../process.yml
       service: process
-    command: zg-storage s2.toml
+    command: sh -c 'cp -n s2/* /data && exec zg-storage /data/settings.toml'
     volumes:
-      - auxiliary:/srv/zg/s2
+      - auxiliary:/data
     depends_on: *cluster
 
 volumes:

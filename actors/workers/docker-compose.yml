@@ -10,7 +10,7 @@ services:
     extends:
       file: ../process.yml
       service: process
-    command: zg-worker ${WORKER:-w1}.toml
+    command: zg-worker ${WORKER:-w1}/settings.toml
     # It mounts inputs, bounds the memory of each chunk and starts containers inside its own.
     privileged: true
     devices:

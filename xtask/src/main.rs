@@ -2,6 +2,8 @@
 
 mod cluster;
 mod demo;
+mod dist;
+mod manual;
 mod mutants;
 mod nemesis;
 mod screenshot;
@@ -18,7 +20,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test        run the tests, as CI does
   tools       run the Python packages, tools for Slurm and generated API clients against a cluster (as root), as CI does
   release-check
-              run the checks that take more than a minute each (as root)
+              run the checks that take more than a minute each (as root); with names, only those of zg/tests/deploy
   tidy        check what the compiler does not: dependencies between crates, pure cores, names, documents, format
   mutants     check that the simulator finds known bugs; with a bug's number, trace the seed that finds it
   nemesis     kill, pause and disconnect the processes of a real cluster under load, and check its guarantees (as root):
@@ -28,8 +30,10 @@ const USAGE: &str = "usage: cargo xtask COMMAND
               --out DIR       where to write the report
               --programs DIR  use the binaries in DIR instead of building them
   setup       install what the tests need: Debian packages, schemathesis, cargo-nextest, clippy, rustfmt
-  screenshot  update doc/web-page.png
-  wire-doc    update doc/wire.md";
+  dist        build the released program, and in target/dist: tarball, deb, wheel, image (as root) [default: all]
+  manual      build the manual in target/manual
+  screenshot  update doc/web-page.png and doc/terminal.svg
+  reference   update doc/reference and doc/wire.md";
 
 /// An error is a message for the user.
 type Result<T = (), E = String> = std::result::Result<T, E>;
@@ -41,14 +45,16 @@ fn main() -> ExitCode {
         ["demo"] => demo::demo(),
         ["test"] => test::test(),
         ["tools"] => test::tools(),
-        ["release-check"] => test::release_check(),
+        ["release-check", ref parts @ ..] => test::release_check(parts),
         ["tidy"] => tidy::tidy(),
         ["mutants", ref options @ ..] => mutants::mutants(options),
         ["nemesis", ref options @ ..] => nemesis::nemesis(options),
         ["nemesis-inside", ref options @ ..] => nemesis::run_inside(options),
         ["setup"] => setup::toolchain().and_then(|()| setup::packages()),
         ["screenshot"] => screenshot::screenshot(),
-        ["wire-doc"] => test::wire_doc(),
+        ["dist", ref names @ ..] => dist::dist(names).map(drop),
+        ["manual"] => manual::manual(),
+        ["reference"] => test::reference(),
         ["help" | "--help" | "-h"] => {
             println!("{USAGE}");
             Ok(())

@@ -1,4 +1,4 @@
-//! `cargo xtask screenshot`: takes the picture of the web page for README.md.
+//! `cargo xtask screenshot`: takes the pictures of the web page and of a terminal for README.md.
 
 use crate::cluster::{self, DevCluster};
 use crate::{Result, root, run, setup};
@@ -22,5 +22,10 @@ pub(crate) fn screenshot() -> Result {
     let (picture, profile) = (root().join("doc/web-page.png"), cluster.folder.join("browser"));
     let arguments = ["xtask/src/screenshot.py", &page, &picture.to_string_lossy(), &profile.to_string_lossy()];
     run("/usr/bin/python3", &arguments)?;
+    cluster.stop()?;
+
+    let cluster = DevCluster::start(&programs, "terminal", &[])?;
+    let (programs, dir) = (programs.to_string_lossy(), cluster.folder.join("cluster"));
+    run("/usr/bin/python3", &["xtask/src/terminal.py", &programs, &dir.to_string_lossy(), "doc/terminal.svg"])?;
     cluster.stop()
 }

@@ -32,6 +32,19 @@ const PACKAGES: &[&str] = &[
     "nftables",
 ];
 
+/// Debian packages with the systems that `cargo xtask release-check` runs Ziggurat in.
+pub(crate) const OTHER_SYSTEMS: &[&str] = &[
+    "slurmctld",
+    "slurmd",
+    "slurm-client",
+    "munge",
+    "containerd",
+    "runc",
+    "containernetworking-plugins",
+    "docker-compose",
+    "systemd-container",
+];
+
 /// Pins schemathesis, which tests the REST API against its OpenAPI description, and all its dependencies.
 const SCHEMATHESIS: &str = "zg/tests/cluster/requirements.txt";
 

@@ -1,8 +1,8 @@
 //! `cargo xtask test` runs all tests, quick checks first. This file also implements `cargo xtask tools`,
-//! `cargo xtask release-check` and `cargo xtask wire-doc`.
+//! `cargo xtask release-check` and `cargo xtask reference`.
 
 use crate::{
-    Result, cargo, command, execute, is_root, nemesis, output, own_path, root, run, setup, target, tidy, write,
+    Result, cargo, command, dist, execute, is_root, nemesis, output, own_path, root, run, setup, target, tidy, write,
 };
 
 pub(crate) fn test() -> Result {
@@ -25,13 +25,20 @@ pub(crate) fn test() -> Result {
     together(simulator, || run("cargo", &nextest("not package(sim)")))
 }
 
-/// Runs the checks that take more than a minute each: the tests in `zg/tests/cluster/release.rs`, and longer fuzzing.
-pub(crate) fn release_check() -> Result {
+/// Runs the checks that take more than a minute each: the released packages in other systems, the tests in
+/// `zg/tests/cluster/release.rs`, and longer fuzzing. `parts` selects among the first.
+pub(crate) fn release_check(parts: &[&str]) -> Result {
     if !is_root()? {
         return Err("`cargo xtask release-check` needs root, because it mounts small disks".into());
     }
     setup::toolchain()?;
     setup::packages()?;
+    setup::install(setup::OTHER_SYSTEMS)?;
+    let (packages, tools) = (dist::dist(&[])?, dist::tools()?);
+    execute(command("/usr/bin/python3", &["zg/tests/deploy/run.py"]).args([packages, tools]).args(parts))?;
+    if !parts.is_empty() {
+        return Ok(());
+    }
     build()?;
     let nextest = "nextest run --locked --workspace --filterset";
     execute(cargo(nextest).args(["test(/^release::/)", "--ignore-default-filter"]))?;
@@ -85,13 +92,16 @@ pub(crate) fn tools() -> Result {
     let python = setup::python_packages("tools", TOOLS)?;
     build()?;
     let programs = target()?.join("debug").to_string_lossy().into_owned();
+    run(&python, &["zg/tests/deploy/tutorial.py", &programs])?;
     run(&python, &["zg/tests/tools/run.py", &programs])?;
     setup::install(&["make", "gcc", "sqlite3", "parallel", "r-base-core", "libpython3.11-testsuite"])?;
     run(&python, &["zg/tests/project/run.py", &programs])
 }
 
-/// Writes doc/wire.md. A test of the wire crate checks that it is current.
-pub(crate) fn wire_doc() -> Result {
+/// Writes doc/reference and doc/wire.md. Tests check that they are current.
+pub(crate) fn reference() -> Result {
+    let tests = ["nextest", "run", "--workspace", "--filterset", "package(zg) and test(/^reference::/)"];
+    execute(command("cargo", &tests).env("WRITE_REFERENCE", "1"))?;
     let document = output("cargo", &["run", "--quiet", "--package", "wire", "--example", "wire_doc"])?;
     write(root().join("doc/wire.md"), document)
 }

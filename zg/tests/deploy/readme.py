@@ -1,0 +1,48 @@
+"""Runs the commands of the README that come after its installation."""
+
+import os
+import re
+import shutil
+from pathlib import Path
+
+from site_of_test import REPOSITORY, run, stop, until
+
+
+def prepare(_):
+    # The benchmark is built and run once, without its measurements.
+    (line,) = re.findall(r"^cargo bench[^#\n]*", (REPOSITORY / "README.md").read_text(), re.M)
+    run("sh", "-c", f"{line} -- --test", cwd=REPOSITORY)
+
+
+def is_inherited(link):
+    """True if this entry of /proc/PID/fd is no file, and lacks close-on-exec."""
+    try:
+        (flags,) = re.findall(r"^flags:\s*(\d+)", (link.parent.parent / "fdinfo" / link.name).read_text(), re.M)
+        return not link.is_file() and not int(flags, 8) & os.O_CLOEXEC
+    except FileNotFoundError:
+        return False
+
+
+def check(site):
+    run("mount", "-t", "tmpfs", "zg", "/run")
+    user = site.shell("user", XDG_RUNTIME_DIR=str(site.folder))
+    shutil.copytree(REPOSITORY / "examples", user.home / "examples")
+    blocks = re.findall(r"^```\n(.*?)^```", (REPOSITORY / "README.md").read_text(), re.M | re.S)
+    (usage,), (roles,) = ([block for block in blocks if word in block] for word in ["--each-file", "zg-master"])
+    dev = user.start("dev", "zg dev")
+    until("zg dev is ready", lambda: "ready:" in user.log("dev"))
+    user.ok(usage)
+    stop(dev)
+
+    lines = [line for line in roles.splitlines() if not line.startswith("cargo")]
+    user.start("roles", f"bash -e <<'END'\n{chr(10).join(lines)}\necho done; wait\nEND")
+    until("the last command has run", lambda: "\ndone\n" in user.log("roles"), 60)
+    assert "north.csv" in user.log("roles"), user.log("roles")
+    user.variables["ZG_CLUSTER"] = str(user.home / "c")
+    until("it is a cluster of phase 3", lambda: len(user.nodes()) == 8)
+
+    # No descriptor of libzmq would be inherited by a child process.
+    for node in user.nodes():
+        process = Path(f"/proc/{node['pid']}")
+        inherited = [link.name for link in (process / "fd").iterdir() if int(link.name) > 2 and is_inherited(link)]
+        assert not inherited, (node["name"], inherited)

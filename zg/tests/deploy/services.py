@@ -1,0 +1,64 @@
+"""Installs the Debian package in a container with systemd, and runs a server and workers as units."""
+
+import shutil
+import subprocess
+
+from site_of_test import Shell, run, until
+
+SHOW = "systemctl show --value --property"
+
+
+def prepare(site):
+    system = site.cache / "systemd"
+    if not (system / "etc/machine-id").exists():
+        shutil.rmtree(system, ignore_errors=True)
+        system.parent.mkdir(exist_ok=True)
+        run("mmdebstrap", "--quiet", "--variant=apt", "--include=systemd,dbus,libpam-systemd", "bookworm", system)
+    run("cp", "-a", system, site.folder / "root")
+    shutil.copy(site.package("*.deb"), site.folder / "root/ziggurat.deb")
+
+
+def check(site):
+    host = site.shell("host")
+    run("mount", "-t", "tmpfs", "zg", "/run")
+    options = "--quiet --boot --register=no --keep-unit --console=passive --resolv-conf=off --directory ../root"
+    container = host.start("nspawn", f"systemd-nspawn {options}")
+    find = ["pgrep", "--parent", str(container.pid), "--exact", "systemd"]
+    init = until("systemd runs", lambda: subprocess.run(find, capture_output=True, text=True).stdout.strip())
+    inside = ["nsenter", "--target", init, "--all", "--wdns=/tmp"]
+    root = Shell(host.home, inside, {"HOME": "/root", "PATH": "/usr/bin:/usr/sbin"})
+    until("it has booted", lambda: root.attempt("systemctl is-system-running")[1].strip() in ("running", "degraded"))
+    try:
+        check_units(root, inside)
+    finally:
+        container.terminate()
+        container.wait(timeout=150)
+
+
+def check_units(root, inside):
+    root.ok("dpkg --install /ziggurat.deb; zg server init --service --address 127.0.0.1")
+    root.ok("zg invite worker --uses 2; zg invite master; zg join worker.invitation --service --label 'site=north'")
+    assert root.ok("zg run --require site=north -- echo hello") == "hello\n"
+    root.fails("zg join worker.invitation --service --dir /srv/other", "is not for /srv/other")
+
+    pids = [node["pid"] for node in root.nodes()]
+    root.ok("systemctl kill --signal=HUP ziggurat-server; systemctl kill --kill-whom=main --signal=HUP ziggurat-worker")
+    assert root.ok("zg run -- echo hello") == "hello\n" and [node["pid"] for node in root.nodes()] == pids
+    root.ok(f"kill -9 {root.nodes('storage')[0]['pid']}")
+    warnings = lambda: root.ok("journalctl --unit ziggurat-server --priority warning --output cat")
+    until("the journal has a warning", lambda: "storage exited (signal 9)" in warnings())
+    assert "leading in term" not in warnings() and "leading in term" in root.ok("journalctl --unit ziggurat-server")
+
+    root.ok("zg join master.invitation --service --name second")
+    until("the second master votes", lambda: len(root.nodes("master")) == 2)
+    root.ok("zg node remove-master second")
+    until("it has ended", lambda: root.ok(f"{SHOW} ActiveState ziggurat-master") == "failed\n")
+    assert root.ok(f"sleep 3; {SHOW} NRestarts ziggurat-master; {SHOW} ExecMainStatus ziggurat-master") == "0\n78\n"
+
+    root.ok("useradd --create-home --uid 1000 ann; install --owner=ann worker.invitation /home/ann; loginctl enable-linger ann")
+    variables = {"HOME": "/home/ann", "PATH": "/usr/bin", "XDG_RUNTIME_DIR": "/run/user/1000"}
+    ann = Shell(root.home, [*inside, "--setuid=1000", "--setgid=1000"], variables)
+    until("her systemd runs", lambda: ann.attempt("systemctl --user show-environment")[0] == 0)
+    ann.ok("zg join ~/worker.invitation --service --name hers")
+    until("her worker is up", lambda: len(root.nodes("worker")) == 2)
+    assert root.ok("zg run --node hers -- id -u") == "1000\n"
