@@ -104,9 +104,11 @@ def allocations(root):
     allocator.kill()
     allocator = root.start("alloc", ALLOC)
     until("it has found its workers", lambda: root.log("alloc").count("ready:") == 2 and "runs the worker" in root.log("alloc").split("ready:")[2])
-    root.ok(f"kubectl delete pod {pod_of(until('a pod runs chunks', busy)[0])}")
-    killed = until("another pod runs chunks", busy)[0]
-    container = root.ok(f"kubectl get pod {pod_of(killed)} -o jsonpath='{{.status.containerStatuses[0].containerID}}'")
+    deleted = pod_of(until("a pod runs chunks", busy)[0])
+    root.ok(f"kubectl delete pod {deleted}")
+    killed = until("another pod runs chunks", lambda: [pod for pod in map(pod_of, busy()) if pod != deleted])[0]
+    ask = f"kubectl get pod {killed} -o jsonpath='{{.status.containerStatuses[0].containerID}}'"
+    container = until("Kubernetes knows its container", lambda: root.ok(ask))
     root.ok(f"ctr --address c.sock --namespace k8s.io tasks kill --signal KILL {container.split('//')[1]}")
     repeated = root.expect_once_each("work", 2000)
     until("no pod is left", lambda: not pods())

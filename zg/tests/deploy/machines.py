@@ -70,7 +70,9 @@ def check(site):
         running[name] = machines[name].start("zg", "zg server run")
     storage = mover.start("storage", "zg join storage.invitation")
     until("all nodes are up again", lambda: len(desk.nodes()) == 17)
-    assert f"tcp://{network.addresses['worker1']}:7201" in [node["endpoint"] for node in desk.nodes("storage")]
+    # Its old record counts as up until it registers again.
+    moved = f"tcp://{network.addresses['worker1']}:7201"
+    until("it has its new address", lambda: moved in [node["endpoint"] for node in desk.nodes("storage")], seconds=20)
     assert desk.ok("zg run --input job:before -- sh -c 'cat before/*/result'") == "kept\n" * 200
 
     # The first server is lost, and so is its name. The other two restart while its lookups hang.

@@ -27,6 +27,8 @@ def steps():
 
 
 def expect(command, wanted, printed):
+    # On a busy machine, zg says why a job waits.
+    printed = re.sub(r"^job \d+ is waiting: .*\n", "", printed, flags=re.M)
     plain = lambda text: "\n".join(" ".join(line.split()) for line in text.strip().splitlines())
     pattern = ".*".join(map(re.escape, re.split(r"\n?…\n?", plain(wanted))))
     assert re.fullmatch(pattern, plain(printed), re.S), f"$ {command}\n{printed}\nbut the tutorial shows:\n{wanted}"
