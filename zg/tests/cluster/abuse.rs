@@ -104,7 +104,10 @@ fn large_bodies_and_silent_clients_do_not_block_other_clients(dev: &Dev) {
     first.read_to_string(&mut answer).expect("it answers");
     assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
     // The gateway eventually disconnects the silent clients, which makes room for new ones.
-    dev.wait_until("another client is served", || http.get("/api/v1/status").status == 200);
+    // `Http::get` would open a second connection, which may still be refused.
+    let token = format!("Bearer {}", http.token);
+    let status = || http.send("GET", "/api/v1/status", &[("authorization", &token)], b"").status;
+    dev.wait_until("another client is served", || status() == 200);
     assert_eq!(Http::process(dev), gateway, "the gateway was restarted");
     drop(silent);
     // Restart the gateway, so that the following cases run with the usual limits.
