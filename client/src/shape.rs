@@ -323,6 +323,10 @@ pub fn inputs(counts: &InputCounts) -> Value {
         "reads_failed": counts.reads_failed,
         "bytes_served": counts.bytes_served,
         "bytes_fetched": counts.bytes_fetched,
+        "opens_missed": counts.opens_missed,
+        "hit_rate": counts.hit_rate(),
+        "cache_bytes": counts.cache_bytes,
+        "cache_bytes_max": counts.cache_bytes_max,
     })
 }
 

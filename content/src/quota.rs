@@ -38,6 +38,11 @@ impl Quota {
         self.used
     }
 
+    /// The files that use disk space.
+    pub fn files(&self) -> impl Iterator<Item = FileId> {
+        self.files.iter().filter(|(_, entry)| entry.bytes > 0).map(|(file, _)| *file)
+    }
+
     /// Whether the cache is above its upper limit. After `evict` this means that pins prevent a reduction.
     pub fn is_full(&self) -> bool {
         self.high < self.used

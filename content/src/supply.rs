@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
-use wire::{Duration, ErrorCode, FileAddress, FileId, FileRequest, FileResponse, Instant, PeerId, ToClient};
+use wire::{Duration, ErrorCode, FileAddress, FileId, FilePart, FileRequest, FileResponse, Instant, PeerId, ToClient};
 
 use crate::outline_size;
 
@@ -49,6 +49,14 @@ struct SentRequest {
     at: Instant,
     /// When the holder first answered a later request.
     overtaken_at: Option<Instant>,
+}
+
+impl SentRequest {
+    fn message(&self, number: u64) -> FileRequest {
+        let Self { file, offset, length, .. } = *self;
+        let part = if self.part == Part::Outline { FilePart::Outline } else { FilePart::Content } as u32;
+        FileRequest { file_uuid: file, offset, length, request: number, part, ..FileRequest::DEFAULT }
+    }
 }
 
 /// A task of the driver that has not finished.
@@ -161,6 +169,11 @@ impl Supply {
                     self.restart(file);
                 }
             }
+            SupplyEvent::Renewed { file } => {
+                if let Some(entry) = self.files.get_mut(&file) {
+                    entry.exclusions = Exclusions::default();
+                }
+            }
             SupplyEvent::Dropped { file, block } => self.on_dropped(file, block),
             SupplyEvent::Received { from, message, payload_length } => {
                 self.on_received(from, message, payload_length);
@@ -190,6 +203,12 @@ impl Supply {
         self.works.get(&work).is_some_and(|pending| pending.file.is_some())
     }
 
+    /// The unanswered requests to a holder for this file.
+    pub fn open_requests(&self, to: PeerId, file: FileId) -> Vec<FileRequest> {
+        let open = self.requests.iter().filter(|(_, sent)| sent.to == to && sent.file == file);
+        open.map(|(number, sent)| sent.message(*number)).collect()
+    }
+
     fn on_holders(&mut self, peers: &[(PeerId, String)]) {
         for removed in self.holders.replace(peers) {
             self.requeue_requests_to(removed);
@@ -216,7 +235,9 @@ impl Supply {
         let late: Vec<u64> = self.requests.iter().filter(is_late).map(|(number, _)| *number).collect();
         for number in late {
             let request = self.requests.remove(&number).expect("found above");
-            self.holders.get_mut(request.to).slow_until = Some(self.now + ANSWER_TIMEOUT);
+            let holder = self.holders.get_mut(request.to);
+            holder.slow_until = Some(self.now + ANSWER_TIMEOUT);
+            holder.probe_at = holder.slow_until;
             self.requeue(request.file, request.part);
         }
     }

@@ -3,6 +3,7 @@
 
 mod harness;
 mod random;
+mod spreading;
 mod wrong_data;
 
 use content::{BlockState, Fetching, NeededData, Outcome};

@@ -524,6 +524,7 @@ pub fn questions() -> Vec<AnyQuestion> {
         ListFileUsers { file, page }.into(),
         CheckReadable { key: KEYS[2], files: vec![file] }.into(),
         CheckShown { job, files: vec![file] }.into(),
+        CheckStored { files: vec![file] }.into(),
         ListNodes { page }.into(),
         ListInputCounts { page }.into(),
         GetStatus.into(),

@@ -6,8 +6,8 @@ use content::SealedRange;
 use wire::change::{AccessChange, NewToken, NodeStep, PinStep};
 use wire::job::{HostAccess, Input, JobInputs, JobPayment, JobSpec, StartRules};
 use wire::query::{
-    CheckReadable, FindJob, GetDefinition, GetFile, GetJob, ListChunks, ListFiles, ListJobInputs, ListJobs,
-    ListQuestion, ListRemains, ListSegments, ListStates, Paging, Question,
+    CheckReadable, CheckStored, FindJob, GetDefinition, GetFile, GetJob, ListChunks, ListFiles, ListJobInputs,
+    ListJobs, ListQuestion, ListRemains, ListSegments, ListStates, Paging, Question,
 };
 use wire::record::{NodeRecord, Seal, StoredFile};
 use wire::result::{Bundle, ChunkResult};
@@ -273,6 +273,23 @@ fn storage_nodes_learn_who_may_store_and_read_a_file() {
     master.receives_from(ANN, cancel(5, J2, 0, 1));
     assert_eq!(rights_of_all(&mut master), [0b11, 0b10, 0b01]);
     master.core.state().check_invariants();
+}
+
+#[test]
+fn the_worker_of_an_account_learns_only_which_of_its_files_exist() {
+    let mut master = ann_and_bob();
+    let files = [a_file(b"of ann"), a_file(b"of bob"), a_file(b"deleted")];
+    for (key, file) in [ANN, BOB, ANN].into_iter().zip(&files) {
+        master.receives_from(key, record_file(2, file));
+    }
+    master.receives_from(ANN, pin_file(files[2].file, PinStep::Delete));
+    let (invitation, worker) = (ClientKey([120; 32]), ClientKey([20; 32]));
+    master.receives_from(ANN, invite(invitation, "ann", Role::Worker));
+    master.receives_from(invitation, join(worker, W1));
+    let question = CheckStored { files: files.iter().map(|file| file.file).collect() };
+    let mut stored = |key| master.asks_as(key, Role::Worker, question.clone()).expect("an answer").are_allowed;
+    assert_eq!(stored(OPERATOR), [true, true, false]);
+    assert_eq!(stored(worker), [true, false, false]);
 }
 
 fn input_of(file: &StoredFile) -> JobSpec {

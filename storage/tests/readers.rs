@@ -130,3 +130,18 @@ fn a_worker_reads_what_the_masters_allow_and_goes_on_while_none_leads() {
     node.wait(Duration::from_secs(600));
     assert!(node.receives_from(worker, &read())[0].contains(" read "));
 }
+
+#[test]
+fn workers_have_a_copy_checked_at_most_once_an_hour() {
+    let (mut node, worker) = (a_node_that_knows_many(), ClientKey([40; 32]));
+    let check = HaveRequest { num_files: 1, is_checked: true, ..HaveRequest::DEFAULT }.frame(CLIENT, &file().0);
+    node.receives_from(worker, &check);
+    let number = node.last_query.take().expect("it was asked");
+    let mut orders = answer(&mut node, number, &[true]);
+    for (minutes, was_checked) in [(59, true), (1, false), (0, true)] {
+        assert_eq!(orders[0].ends_with("have 1 read"), was_checked, "{orders:?}");
+        node.performed(ticket(&orders[0]), storage::core::DiskOutput::Had { bits: vec![1], damaged: Vec::new() });
+        node.wait(Duration::from_secs(minutes * 60));
+        orders = node.receives_from(worker, &check);
+    }
+}

@@ -58,10 +58,6 @@ fn periodic_result(action: &str) -> Option<DiskOutput> {
     }
 }
 
-fn ticket(action: &str) -> u64 {
-    action[1..action.find(' ').expect("an order")].parse().expect("a ticket")
-}
-
 /// Delivers a page of the leader's list, in which `true` marks a file as unreferenced. The disk then reports the
 /// `missing` and `unlisted` files. Returns the resulting actions.
 fn page(node: &mut Scenario, files: &[(FileId, bool)], missing: &[FileId], unlisted: &[FileId]) -> Vec<String> {

@@ -90,6 +90,12 @@ messages! {
         /// The disk is almost full: a storage node takes no new input files, a worker starts no chunks.
         is_full: bool;
         num_seals: u32;
+        /// Opens of input files whose content was not in the worker's cache, counted like `opens_cached`.
+        opens_missed: u64;
+        /// Disk space that the worker's cache uses, in bytes.
+        cache_bytes: u64;
+        /// The quota of that cache, in bytes.
+        cache_bytes_max: u64;
     } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU and then the bytes of memory that it uses. The varints of the last chunks may be omitted."
 
     /// Requests a file, or a range of it. The original 41-byte form is answered with the whole content in one multipart message.

@@ -240,6 +240,14 @@ pub struct CheckShown {
     pub files: Vec<FileId>,
 }
 
+/// For workers: checks which of their cached files still exist. To a worker that serves one account, a file exists only
+/// if that account may read it.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct CheckStored {
+    #[bilrost(tag(1), encoding(packed))]
+    pub files: Vec<FileId>,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct FileVerdicts {
     /// One for each file of the query, in order.
@@ -438,4 +446,5 @@ questions! {
     26 GetGatewayKey "gateway key" -> ClusterSecret;
     27 ListAllocators "allocators" -> [AllocatorRecord];
     28 GetDemand "demand" -> WorkerDemand;
+    35 CheckStored "stored" -> FileVerdicts;
 }

@@ -97,6 +97,15 @@ pub struct InputCounts {
     /// Bytes fetched from storage.
     #[bilrost(6)]
     pub bytes_fetched: u64,
+    /// Opens of files whose content had to be fetched. Each is also counted in one of the first two fields.
+    #[bilrost(7)]
+    pub opens_missed: u64,
+    /// Disk space that the cache uses now, in bytes.
+    #[bilrost(8)]
+    pub cache_bytes: u64,
+    /// The quota of the cache, in bytes.
+    #[bilrost(9)]
+    pub cache_bytes_max: u64,
 }
 
 impl InputCounts {
@@ -104,12 +113,30 @@ impl InputCounts {
     pub fn from_status(status: &WorkerStatus) -> Self {
         let WorkerStatus { opens_passthrough, opens_cached, opens_waited, .. } = *status;
         let WorkerStatus { reads_failed, bytes_served, bytes_fetched, .. } = *status;
-        Self { opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served, bytes_fetched }
+        let WorkerStatus { opens_missed, cache_bytes, cache_bytes_max, .. } = *status;
+        Self {
+            opens_passthrough,
+            opens_cached,
+            opens_waited,
+            reads_failed,
+            bytes_served,
+            bytes_fetched,
+            opens_missed,
+            cache_bytes,
+            cache_bytes_max,
+        }
+    }
+
+    /// The fraction of opens that found their content in the cache; `None` if there were none.
+    pub fn hit_rate(&self) -> Option<f64> {
+        let opens = self.opens_passthrough.saturating_add(self.opens_cached);
+        (opens > 0).then(|| opens.saturating_sub(self.opens_missed) as f64 / opens as f64)
     }
 
     /// Writes the counters into a status.
     pub fn add_to(self, status: WorkerStatus) -> WorkerStatus {
-        let Self { opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served, bytes_fetched } = self;
+        let Self { opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served, .. } = self;
+        let Self { bytes_fetched, opens_missed, cache_bytes, cache_bytes_max, .. } = self;
         WorkerStatus {
             opens_passthrough,
             opens_cached,
@@ -117,6 +144,9 @@ impl InputCounts {
             reads_failed,
             bytes_served,
             bytes_fetched,
+            opens_missed,
+            cache_bytes,
+            cache_bytes_max,
             ..status
         }
     }

@@ -74,8 +74,15 @@ pub struct Config {
     /// Bytes of outputs that are kept of each chunk.
     #[serde(default = "output_size_max")]
     pub output_size_max: u64,
-    /// Bytes of cached inputs. Default: half of the disk.
+    /// Bytes of cached inputs and results. Default: half of the disk.
     pub cache_size_max: Option<u64>,
+    /// Interval at which files that were deleted from the cluster are removed from the cache.
+    #[serde(
+        default = "sweep_interval",
+        deserialize_with = "node::settings::milliseconds",
+        rename = "sweep_interval_ms"
+    )]
+    pub sweep_interval: Duration,
     /// Socket of a Docker Engine that runs jobs in images. Default: `crun` runs them.
     pub docker_socket: Option<PathBuf>,
     /// Whether it uses control groups. Without them, limits are less exact.
@@ -154,6 +161,10 @@ fn grace_max() -> Duration {
 }
 
 fn stage_timeout() -> Duration {
+    Duration::from_secs(600)
+}
+
+fn sweep_interval() -> Duration {
     Duration::from_secs(600)
 }
 

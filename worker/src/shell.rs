@@ -134,7 +134,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     let mut sweeper = Sweeper::start(startup.directory.trash()).map_err(cannot_start_threads)?;
     let runs = RunState::open(&startup, &settings, gpus, groups, inputs.mount.as_deref(), host, &mut sweeper)
         .map_err(slots_failed)?;
-    let (outputs, left) = OutputState::start(&startup, clock.wall()).map_err(cannot_start_threads)?;
+    let (outputs, left) =
+        OutputState::start(&startup, inputs.cache.clone(), clock.wall()).map_err(cannot_start_threads)?;
     let now = clock.now();
     let serves_one_account = runs.level != SandboxLevel::Full && !config.trust_all_accounts;
     if serves_one_account {

@@ -16,12 +16,18 @@ use content::{
 };
 use node::channel::{self, Inbox, Orders, Outbox, TrySendError};
 use node::{Bell, Certificate, Clock, Endpoint, EndpointConfig, EndpointError, Frame};
-use wire::{BootNonce, ClientKey, Duration, FileAddress, FileId, FixedPart, NodeId, PeerId, ToClient};
+use wire::{
+    BootNonce, ClientKey, Duration, FileAddress, FileId, FileRequest, FixedPart, HaveRequest, NodeId, PeerId, ToClient,
+};
 
+mod bare;
+mod damage;
 mod error;
 mod filler;
 mod recent;
 
+use bare::{BareFiles, is_bare};
+use damage::DamageReports;
 pub use error::InputError;
 pub use filler::{CachePin, FileCache};
 use filler::{Filler, FillerOrder, FinishedTask};
@@ -63,6 +69,7 @@ enum Request {
     /// An event for the state machine.
     Step(SupplyEvent<'static>),
     Holders(Vec<HolderAddress>),
+    RetryDamaged,
     Heartbeat,
 }
 
@@ -126,6 +133,8 @@ impl Supplier {
             holders: Vec::new(),
             open: BTreeMap::new(),
             outlines: BTreeMap::new(),
+            bare: BareFiles::default(),
+            damage: DamageReports::default(),
             waiting: BTreeMap::new(),
             next_ticket: 0,
             unanswered_heartbeats: unanswered_heartbeats.clone(),
@@ -187,6 +196,11 @@ impl Supplier {
     /// Cancels fetching a file, and fails all requests that wait for it.
     pub fn forget(&self, file: FileId) {
         self.send(Request::Step(SupplyEvent::Forgotten { file }));
+    }
+
+    /// Lets the next read of a file that had wrong data ask storage again, instead of failing at once.
+    pub fn retry_damaged(&self) {
+        self.send(Request::RetryDamaged);
     }
 
     /// Sets the storage nodes to fetch from, in order of preference.
@@ -261,6 +275,8 @@ struct SupplyThread {
     open: BTreeMap<FileId, Arc<Cached>>,
     /// The parts of each file's outline (its block hashes) received so far.
     outlines: BTreeMap<FileId, Vec<u8>>,
+    bare: BareFiles,
+    damage: DamageReports,
     waiting: BTreeMap<SupplyTicket, PendingRequest>,
     next_ticket: u64,
     unanswered_heartbeats: Arc<AtomicU64>,
@@ -273,6 +289,8 @@ enum FollowUp {
     /// Blocks that the state machine considers cached are missing from this file.
     Doubt(FileId),
     AskAgain(SupplyTicket, PendingRequest),
+    /// This request can be answered from the content that came with a bare response of this peer.
+    AnswerBare(PeerId, FileRequest),
 }
 
 impl SupplyThread {
@@ -317,6 +335,11 @@ impl SupplyThread {
                 self.step(event, Attachment::default());
             }
             Request::Holders(addresses) => self.on_holders(addresses),
+            Request::RetryDamaged => {
+                for file in self.damage.files() {
+                    self.step(SupplyEvent::Renewed { file }, Attachment::default());
+                }
+            }
             Request::Heartbeat => self.unanswered_heartbeats.store(0, Ordering::Relaxed),
         }
     }
@@ -355,15 +378,59 @@ impl SupplyThread {
             self.endpoint.disconnect(peer);
         }
         let peers: Vec<(PeerId, String)> =
-            self.holders.iter().map(|(address, peer)| (*peer, address.endpoint.clone())).collect();
+            self.holders.iter().map(|(address, peer)| (*peer, address.shown().to_owned())).collect();
         self.step(SupplyEvent::Holders(&peers), Attachment::default());
     }
 
     fn on_frames(&mut self, from: PeerId, mut frames: Vec<Frame>) {
         let payload = take_payload(&mut frames);
         let Ok(message) = ToClient::decode(&frames[0]) else { return };
+        if let ToClient::FileResponse(response, body) = &message
+            && is_bare(response)
+        {
+            return self.on_bare_response(from, response.file_uuid, [body, &payload[..]]);
+        }
         let event = SupplyEvent::Received { from, message: &message, payload_length: payload.len() as u64 };
         self.step(event, Attachment { payload: Some(payload), block: None });
+    }
+
+    /// Handles a whole file from a peer that knows only the original protocol. It may begin in the first frame.
+    fn on_bare_response(&mut self, from: PeerId, file: FileId, content: [&[u8]; 2]) {
+        let requests = self.supply.open_requests(from, file);
+        if requests.is_empty() {
+            return;
+        }
+        if !self.bare.has(from, file) {
+            self.bare.add(from, file, content.concat());
+        }
+        self.events.extend(requests.into_iter().map(|request| FollowUp::AnswerBare(from, request)));
+        // Keep all of it, because the next block would cost the whole file again.
+        let wanted = Wanted { file, hash: None, length: None };
+        self.step(SupplyEvent::Wanted { wanted, how: Fetching::Whole }, Attachment::default());
+    }
+
+    /// Answers a request from memory if possible, and otherwise sends it.
+    fn answer_bare(&mut self, from: PeerId, request: &FileRequest) {
+        match self.bare.answer(from, request) {
+            Some((response, payload)) => self.on_frames(from, vec![response.into(), payload.into()]),
+            None => self.send(from, request, &[]),
+        }
+    }
+
+    /// Has a storage node check its copy of a file. The node ignores repetitions within an hour.
+    fn on_wrong_data(&mut self, holder: PeerId, file: FileId, what: &'static str) {
+        let endpoint = self.endpoint_of(holder).unwrap_or_default().to_owned();
+        tracing::error!(endpoint, %file, what, "a storage node sent wrong data: avoiding it for this file");
+        if self.bare.has(holder, file) {
+            return self.bare.remove(file);
+        }
+        self.damage.add(file, endpoint, what, self.clock.now());
+        self.send(holder, &HaveRequest { num_files: 1, is_checked: true, ..HaveRequest::DEFAULT }, &file.0);
+    }
+
+    fn send(&mut self, to: PeerId, message: &impl FixedPart, body: &[u8]) {
+        // A lost request for data is repeated after a timeout, and one for a check after the next wrong data.
+        let _ = self.endpoint.send(to, message.frame(self.endpoint.node(), body));
     }
 
     fn on_done(&mut self, done: FinishedTask) {
@@ -389,16 +456,17 @@ impl SupplyThread {
             match follow {
                 FollowUp::Doubt(file) => self.step(SupplyEvent::Doubted { file }, Attachment::default()),
                 FollowUp::AskAgain(ticket, waiting) => self.on_fetch(ticket, waiting),
+                FollowUp::AnswerBare(from, request) => self.answer_bare(from, &request),
             }
         }
     }
 
     fn perform(&mut self, action: SupplyAction, attachment: &mut Attachment) {
         match action {
-            SupplyAction::Send { to, request } => {
-                // A lost message is repeated after a timeout.
-                let _ = self.endpoint.send(to, request.frame(self.endpoint.node(), &[]));
+            SupplyAction::Send { to, request } if self.bare.has(to, request.file_uuid) => {
+                self.events.push_back(FollowUp::AnswerBare(to, request));
             }
+            SupplyAction::Send { to, request } => self.send(to, &request, &[]),
             SupplyAction::Start { work, file, task } => {
                 let bytes = match task {
                     SupplyTask::Fill { .. } => attachment.payload.take().expect("a fill follows a received block"),
@@ -417,12 +485,9 @@ impl SupplyThread {
             SupplyAction::Answer { ticket, length } => self.answer(ticket, length, attachment),
             SupplyAction::Fail { ticket, why } => {
                 let waiting = self.waiting.remove(&ticket).expect("only a waiting request fails");
-                (waiting.then)(Err(&why));
+                (waiting.then)(Err(&self.damage.explain(why, self.clock.now())));
             }
-            SupplyAction::Distrust { holder, file, what } => {
-                let endpoint = self.endpoint_of(holder);
-                tracing::error!(endpoint, %file, what, "a storage node sent wrong data: not using it for this file for a while");
-            }
+            SupplyAction::Distrust { holder, file, what } => self.on_wrong_data(holder, file, what),
             SupplyAction::Rest { holder } => {
                 let endpoint = self.endpoint_of(holder);
                 tracing::error!(
@@ -433,6 +498,7 @@ impl SupplyThread {
             SupplyAction::Close { file } => {
                 self.open.remove(&file);
                 self.outlines.remove(&file);
+                self.bare.remove(file);
             }
         }
     }
@@ -456,7 +522,7 @@ impl SupplyThread {
     }
 
     fn endpoint_of(&self, holder: PeerId) -> Option<&str> {
-        self.holders.iter().find(|(_, peer)| *peer == holder).map(|(known, _)| &*known.endpoint)
+        self.holders.iter().find(|(_, peer)| *peer == holder).map(|(known, _)| known.shown())
     }
 
     fn send_tasks(&mut self) {
@@ -474,7 +540,7 @@ impl Drop for SupplyThread {
         let waiting = std::mem::take(&mut self.waiting).into_values().map(|request| (request.wanted, request.then));
         let queued = std::iter::from_fn(|| self.incoming.try_recv().ok()).filter_map(|request| match request {
             Request::Fetch { wanted, then, .. } => Some((wanted, then)),
-            Request::Step(_) | Request::Holders(_) | Request::Heartbeat => None,
+            Request::Step(_) | Request::Holders(_) | Request::RetryDamaged | Request::Heartbeat => None,
         });
         for (wanted, then) in waiting.chain(queued) {
             then(Err(&local_error(wanted.file, "this worker is stopping")));

@@ -66,7 +66,7 @@ fn chunks_without_a_program_end_at_the_next_tick_and_take_no_slot() {
     assert_eq!(batches[0], "master: batch 1 j1 attempt 1: 10+1024 none with 0 files");
     assert_eq!(batches[1..], ["master: batch 2 j1 attempt 1: 1034+476 none with 0 files"]);
     // Equal results are encoded once.
-    assert!(worker.frames.iter().all(|(_, frame)| frame.len() < 250));
+    assert!(worker.frames.iter().all(|(_, frame)| frame.len() < 275));
     assert!(sent.iter().all(|word| !word.starts_with("start")), "{sent:?}");
     assert_eq!((worker.worker.queued_count(), worker.worker.unconfirmed_count()), (4, 1500));
     assert_eq!((worker.worker.running_count(), worker.tick()), (2, vec![]));

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
 use content::{
-    Ask, Expected, FetchError, Fetching, HolderAddress, NeededData, Store, SupplySettings, Wanted, hash_bytes,
+    Ask, AskRange, Expected, FetchError, Fetching, HolderAddress, NeededData, Store, SupplySettings, Wanted, hash_bytes,
 };
 use node::{Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, PeerClass};
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -21,7 +21,10 @@ use worker::supply::{FileCache, Supplier};
 const HONEST: u8 = 0;
 const LYING: u8 = 1;
 const SILENT: u8 = 2;
-const END: u8 = 3;
+/// It knows only the original protocol.
+const BARE: u8 = 3;
+const BARE_AND_LYING: u8 = 4;
+const END: u8 = 5;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -57,10 +60,15 @@ impl Storage {
                     if request.length > 0 && request.part == 0 {
                         count.fetch_add(1, Ordering::Relaxed);
                     }
-                    let mut answer = Ask::of(&request).answer(&its_store, NodeId([9; 16]));
-                    match its_behavior.load(Ordering::Relaxed) {
+                    let behavior = its_behavior.load(Ordering::Relaxed);
+                    let mut ask = Ask::of(&request);
+                    if matches!(behavior, BARE | BARE_AND_LYING) {
+                        ask.range = AskRange::Whole;
+                    }
+                    let mut answer = ask.answer(&its_store, NodeId([9; 16]));
+                    match behavior {
                         SILENT => continue,
-                        LYING if answer.0.len() > 1 && !answer.0[1].is_empty() => {
+                        LYING | BARE_AND_LYING if answer.0.len() > 1 && !answer.0[1].is_empty() => {
                             let mut bytes = answer.0[1].to_vec();
                             bytes[0] ^= 1;
                             answer.0[1] = Frame::from(bytes);
@@ -224,6 +232,35 @@ fn files_of_any_size_are_fetched_completely_and_sealed() {
         }
         let path = site.cache.store.path(wanted.file).expect("it is in the store");
         assert!(fs::read(path).expect("it exists") == content, "{length}");
+    }
+}
+
+#[test]
+fn files_of_any_size_are_fetched_from_a_peer_that_knows_only_the_original_protocol() {
+    let site = a_site(1);
+    site.storages[0].set_behavior(BARE);
+    for length in [0, 1, MIB, MIB + 1, 40 * MIB + 7] {
+        let (content, wanted) = site.file(length);
+        let by_id = Wanted { hash: None, length: None, ..wanted };
+        assert_eq!(site.supplier.fetch(by_id, NeededData::Whole, TIMEOUT), Ok(length as u64));
+        let path = site.cache.store.path(wanted.file).expect("it is in the store");
+        assert!(fs::read(path).expect("it exists") == content, "{length}");
+    }
+    let (content, wanted) = site.file(9 * MIB);
+    assert!(site.read(wanted, 7 * MIB as u64, 9).expect("fetched") == content[7 * MIB..][..9]);
+    assert_eq!(site.storages[0].blocks_asked(), 0, "the first response has all blocks");
+}
+
+#[test]
+fn no_block_of_a_bare_response_is_used_if_any_is_wrong() {
+    let site = a_site(1);
+    for length in [9, 3 * MIB] {
+        site.storages[0].set_behavior(BARE_AND_LYING);
+        let (_, wanted) = site.file(length);
+        let failed = site.read(wanted, length as u64 - 1, 1);
+        assert!(matches!(failed, Err(FetchError::Wrong { .. })), "{failed:?}");
+        site.storages[0].set_behavior(BARE);
+        assert_eq!(site.supplier.fetch(wanted, NeededData::Whole, TIMEOUT), Ok(length as u64));
     }
 }
 

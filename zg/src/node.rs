@@ -168,6 +168,8 @@ fn info(context: &Context, name: &str) -> CommandResult {
             rows.push(("errors", format!("{reads_failed} failed reads")));
             rows.push(("served", size_text(counts.bytes_served)));
             rows.push(("fetched", size_text(counts.bytes_fetched)));
+            rows.push(("cache", format!("{} of {}", size_text(counts.cache_bytes), size_text(counts.cache_bytes_max))));
+            rows.extend(counts.hit_rate().map(|rate| ("hit rate", format!("{:.0} % of opens", rate * 100.0))));
         }
         fields(&rows)
     });

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use wire::Hash;
 use wire::limit::MIB;
 
-use crate::Hasher;
+use crate::{Outline, OutlineHasher};
 
 use super::error::PutError;
 
@@ -91,7 +91,12 @@ impl Source {
 
     /// Reads the whole content and returns its hash.
     pub fn hash(&mut self) -> Result<Hash, PutError> {
-        let mut hasher = Hasher::default();
+        Ok(self.outline()?.root().expect("a computed outline has its hash"))
+    }
+
+    /// Reads the whole content and returns its outline, which has its hash too.
+    pub fn outline(&mut self) -> Result<Outline, PutError> {
+        let mut hasher = OutlineHasher::default();
         let mut offset = 0;
         while offset < self.length {
             let length = (self.length - offset).min(MIB as u64) as usize;

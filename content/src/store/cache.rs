@@ -60,6 +60,11 @@ impl Store {
         let _ = self.cache_shared.lenders.set(lenders);
     }
 
+    /// True if the file can be read in place from a store on this machine.
+    pub fn can_borrow(&self, file: FileId, length: u64) -> bool {
+        self.cache_shared.lent(file, length).is_some()
+    }
+
     /// Limits the size of the files whose space is allocated before all their blocks have arrived.
     pub fn limit_preallocation(&self, size_max: u64) {
         self.cache_shared.preallocated_size_max.store(size_max, std::sync::atomic::Ordering::Relaxed);

@@ -55,6 +55,8 @@ pub struct Cached {
     modifications: AtomicU64,
     /// True once the store has deleted the file. Whoever still holds this value has to ask the store for a new one.
     is_evicted: AtomicBool,
+    /// True if a block was written since `take_filled` was last called.
+    is_filled: AtomicBool,
     /// Locked for writing while a block is dropped, so that no read returns the zeros of its hole.
     reading: RwLock<()>,
     /// Not part of `state`, so that readers never wait for a write.
@@ -73,6 +75,15 @@ pub(super) struct CacheShared {
     pub(super) preallocated_size_max: AtomicU64,
     /// The most recently opened file is last.
     pub(super) open: Mutex<VecDeque<(FileId, Arc<File>)>>,
+}
+
+impl CacheShared {
+    /// The path from which this file can be borrowed.
+    pub(super) fn lent(&self, file: FileId, length: u64) -> Option<PathBuf> {
+        let lenders = self.lenders.get().filter(|_| length >= BORROWED_SIZE_MIN)?;
+        let has_file = |path: &PathBuf| fs::symlink_metadata(path).is_ok_and(|it| it.is_file() && it.len() == length);
+        lenders.iter().map(|lender| lender.of(file).1).find(has_file)
+    }
 }
 
 #[derive(Debug)]
@@ -118,6 +129,7 @@ impl Cached {
             state: Mutex::new(CachedState { location, fingerprint: None, resets: 0 }),
             modifications: AtomicU64::new(0),
             is_evicted: AtomicBool::new(false),
+            is_filled: AtomicBool::new(false),
             reading: RwLock::default(),
             open: Mutex::default(),
             shared: shared.clone(),
@@ -182,14 +194,10 @@ impl Cached {
     pub fn borrow(&self) -> Result<bool, StoreError> {
         let mut state = lock(&self.state);
         self.detect_changes(&mut state)?;
-        if state.location != Location::Partial || state.fingerprint.is_some() || self.length < BORROWED_SIZE_MIN {
+        if state.location != Location::Partial || state.fingerprint.is_some() {
             return Ok(state.location == Location::Borrowed);
         }
-        let lenders = self.shared.lenders.get().map_or(&[][..], Vec::as_slice);
-        let has_file = |path: &PathBuf| {
-            fs::symlink_metadata(path).is_ok_and(|found| found.is_file() && found.len() == self.length)
-        };
-        let Some(path) = lenders.iter().map(|lender| lender.of(self.file).1).find(has_file) else { return Ok(false) };
+        let Some(path) = self.shared.lent(self.file, self.length) else { return Ok(false) };
         let outline = fs::read(path.with_extension("out")).unwrap_or_default();
         if self.borrowed.set(path).is_err() {
             return Ok(false);
@@ -296,6 +304,7 @@ impl Cached {
             state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
             written?;
             self.blocks.set(block, BlockState::Held);
+            self.is_filled.store(true, Ordering::Relaxed);
             self.set_hash(outline, bytes);
             let is_half_held = self.blocks.held() == self.blocks.count().div_ceil(2) && self.blocks.count() > 2;
             if is_half_held && self.length <= self.shared.preallocated_size_max.load(Ordering::Relaxed) {
@@ -324,6 +333,11 @@ impl Cached {
         state.fingerprint = Some(Fingerprint::of(&file.metadata()?));
         punched.map_err(io::Error::from)?;
         Ok(true)
+    }
+
+    /// Returns whether a block was written since the last call.
+    pub fn take_filled(&self) -> bool {
+        self.is_filled.swap(false, Ordering::Relaxed)
     }
 
     pub fn is_evicted(&self) -> bool {

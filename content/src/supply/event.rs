@@ -11,11 +11,13 @@ pub struct SupplySettings {
     pub blocks_in_flight_max: usize,
     /// Maximum number of files that are being fetched at a time.
     pub files_max: usize,
+    /// Request the blocks of a file from all its holders in turn, instead of from the first one that has it.
+    pub spreads: bool,
 }
 
 impl Default for SupplySettings {
     fn default() -> Self {
-        Self { blocks_in_flight_max: 16, files_max: 16_384 }
+        Self { blocks_in_flight_max: 16, files_max: 16_384, spreads: false }
     }
 }
 
@@ -102,6 +104,8 @@ pub enum SupplyEvent<'a> {
     Forgotten { file: FileId },
     /// The cached file was modified or removed by another process.
     Doubted { file: FileId },
+    /// The copies of the file may have been repaired, so all holders may be asked again.
+    Renewed { file: FileId },
     /// The cache has dropped this block to make room. It is fetched again when it is needed.
     Dropped { file: FileId, block: u64 },
     /// A message from a holder.
@@ -126,7 +130,7 @@ pub enum SupplyAction {
     Answer { ticket: SupplyTicket, length: u64 },
     /// The ticket failed.
     Fail { ticket: SupplyTicket, why: FetchError },
-    /// For the log: this holder sent wrong data for the file.
+    /// This holder sent wrong data for the file.
     Distrust { holder: PeerId, file: FileId, what: &'static str },
     /// For the log: this holder sent wrong data for several files, and is now used only as a last resort.
     Rest { holder: PeerId },

@@ -59,6 +59,11 @@ impl Exclusions {
         self.wrong.get(&holder).is_some_and(|until| now < *until)
     }
 
+    /// Whether the holder has refused the file, however long ago.
+    pub(super) fn has_refused(&self, holder: PeerId) -> bool {
+        matches!(self.reasons.get(&(holder, Part::File)), Some((_, Reason::Refused(_))))
+    }
+
     pub(super) fn reasons(&self, holder: PeerId, part: Part, now: Instant) -> impl Iterator<Item = &Reason> {
         let whole = (part != Part::File).then_some(Part::File);
         let found = whole.into_iter().chain([part]).filter_map(move |part| self.reasons.get(&(holder, part)));

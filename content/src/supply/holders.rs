@@ -4,10 +4,13 @@ use std::collections::BTreeMap;
 
 use wire::{Duration, FileId, Instant, PeerId};
 
+use super::FAST_RESPONSE;
 use super::exclusion::{Exclusions, Part};
 
 /// If a holder has problems with this many files at once, the holder itself is considered faulty.
 pub(super) const FILES_MAX: usize = 4;
+/// Time between probes of a holder that has stopped answering.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default, Debug)]
 pub(super) struct HolderView {
@@ -22,6 +25,9 @@ pub(super) struct HolderView {
     pub(super) pauses_until: Option<Instant>,
     /// Set after a timeout. Until this time, the holder is used only as a last resort.
     pub(super) slow_until: Option<Instant>,
+    /// Set from a timeout until the holder's next message: the time of its next probe. Meanwhile blocks are not spread
+    /// to it, because each would delay its reader by another timeout.
+    pub(super) probe_at: Option<Instant>,
     /// Files that it did not have ready, and when to ask for them again.
     not_ready: BTreeMap<FileId, Instant>,
 }
@@ -90,6 +96,43 @@ impl HolderViews {
             // Among slow holders, prefer the one whose last timeout is the oldest.
             (*slow_until, rests_until.is_some(), exclusions.has_wrong(*peer, now), preferred != Some(*peer))
         })
+    }
+
+    /// Chooses the holder of a block so that all holders of the file share the work. They take turns, but a
+    /// holder that answers slowly is skipped while it has open requests.
+    pub(super) fn in_turn(
+        &self,
+        turn: usize,
+        exclusions: &Exclusions,
+        open_requests: impl Fn(PeerId) -> usize,
+        now: Instant,
+    ) -> Option<PeerId> {
+        let is_sound = |peer: &PeerId| {
+            let HolderView { probe_at, rests_until, pauses_until, .. } = self.get(*peer);
+            let is_avoided = probe_at.is_some() || rests_until.is_some() || pauses_until.is_some();
+            !is_avoided && !exclusions.has_refused(*peer) && !exclusions.has_wrong(*peer, now)
+        };
+        let mut sound: Vec<PeerId> = self.order.iter().copied().filter(is_sound).collect();
+        let first = turn.checked_rem(sound.len())?;
+        sound.rotate_left(first);
+        let backlog =
+            |peer: &PeerId| if self.get(*peer).response_time < FAST_RESPONSE { 0 } else { open_requests(*peer) };
+        sound.into_iter().min_by_key(backlog)
+    }
+
+    /// Records that a holder is reachable.
+    pub(super) fn on_message(&mut self, from: PeerId) {
+        if let Some(holder) = self.by_peer.get_mut(&from) {
+            holder.probe_at = None;
+        }
+    }
+
+    /// A holder whose probe is due. Its next probe is scheduled.
+    pub(super) fn take_probe(&mut self, now: Instant) -> Option<PeerId> {
+        let is_due = |holder: &HolderView| holder.probe_at.is_some_and(|at| at <= now);
+        let (peer, holder) = self.by_peer.iter_mut().find(|(_, holder)| is_due(holder))?;
+        holder.probe_at = Some(now + PROBE_INTERVAL);
+        Some(*peer)
     }
 
     /// Clears all expired states.

@@ -1,7 +1,5 @@
 //! Queues the data to request, chooses a holder for it, and sends the request.
 
-use wire::FilePart;
-
 use super::*;
 
 impl Supply {
@@ -115,7 +113,9 @@ impl Supply {
             | FileStage::Ready
             | FileStage::Sealing => return true,
         };
-        let Some(to) = self.holders.choose(begun_by.or(entry.preferred), &entry.exclusions, part, self.now) else {
+        let in_turn = || self.holders.in_turn(file.0[0].into(), &entry.exclusions, |_| 0, self.now);
+        let preferred = begun_by.or(entry.preferred).or_else(|| self.settings.spreads.then(in_turn)?);
+        let Some(to) = self.holders.choose(preferred, &entry.exclusions, part, self.now) else {
             let Some(why) = self.why_unavailable(file, part) else { return false };
             self.fail_all(file, &why);
             return true;
@@ -145,7 +145,14 @@ impl Supply {
             return true;
         }
         let part = Part::Block(block);
-        let Some(to) = self.holders.choose(entry.preferred, &entry.exclusions, part, self.now) else {
+        let open_requests = |peer| self.requests.values().filter(|request| request.to == peer).count();
+        // Files of one block take turns too.
+        let turn = usize::from(file.0[0]) + block as usize;
+        let preferred = match self.settings.spreads {
+            true => self.holders.in_turn(turn, &entry.exclusions, open_requests, self.now).or(entry.preferred),
+            false => entry.preferred,
+        };
+        let Some(to) = self.holders.choose(preferred, &entry.exclusions, part, self.now) else {
             let Some(why) = self.why_unavailable(file, part) else { return false };
             self.fail_block(file, block, &why);
             return true;
@@ -153,15 +160,25 @@ impl Supply {
         entry.set(block, BlockProgress::Requested);
         let length = entry.size_of(block);
         self.send_request(file, part, block * BLOCK, length, to);
+        if self.settings.spreads {
+            self.probe(file);
+        }
         true
     }
 
     fn send_request(&mut self, file: FileId, part: Part, offset: u64, length: u64, to: PeerId) {
         let number = self.next_request;
         self.next_request += 1;
-        self.requests.insert(number, SentRequest { file, part, offset, length, to, at: self.now, overtaken_at: None });
-        let part = if part == Part::Outline { FilePart::Outline } else { FilePart::Content } as u32;
-        let request = FileRequest { file_uuid: file, offset, length, request: number, part, ..FileRequest::DEFAULT };
+        let sent = SentRequest { file, part, offset, length, to, at: self.now, overtaken_at: None };
+        self.requests.insert(number, sent);
+        self.actions.push(SupplyAction::Send { to, request: sent.message(number) });
+    }
+
+    /// Sends an empty request to a holder that has stopped answering. Nothing waits for the response.
+    fn probe(&mut self, file: FileId) {
+        let Some(to) = self.holders.take_probe(self.now) else { return };
+        let request = FileRequest { file_uuid: file, length: 0, request: self.next_request, ..FileRequest::DEFAULT };
+        self.next_request += 1;
         self.actions.push(SupplyAction::Send { to, request });
     }
 }

@@ -4,6 +4,7 @@ use super::*;
 
 impl Supply {
     pub(super) fn on_received(&mut self, from: PeerId, message: &ToClient<'_>, payload_length: u64) {
+        self.holders.on_message(from);
         if let ToClient::Error(error, detail) = message {
             return self.on_refused(from, error.request, error.code, detail);
         }

@@ -51,6 +51,11 @@ impl Builder {
         self
     }
 
+    pub fn spreading(mut self) -> Self {
+        self.settings.spreads = true;
+        self
+    }
+
     pub fn files_max(mut self, max: usize) -> Self {
         self.settings.files_max = max;
         self
@@ -78,8 +83,10 @@ impl Builder {
     pub fn ready(self) -> SupplyTest {
         let warm = self.settings.blocks_in_flight_max as u64;
         let blocks = vec![BlockState::Absent; content::blocks(self.length) as usize];
-        let mut supply = self.build();
+        let holders = self.holders.clone();
+        let mut supply = self.holders(&[A]).build();
         supply.warm_up(warm);
+        supply.holders(&holders);
         assert_eq!(supply.wants(Fetching::Lazily), ["open"]);
         assert_eq!(supply.opened(&blocks, true), [] as [&str; 0]);
         supply
@@ -124,6 +131,7 @@ impl SupplyTest {
                 let what = match (FilePart::from_number(request.part), request.length) {
                     (Some(FilePart::Outline), _) => format!("outline {}", request.offset),
                     (_, 0) if !self.is_opened => "length".to_owned(),
+                    (_, 0) if self.length > 0 => "probe".to_owned(),
                     (_, _) => format!("block {}", request.offset / BLOCK),
                 };
                 self.requests.insert((*to, what.clone()), request.request);
@@ -239,6 +247,10 @@ impl SupplyTest {
     pub fn reports_length(&mut self, from: PeerId, length: u64) -> Vec<String> {
         self.length = length;
         self.answers(from, "length", 0, false, 0)
+    }
+
+    pub fn answers_probe(&mut self, from: PeerId) -> Vec<String> {
+        self.answers(from, "probe", 0, false, 0)
     }
 
     pub fn sends(&mut self, from: PeerId, block: u64) -> Vec<String> {

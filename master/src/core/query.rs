@@ -13,8 +13,8 @@ use std::cmp::Reverse;
 use ledger::{Rejection, View};
 use wire::limit::{FRAME_SIZE_MAX, KIB};
 use wire::query::{
-    AnyQuestion, CheckReadable, CheckShown, ClusterSecret, FileVerdicts, JournalPart, LedgerAnswer, ListFiles, Page,
-    Paging, Question, TokenAccount,
+    AnyQuestion, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, JournalPart, LedgerAnswer,
+    ListFiles, Page, Paging, Question, TokenAccount,
 };
 use wire::record::NodeRecord;
 use wire::record::{AccountRecord, EventRecord, FileRecord};
@@ -111,6 +111,7 @@ impl Core {
             AnyQuestion::ListFileUsers(list) => encoded(list, self.file_users(by, list)),
             AnyQuestion::CheckReadable(check) => encoded(check, self.readable(check, asker.wall)),
             AnyQuestion::CheckShown(check) => encoded(check, self.shown(by, check)?),
+            AnyQuestion::CheckStored(check) => encoded(check, self.stored(by, check)),
             AnyQuestion::ListNodes(list) => encoded(list, self.nodes(asker, list.page)),
             AnyQuestion::ListInputCounts(list) => encoded(list, by_position(self.presence.inputs(), list.page)),
             AnyQuestion::GetStatus(get) => encoded(get, self.status()),
@@ -177,6 +178,11 @@ impl Core {
     fn shown(&self, by: Caller, check: &CheckShown) -> Result<FileVerdicts, ErrorReply> {
         let job = self.job(by, check.job)?;
         Ok(FileVerdicts { are_allowed: check.files.iter().map(|file| self.state.may_show(job, *file)).collect() })
+    }
+
+    fn stored(&self, by: Caller, check: &CheckStored) -> FileVerdicts {
+        let account = if let Caller::Worker(account) = by { account } else { by.account() };
+        FileVerdicts { are_allowed: check.files.iter().map(|file| self.state.may_read(*file, account)).collect() }
     }
 
     fn accounts(&self, by: Caller, paging: Paging) -> Page<AccountRecord> {

@@ -213,6 +213,8 @@ pub struct Storage {
     last_ticket: DiskTicket,
     /// Files that are being checked.
     checks: BTreeSet<FileId>,
+    /// The files that were checked at the request of a worker, with the time of that request.
+    worker_checks: BTreeMap<FileId, Instant>,
     /// Bytes that the pending reads may return.
     read_bytes: u64,
     counts: StorageCounts,
@@ -246,6 +248,7 @@ impl Storage {
             pending: BTreeMap::new(),
             last_ticket: DiskTicket(0),
             checks: BTreeSet::new(),
+            worker_checks: BTreeMap::new(),
             read_bytes: 0,
             counts: StorageCounts::default(),
             is_full: false,
@@ -316,7 +319,7 @@ impl Storage {
         // A block has no request number, so a refusal names the upload.
         let request = if let ToStorage::PutBlock(block, _) = message { block.upload } else { message.request() };
         let result = match message {
-            ToStorage::HaveRequest(have, body) => self.on_have_request(from, &have, body, may_read),
+            ToStorage::HaveRequest(have, body) => self.on_have_request(from, &have, body, is_worker, may_read),
             ToStorage::PutBegin(..) if !is_worker && !may_read(MAY_WRITE) => {
                 Err(refusal(ErrorCode::NotAllowed, "this key does not allow storing files"))
             }

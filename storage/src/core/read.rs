@@ -1,11 +1,17 @@
 //! Requests that only read: file contents, and which files are stored.
 
 use content::{Ask, ServeRefusal};
-use wire::{ErrorCode, FileId, HaveRequest, HaveResponse, PeerId};
+use wire::{Duration, ErrorCode, FileId, HaveRequest, HaveResponse, PeerId};
 
 use super::disk::{DiskError, DiskOrder, DiskOutput, DiskResult};
 use super::pending::PendingOrder;
 use super::{Action, Storage, busy, refusal};
+
+/// Time before a worker can have the same copy checked again. A thousand workers may get the same wrong bytes, and the
+/// fault may lie with one of them.
+const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Maximum number of files that are checked for workers within that time.
+const WORKER_CHECKS_MAX: usize = 4_096;
 
 impl Storage {
     pub(super) fn on_file_request(&mut self, from: PeerId, ask: Ask) {
@@ -52,6 +58,7 @@ impl Storage {
         from: PeerId,
         have: &HaveRequest,
         body: &[u8],
+        is_worker: bool,
         may_read: impl Fn(FileId) -> bool,
     ) -> Result<(), ServeRefusal> {
         let (request, num_files) = (have.request, have.num_files);
@@ -65,13 +72,26 @@ impl Storage {
         }
         let shown = |id: &[u8; 16]| Some(FileId(*id)).filter(|file| may_read(*file)).unwrap_or(FileId::NIL);
         let files: Vec<FileId> = ids.iter().map(shown).collect();
-        let is_read = have.is_checked;
+        let is_read = have.is_checked && (!is_worker || self.admit_worker_check(&files));
         // A request that only checks the files needs no lease.
         if !is_read && !files.iter().filter(|file| !file.is_nil()).all(|file| self.renew_lease(*file)) {
             return Err(busy("one of the files is being deleted"));
         }
         self.order(PendingOrder::Have { to: from, request, num_files }, DiskOrder::Have { files, is_read });
         Ok(())
+    }
+
+    /// Returns true if a worker may have these files checked now, and records that.
+    fn admit_worker_check(&mut self, files: &[FileId]) -> bool {
+        let now = self.now;
+        self.worker_checks.retain(|_, at| now.since(*at) < WORKER_CHECK_INTERVAL);
+        let [file] = *files else { return false };
+        let is_due = !file.is_nil() && !self.worker_checks.contains_key(&file);
+        let is_admitted = is_due && self.worker_checks.len() < WORKER_CHECKS_MAX;
+        if is_admitted {
+            self.worker_checks.insert(file, now);
+        }
+        is_admitted
     }
 
     pub(super) fn on_had(&mut self, to: PeerId, request: u64, num_files: u32, result: DiskResult) {

@@ -94,6 +94,8 @@ impl Storage {
 
     /// Reports a missing or damaged file to the masters.
     pub(super) fn on_damaged(&mut self, file: FileId) {
+        // The copy is gone, and the one that replaces it has not been checked.
+        self.worker_checks.remove(&file);
         self.counts.damaged_files += u64::from(self.reconciler.damaged.insert(file));
         self.report_damaged();
     }

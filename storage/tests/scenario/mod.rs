@@ -284,3 +284,7 @@ fn message_text(to: PeerId, frame: &[u8]) -> String {
     };
     format!("to {}: {text}", to.0)
 }
+
+pub fn ticket(action: &str) -> u64 {
+    action[1..action.find(' ').expect("an order")].parse().expect("a ticket")
+}

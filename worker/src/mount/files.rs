@@ -14,6 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use content::{BlockState, Cached, FetchError, Fetching, NeededData, Observation, Wanted};
+use wire::limit::BLOCK_SIZE;
 use wire::record::InputCounts;
 use wire::{ChunkRange, FileId, JobId};
 
@@ -43,6 +44,8 @@ pub(super) struct Counts {
     cached: AtomicU64,
     /// Opens that waited for the whole file.
     waited: AtomicU64,
+    /// Opens of files whose content had to be fetched.
+    missed: AtomicU64,
     /// Failed opens and reads.
     failed: AtomicU64,
     bytes_served: AtomicU64,
@@ -203,11 +206,20 @@ impl<K: Kernel> FileServer<K> {
     }
 
     pub(super) fn counts(&self) -> InputCounts {
-        let Counts { passthrough, cached, waited, failed, bytes_served } = &self.counts;
+        let Counts { passthrough, cached, waited, missed, failed, bytes_served } = &self.counts;
         let [opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served] =
             [passthrough, cached, waited, failed, bytes_served].map(|count| count.load(Ordering::Relaxed));
         let bytes_fetched = self.supplier.bytes_fetched();
-        InputCounts { opens_passthrough, opens_cached, opens_waited, reads_failed, bytes_served, bytes_fetched }
+        InputCounts {
+            opens_passthrough,
+            opens_cached,
+            opens_waited,
+            opens_missed: missed.load(Ordering::Relaxed),
+            reads_failed,
+            bytes_served,
+            bytes_fetched,
+            ..InputCounts::default()
+        }
     }
 
     /// Calls `check_for_change` for every open file.
@@ -410,6 +422,7 @@ impl<K: Kernel> FileServer<K> {
     }
 
     fn opened(&self, reply: K::OpenReply, open_file: OpenFile, backing: Option<&K::Backing>) {
+        Counts::add(&self.counts.missed, open_file.is_miss().into());
         let mode = open_file.mode();
         let (number, keeps_pages) = {
             let mut open = lock(&self.open);
@@ -437,6 +450,10 @@ impl<K: Kernel> FileServer<K> {
         let open_file = lock(&self.open).files.get(&number).cloned();
         open_file.iter().for_each(|open_file| self.check_for_change(open_file));
         let Some(open_file) = lock(&self.open).files.remove(&number) else { return };
+        if let Some((cached, _)) = &open_file.cached {
+            // The blocks that were fetched while it was open must not make the next open a miss.
+            cached.take_filled();
+        }
         let (inode, Some(mode)) = (open_file.inode, open_file.counted) else { return };
         let Some(shared) = lock(&self.open).by_inode.get(&inode).cloned() else { return };
         let keeps_backing = {
@@ -669,6 +686,15 @@ impl OpenFile {
         counted: Option<OpenMode>,
     ) -> Self {
         Self { inode, content, _pin: pin, cached, counted, is_changed: AtomicBool::new(false) }
+    }
+
+    /// True if its content is not in the cache yet, or was fetched since the file was last open.
+    fn is_miss(&self) -> bool {
+        let Some((cached, _)) = &self.cached else { return false };
+        let Content { offset, length, .. } = self.content;
+        let block_size = BLOCK_SIZE as u64;
+        let mut blocks = offset / block_size..(offset + length).min(cached.length).div_ceil(block_size);
+        cached.take_filled() || !cached.is_whole() && blocks.any(|block| cached.state(block) == BlockState::Absent)
     }
 
     fn mode(&self) -> OpenMode {

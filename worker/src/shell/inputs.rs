@@ -4,6 +4,7 @@
 //! starts. The contents of mounted files are fetched when a program reads them.
 
 pub(super) mod cache;
+mod deleted;
 mod input_tree;
 mod layout;
 mod machine;
@@ -77,8 +78,8 @@ impl InputState {
         };
         let cache = Arc::new(Cache::new(Store::open(&directory.cache(), ourselves.node)?, cache_limits)?);
         let certificate = ourselves.certificate.clone();
-        let supplier =
-            Supplier::start(ourselves.node, ourselves.boot, certificate, cache.clone(), SupplySettings::default())?;
+        let settings = SupplySettings { spreads: true, ..SupplySettings::default() };
+        let supplier = Supplier::start(ourselves.node, ourselves.boot, certificate, cache.clone(), settings)?;
         supplier.set_holders(storage.addresses());
         let mount = if config.fuse { mount(config, ourselves, &cache, &supplier, gate) } else { None };
         let mounted = Mounted(mount.clone());
@@ -96,6 +97,8 @@ impl InputState {
         let masters = has_masters.then(|| MasterQueries::new(questions_tx));
         if let Some(masters) = &masters {
             volumes::sweep(directory.clone(), masters.clone()).map_err(cannot_start_threads)?;
+            deleted::sweep(cache.clone(), mount.clone(), masters.clone(), config.sweep_interval)
+                .map_err(cannot_start_threads)?;
         }
         let context = StagingContext {
             directory: directory.clone(),
@@ -133,10 +136,12 @@ impl InputState {
     }
 
     pub(super) fn counts(&self) -> InputCounts {
-        match &self.mount {
+        let counts = match &self.mount {
             Some(mount) => mount.counts(),
             None => InputCounts { bytes_fetched: self.supplier.bytes_fetched(), ..InputCounts::default() },
-        }
+        };
+        let cache_bytes = self.cache.used_now().unwrap_or(self.reported_counts.cache_bytes);
+        InputCounts { cache_bytes, cache_bytes_max: self.cache.size_max(), ..counts }
     }
 
     /// The time of the next check for reads of ending programs. `None` without a mount.

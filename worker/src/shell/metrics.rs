@@ -25,7 +25,7 @@ impl Shell {
         let ended = [("finished", finished), ("failed", failed), ("canceled", canceled)];
         let ended = ended.map(|(outcome, count)| (labels(&[("outcome", &outcome)]), count));
         to.counters("worker_chunks_ended", "Attempts that have ended on this worker.", ended);
-        to.gauge("worker_cache_bytes", "Disk space used by cached input files.", self.inputs.cache.used());
+        to.gauge("worker_cache_bytes", "Disk space used by cached inputs and results.", self.inputs.cache.used());
         let counts = self.inputs.counts();
         to.counter("worker_input_fetched_bytes", "Bytes of inputs fetched from storage.", counts.bytes_fetched);
         to.counter(

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use node::channel::{self, Inbox};
 use wire::WallTime;
 
+use super::inputs::cache::Cache;
 use super::order_queue::OrderQueue;
 use super::{REPORTS_MAX, Shell, ShellError, Startup};
 use crate::core::{Action, Event, LeftRun};
@@ -38,11 +39,12 @@ pub(super) struct OutputState {
 
 impl OutputState {
     /// Starts the helper threads. Also returns the runs that the earlier process of this worker left.
-    pub(super) fn start(startup: &Startup<'_>, now: WallTime) -> io::Result<(Self, Vec<LeftRun>)> {
+    pub(super) fn start(startup: &Startup<'_>, cache: Arc<Cache>, now: WallTime) -> io::Result<(Self, Vec<LeftRun>)> {
         let Startup { config, ourselves, directory, storage, bell, .. } = startup;
         let (uploaded_tx, uploaded) = channel::to_owner(REPORTS_MAX, bell);
         let disk = OutboxDisk { root: config.dir.clone(), free_bytes_min: config.free_bytes_min };
-        let uploader = Uploader::start(ourselves.clone(), storage.clone(), config.output_size_max, disk, uploaded_tx)?;
+        let uploader =
+            Uploader::start(ourselves.clone(), storage.clone(), config.output_size_max, disk, cache, uploaded_tx)?;
         let limits = OutputLimits { size_max: config.output_size_max, free_bytes_min: config.free_bytes_min / 2 };
         let (left_tx, left) = channel::to_owner(REPORTS_MAX, bell);
         let left_runs = collect_left(directory, limits, now, &left_tx)?;

@@ -64,8 +64,11 @@ impl From<&FetchError> for InputError {
             FetchError::OutOfRange { .. }
             | FetchError::Refused { .. }
             | FetchError::Protocol { .. }
-            | FetchError::Mismatch { .. }
-            | FetchError::Wrong { .. } => error.to_string().into(),
+            | FetchError::Mismatch { .. } => error.to_string().into(),
+            FetchError::Wrong { .. } => format!(
+                "{error}. The storage node was asked to check its copy; if it had the only one, send the file again"
+            )
+            .into(),
         }
     }
 }

@@ -264,6 +264,8 @@ impl Site {
             }
             // The worker is shutting down.
             Message::ChangeNode(..) => {}
+            // The worker asks which of its cached files still exist, and keeps them until it is answered.
+            Message::Query(..) => {}
             other => panic!("the master did not expect {other:?}"),
         }
     }
@@ -317,6 +319,8 @@ impl Site {
                 self.storage.endpoint.send(came.from, answer).unwrap_or_default();
                 return;
             }
+            // The worker has received wrong data.
+            Message::HaveRequest(..) => return,
             other => panic!("the storage node did not expect {other:?}"),
         };
         self.storage.endpoint.send(came.from, answer).unwrap_or_default();

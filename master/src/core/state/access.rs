@@ -141,7 +141,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::ListAllocators(_)
         | AnyQuestion::GetDemand(_)
         | AnyQuestion::GetDefinition(_) => (!is_worker, "clients"),
-        AnyQuestion::CheckShown(_) => (is_worker || is_operator, "workers"),
+        AnyQuestion::CheckShown(_) | AnyQuestion::CheckStored(_) => (is_worker || is_operator, "workers"),
         AnyQuestion::CheckReadable(_) => (is_operator, "nodes"),
         // It contains the signed commands of all accounts, with the parameters of their task runs.
         AnyQuestion::ReadJournal(_) => (is_operator, "operators"),

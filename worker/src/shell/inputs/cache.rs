@@ -1,4 +1,4 @@
-//! The cache of input files.
+//! The cache of input files, and of the results that this worker has uploaded.
 //!
 //! Only files that are open or about to be used are pinned. When the cache exceeds its quota, or its disk gets short of
 //! space, the other files are evicted, and are fetched again if a program opens them. If that is not enough, the oldest
@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use content::{Cached, Quota, Store, StoreError};
+use content::{Cached, Outline, Quota, Source, Store, StoreError};
 use node::disk::free_bytes;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::{FileId, Hash, JobId};
@@ -18,7 +18,7 @@ use wire::{FileId, Hash, JobId};
 use crate::lock;
 use crate::mount::AWAITED_SIZE_MAX;
 use crate::shell::disk::mebibytes;
-use crate::supply::FileCache;
+use crate::supply::{CachePin, FileCache};
 
 /// Bytes to evict at once when the disk is full.
 const EVICT_SIZE_MIN: u64 = 64 * MIB as u64;
@@ -118,6 +118,78 @@ impl Cache {
     /// Disk space used by cached files, in bytes.
     pub(crate) fn used(&self) -> u64 {
         self.state().quota.used()
+    }
+
+    /// Like `used`, but `None` instead of waiting while files are being evicted.
+    pub(crate) fn used_now(&self) -> Option<u64> {
+        self.state.try_lock().ok().map(|state| state.quota.used())
+    }
+
+    /// The complete and partial files.
+    pub(crate) fn files(&self) -> Vec<FileId> {
+        self.state().quota.files().collect()
+    }
+
+    /// Removes those of these files that are not pinned. Returns their number.
+    pub(crate) fn remove_unused(&self, files: &[FileId]) -> usize {
+        let mut count = 0;
+        for &file in files {
+            let mut state = self.state();
+            if !state.quota.is_pinned(file) {
+                state.quota.remove(file);
+                self.remove_all(&mut state, vec![file]);
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Copies a file that this worker has uploaded, unless it can be read in place or there is no room for it. Like a
+    /// fetched file, it is verified and not synced.
+    pub(crate) fn keep_upload(&self, file: FileId, source: &mut Source, outline: &Outline) -> io::Result<()> {
+        let length = outline.length();
+        if self.store.have(file) || self.store.can_borrow(file, length) || !self.make_room_for_upload(length) {
+            return Ok(());
+        }
+        let pin = CachePin::new(self, file);
+        let copied = self.copy(file, source, outline);
+        self.update_size(file);
+        drop(pin);
+        if copied.is_err() {
+            self.remove_unused(&[file]);
+        }
+        copied
+    }
+
+    /// Evicts files so that an upload fits on the disk. Returns false if it does not, or would displace too much.
+    fn make_room_for_upload(&self, length: u64) -> bool {
+        let lacking =
+            || self.limits.free_bytes_min.saturating_add(length).saturating_sub(free_bytes(&self.limits.disk));
+        let mut state = self.state();
+        if length > self.limits.size_max / 2 || lacking() > state.quota.used() {
+            return false;
+        }
+        let gone = state.quota.make_room(lacking());
+        self.remove_all(&mut state, gone);
+        lacking() == 0
+    }
+
+    fn copy(&self, file: FileId, source: &mut Source, outline: &Outline) -> io::Result<()> {
+        let cached = self.store.cached(file, outline.root(), outline.length()).map_err(io::Error::other)?;
+        cached.take_outline(&outline.encode()).map_err(io::Error::other)?;
+        for block in 0..content::blocks(cached.length) {
+            // Running programs need the disk more.
+            if free_bytes(&self.limits.disk) < self.limits.free_bytes_min {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            let offset = block * BLOCK_SIZE as u64;
+            let length = (cached.length - offset).min(BLOCK_SIZE as u64) as usize;
+            let bytes = source.read(offset, length).map_err(io::Error::other)?;
+            cached.fill(block, &bytes).map_err(io::Error::other)?;
+        }
+        // It was not fetched, so opening it is not a miss.
+        cached.take_filled();
+        self.store.seal(&cached).map(drop).map_err(io::Error::other)
     }
 
     /// Records that a job may read a file, so that fetching it is not canceled. It may still be evicted.

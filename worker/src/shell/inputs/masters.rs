@@ -7,7 +7,7 @@ use std::sync::mpsc;
 
 use node::channel::{Inbox, Outbox};
 use wire::query::{
-    AnyQuestion, CheckShown, FileVerdicts, GetJob, ListChunks, ListRemains, ListSegments, Paging, Question,
+    AnyQuestion, CheckShown, CheckStored, FileVerdicts, GetJob, ListChunks, ListRemains, ListSegments, Paging, Question,
 };
 use wire::record::{ChunkRecord, JobRecord};
 use wire::result::Bundle;
@@ -85,6 +85,16 @@ impl MasterQueries {
             }
         }
         Ok(())
+    }
+
+    /// Returns those of these files that the cluster no longer has.
+    pub(crate) fn deleted(&self, files: &[FileId]) -> Result<Vec<FileId>, String> {
+        let mut deleted = Vec::new();
+        for files in files.chunks(FILES_PER_QUERY) {
+            let FileVerdicts { are_allowed } = self.ask(CheckStored { files: files.to_vec() })?;
+            deleted.extend(files.iter().zip(are_allowed).filter(|(_, exists)| !exists).map(|(file, _)| *file));
+        }
+        Ok(deleted)
     }
 
     /// The bundles left by the attempts of a chunk before `attempt`, oldest first.

@@ -182,6 +182,8 @@ impl Stager {
             Ok(note) => note,
             Err(why) => return Ok(StagedJob { unfit: Some(why), ..StagedJob::default() }),
         };
+        // Submitting the job may have stored a damaged input again.
+        self.context.supplier.retry_damaged();
         let (layout, staged) = self.job_layout(job, level)?;
         self.show(job, layout, &staged, None)?;
         self.write_program(job).map_err(|error| error.about("the program"))?;

@@ -3,6 +3,8 @@
 //! Each file costs the storage node an fsync, however small it is. The slower storage is, the more chunks share a
 //! file.
 //!
+//! A file with results also enters the cache before it is reported, so that a later job does not fetch it.
+//!
 //! If storage is full, large outputs wait while smaller ones are uploaded. Waiting outputs are dropped, and their chunk
 //! fails, if this worker's disk is almost full too or is shared with the storage node. On a shared disk, the waiting
 //! outputs may occupy the space that storage needs.
@@ -14,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, thread};
 
-use content::{HolderAddress, LocalIdentity, PutError, Source};
+use content::{HolderAddress, LocalIdentity, Outline, PutError, Source};
 use node::Clock;
 use node::channel::{self, Outbox, RecvTimeoutError};
 use node::disk::free_bytes;
@@ -24,12 +26,14 @@ use wire::{Duration, ErrorCode, FileClass, FileId, Hash, Instant, JobId};
 
 use super::outbox::{PackedOutputs, RunOutputs};
 use crate::core::Parcel;
+use crate::shell::inputs::cache::Cache;
 use crate::shell::storage::{Connections, StorageList};
 
 /// Runs that may be queued for the uploader. The shell keeps the rest.
 const ORDERS_MAX: usize = 1024;
-/// No more chunks are added to a file once it has this size, in bytes.
-const FILE_SIZE_MIN: u64 = 64 << 20;
+/// No more chunks are added to a file once it has this size, in bytes. The chunks of a file end together, so with
+/// larger files the next stage of a pipeline would get bursts of chunks whose inputs are all on one worker.
+const FILE_SIZE_MIN: u64 = 4 << 20;
 /// Time without progress after which an upload is restarted, if there is only one storage node.
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Like `PUT_TIMEOUT`, if there are other storage nodes to try.
@@ -57,6 +61,7 @@ pub(crate) struct Uploader {
     connections: Connections,
     output_size_max: u64,
     disk: OutboxDisk,
+    cache: Arc<Cache>,
     clock: Clock,
     /// Storage nodes that made no progress, by endpoint, with the time of the failure.
     slow: BTreeMap<String, Instant>,
@@ -91,6 +96,7 @@ impl Uploader {
         storage: StorageList,
         output_size_max: u64,
         disk: OutboxDisk,
+        cache: Arc<Cache>,
         done: Outbox<Uploaded>,
     ) -> io::Result<channel::Orders<Arc<RunOutputs>>> {
         let (orders, waiting) = channel::to_helper::<Arc<RunOutputs>>(ORDERS_MAX);
@@ -98,7 +104,8 @@ impl Uploader {
             let connections = Connections::new(ourselves, storage);
             let (slow, postponed) = (BTreeMap::new(), Vec::new());
             let (clock, retry_at) = (Clock::new(), Instant::default());
-            let mut uploader = Self { connections, output_size_max, disk, clock, slow, postponed, retry_at, done };
+            let mut uploader =
+                Self { connections, output_size_max, disk, cache, clock, slow, postponed, retry_at, done };
             while let Ok(first) = uploader.next_outputs(&waiting) {
                 let mut jobs: BTreeMap<JobId, Vec<Arc<RunOutputs>>> = BTreeMap::new();
                 for outputs in first.into_iter().chain(waiting.try_iter().take(ORDERS_MAX)) {
@@ -221,11 +228,20 @@ impl Uploader {
     }
 
     fn upload_file(&mut self, file: ResultFile) -> Result<Uploaded, PutError> {
-        let ResultFile { parts, mut parcels, length } = file;
+        let ResultFile { parts, mut parcels, length, is_save } = file;
         if length == 0 {
             return Ok(Uploaded { file: None, parcels });
         }
-        let stored = self.put(Source::new(parts))?;
+        let mut source = Source::new(parts);
+        let (stored, outline) = self.put(&mut source)?;
+        // Jobs do not read the streams of others, and the next save replaces this one.
+        let has_files = parcels.iter().filter_map(|parcel| parcel.bundle).any(|bundle| bundle.outputs_length > 0);
+        if has_files
+            && !is_save
+            && let Err(error) = self.cache.keep_upload(stored.file, &mut source, &outline)
+        {
+            tracing::debug!(file = %stored.file, %error, "cannot keep an uploaded file in the cache");
+        }
         for bundle in parcels.iter_mut().filter_map(|parcel| parcel.bundle.as_mut()) {
             bundle.file = stored.file;
         }
@@ -234,10 +250,11 @@ impl Uploader {
 
     /// Tries until the source is stored. Fails only if the source cannot be read or keeps changing, or if all storage
     /// nodes are full.
-    fn put(&mut self, mut source: Source) -> Result<StoredFile, PutError> {
+    fn put(&mut self, source: &mut Source) -> Result<(StoredFile, Outline), PutError> {
         let mut changes = 0;
-        let mut hash = source.hash()?;
+        let mut outline = source.outline()?;
         loop {
+            let hash = outline.root().expect("a computed outline has its hash");
             let nodes = self.connections.endpoints();
             let mut why = "no storage node is known yet".to_owned();
             let mut full = None;
@@ -250,14 +267,14 @@ impl Uploader {
             order.sort_by_key(|at| (nodes[*at].is_drained, self.slow.contains_key(&nodes[*at].endpoint)));
             for at in order {
                 let put = match self.connections.to(&nodes[at]) {
-                    Ok(holder) => holder.put_hashed(&mut source, hash, FileClass::Result, timeout),
+                    Ok(holder) => holder.put_hashed(source, hash, FileClass::Result, timeout),
                     Err(error) => {
                         why = error.to_string();
                         continue;
                     }
                 };
                 match put {
-                    Ok(stored) => return Ok(stored),
+                    Ok(stored) => return Ok((stored, outline)),
                     Err(error @ PutError::Local { .. }) => return Err(error),
                     // The spool file of a save has been reused by the next run. Upload its current content instead.
                     Err(error @ PutError::Refused { code: ErrorCode::HashMismatch, .. }) => {
@@ -265,7 +282,7 @@ impl Uploader {
                         if changes > CHANGES_MAX {
                             return Err(error);
                         }
-                        hash = source.hash()?;
+                        outline = source.outline()?;
                         why = format!("{}: {error}", nodes[at].shown());
                         break;
                     }
@@ -304,10 +321,13 @@ struct ResultFile {
     parts: Vec<content::SourcePart>,
     parcels: Vec<Parcel>,
     length: u64,
+    /// True if it has the outputs of a program that is still running.
+    is_save: bool,
 }
 
 impl ResultFile {
     fn add(&mut self, outputs: &RunOutputs, output_size_max: u64) {
+        self.is_save |= outputs.is_live;
         self.add_packed(outputs.run.id, outputs.bundle(output_size_max));
     }
 

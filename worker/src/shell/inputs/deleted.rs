@@ -1,0 +1,44 @@
+//! Removes the files that were deleted from the cluster from the cache.
+//!
+//! Nothing records which worker has cached which file, so each worker asks the masters: at its start, and then at an
+//! interval.
+
+use std::io;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use super::cache::Cache;
+use super::masters::MasterQueries;
+use crate::mount::Mount;
+
+/// Time from listing the cached files to asking about them. A result that was just uploaded is recorded meanwhile.
+const RECORD_TIME: Duration = Duration::from_secs(30);
+
+/// Starts the thread that does this.
+pub(super) fn sweep(
+    cache: Arc<Cache>,
+    mount: Option<Arc<Mount>>,
+    masters: MasterQueries,
+    interval: Duration,
+) -> io::Result<()> {
+    let record_time = RECORD_TIME.min(interval / 2);
+    let mut files = cache.files();
+    let look = move || {
+        loop {
+            match masters.deleted(&files).map(|deleted| cache.remove_unused(&deleted)) {
+                Ok(0) => {}
+                Ok(count) => {
+                    // An open file keeps its disk space.
+                    mount.iter().for_each(|mount| mount.close_idle_files());
+                    tracing::info!(count, "removed deleted files from the cache");
+                }
+                Err(why) => tracing::warn!(why, "cannot check which cached files still exist"),
+            }
+            thread::sleep(interval - record_time);
+            files = cache.files();
+            thread::sleep(record_time);
+        }
+    };
+    thread::Builder::new().name("deleted".into()).spawn(look).map(drop)
+}
