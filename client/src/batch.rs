@@ -44,6 +44,8 @@ pub struct Staged {
     pub executable: bool,
     /// True if the file is a tree: a listing of a directory's contents.
     pub is_tree: bool,
+    /// See `Input::parts_length`.
+    pub parts_length: Option<u64>,
 }
 
 /// Whether files that are stored already have to be verified.

@@ -64,8 +64,12 @@ impl Connection {
         let placed: Vec<PlacedResult<'_>> = placed.collect();
         let (bytes, listed) = compose_tree(&placed, &mut ClientComposer { connection: self, results })?;
         // Validate the tree, because its file names come from workers.
-        Tree::decode(&bytes[..]).map_err(|error| ClientError::Protocol(error.to_string()))?;
-        let staged = Staged { is_tree: true, ..whole(hash_bytes(&bytes), bytes.len() as u64) };
+        let tree = Tree::decode(&bytes[..]).map_err(|error| ClientError::Protocol(error.to_string()))?;
+        let staged = Staged {
+            is_tree: true,
+            parts_length: Some(tree.parts_length()),
+            ..whole(hash_bytes(&bytes), bytes.len() as u64)
+        };
         self.store_each(&[staged], &listed, Trust::Known, |_| Ok(Source::of_bytes(bytes.clone())))?;
         Ok(staged)
     }
@@ -82,7 +86,8 @@ impl Connection {
             };
             let bytes = results.encode();
             if matches!(ArrayResults::decode(&bytes), Some(Ok(_))) {
-                let staged = Staged { is_tree: true, ..whole(hash_bytes(&bytes), bytes.len() as u64) };
+                let parts_length = Some(results.segments.iter().map(|segment| segment.length).sum());
+                let staged = Staged { is_tree: true, parts_length, ..whole(hash_bytes(&bytes), bytes.len() as u64) };
                 let listed: Vec<FileId> = results.segments.iter().map(|segment| segment.file).collect();
                 self.store_each(&[staged], &listed, Trust::Known, |_| Ok(Source::of_bytes(bytes.clone())))?;
                 return Ok(Some(staged));

@@ -52,7 +52,9 @@ impl Connection {
                     return Err(ClientError::OutOfRange { address: *address });
                 }
                 let is_tree = record.class == FileClass::Tree && address.piece.is_none();
-                Ok(Staged { file: address.file, piece: address.piece, is_tree, ..whole(record.hash, record.length) })
+                let parts_length = record.parts_length.filter(|_| is_tree);
+                let FileAddress { file, piece } = *address;
+                Ok(Staged { file, piece, is_tree, parts_length, ..whole(record.hash, record.length) })
             }
         }
     }
@@ -243,7 +245,7 @@ pub fn stage_reader(reader: impl Read) -> Result<(Source, Staged), ClientError> 
 
 /// Describes a whole file that is neither a tree nor executable.
 pub(crate) fn whole(hash: Hash, length: u64) -> Staged {
-    Staged { file: FileId::of(hash), hash, length, piece: None, executable: false, is_tree: false }
+    Staged { file: FileId::of(hash), hash, length, piece: None, executable: false, is_tree: false, parts_length: None }
 }
 
 pub(crate) fn file_unknown(file: FileId) -> ClientError {

@@ -43,7 +43,8 @@ impl LocalTree {
 
     /// The tree as a file to store.
     pub fn staged(&self) -> Staged {
-        Staged { is_tree: true, ..whole(self.hash, self.tree.bytes().len() as u64) }
+        let parts_length = Some(self.tree.parts_length());
+        Staged { is_tree: true, parts_length, ..whole(self.hash, self.tree.bytes().len() as u64) }
     }
 
     pub fn tree(&self) -> &Tree<Vec<u8>> {

@@ -160,6 +160,7 @@ fn only_the_refused_or_lost_queries_of_a_batch_are_resent() {
             _ => {}
         }
         let record = FileRecord {
+            parts_length: None,
             file: FileId::of(hash),
             hash,
             length: 1,

@@ -70,7 +70,15 @@ fn referents() -> Referents {
     let mut referents = Referents { now: WallTime(1_795_513_666_000_001), ..Referents::default() };
     let file: FileId = FILE.parse().unwrap();
     for piece in [None, Some((1, 2)), Some((0, 1))] {
-        let staged = Staged { file, hash: Hash([7; 32]), length: 9, piece, executable: false, is_tree: false };
+        let staged = Staged {
+            file,
+            hash: Hash([7; 32]),
+            length: 9,
+            piece,
+            executable: false,
+            is_tree: false,
+            parts_length: None,
+        };
         referents.files.insert(FileAddress { file, piece }, staged);
     }
     for number in 1..=2 {

@@ -2,6 +2,7 @@
 
 mod dispatch;
 mod link;
+mod placement;
 mod protocol;
 mod scenario;
 mod shell_loadbalancer;

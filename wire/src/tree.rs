@@ -296,6 +296,11 @@ impl<B: AsRef<[u8]>> Tree<B> {
         files.fold(0u64, |sum, entry| sum.saturating_add(entry.length()))
     }
 
+    /// Total length of the stored files that it lists, in bytes.
+    pub fn parts_length(&self) -> u64 {
+        self.files().iter().fold(0, |sum, file| sum.saturating_add(file.length.get()))
+    }
+
     fn text(&self, offset: u64, length: u64) -> Option<&[u8]> {
         let names = self.bytes.as_ref().get(HEADER_SIZE + self.files * 40 + self.entries * 80..)?;
         let begin = usize::try_from(offset).ok()?;

@@ -45,6 +45,7 @@ fn a_full_spec() -> JobSpec {
         executable: true,
         is_tree: true,
         modified_ns: None,
+        parts_length: None,
     };
     spec.inputs.files = vec![input];
     spec.inputs.stdin = Some(0);

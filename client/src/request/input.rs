@@ -150,7 +150,7 @@ fn single_file(field: &str, word: &Text, referents: &Referents) -> Result<Staged
 
 /// Adds an input and returns its position.
 fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -> u32 {
-    let Staged { file, hash, length, piece, is_tree, .. } = staged;
+    let Staged { file, hash, length, piece, is_tree, parts_length, .. } = staged;
     draft.inputs.push(file);
     draft.spec.inputs.files.push(Input {
         hash,
@@ -160,6 +160,7 @@ fn push(draft: &mut JobDraft, staged: Staged, path: Vec<u8>, executable: bool) -
         executable,
         is_tree,
         modified_ns: None,
+        parts_length,
     });
     draft.inputs.len() as u32 - 1
 }

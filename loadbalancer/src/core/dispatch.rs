@@ -126,6 +126,7 @@ impl LoadBalancer {
 
     /// Assigns as many chunks of a job as fit on the worker, but none that should go to another job.
     fn start(&mut self, job: JobId, node: NodeId) {
+        let job = self.stage_for(job, node);
         let view = &self.log.jobs[&job];
         let account = view.owner.account;
         let vacancy = self.vacancy(node).expect("the worker has room");

@@ -22,6 +22,7 @@ impl LoadBalancer {
             self.check_assigned_once(*job);
         }
         self.check_indexes();
+        self.data.check_invariants();
         assert!(self.timers.next_deadline().is_some(), "no timer is set");
     }
 

@@ -14,6 +14,7 @@ use wire::range_map::RangeMap;
 use wire::{BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message, NodeId};
 
 use super::holders::ChunkHolders;
+use super::job_data::JobData;
 use super::order::WaitingJob;
 use super::reservation::Shortlist;
 use super::trials::Trials;
@@ -98,6 +99,7 @@ pub struct JobView {
     /// The epoch of this load balancer in which the job was accepted; 0 = it was accepted before we became primary.
     pub accepted_in_epoch: u64,
     pub holders: ChunkHolders,
+    pub data: JobData,
     /// The workers that may have the job in their `bodies`.
     pub has_body: BTreeSet<NodeId>,
     failed_on: RangeMap<FailedOn>,
@@ -117,7 +119,8 @@ impl JobView {
             return Err(DecodeError::Body { what: "a job in the log is not a submit_job" });
         };
         let (program_length, num_input_files) = (fixed.program_length, fixed.num_input_files);
-        let (spec, additions) = JobBody::decode(body, program_length, num_input_files)?.read()?;
+        let decoded = JobBody::decode(body, program_length, num_input_files)?;
+        let (spec, additions) = decoded.read()?;
         let chunk_count = fixed.chunk_count;
         // With dependencies, the masters release chunks later.
         let pending = ChunkSet::full(if spec.start.after.is_empty() { chunk_count } else { 0 });
@@ -140,6 +143,7 @@ impl JobView {
             attempts: RangeMap::default(),
             accepted_in_epoch: 0,
             holders: ChunkHolders::default(),
+            data: JobData::of(fixed.job_uuid, chunk_count, &spec, decoded.inputs),
             has_body: BTreeSet::new(),
             failed_on: RangeMap::default(),
             holding: 0,
@@ -254,6 +258,11 @@ impl JobView {
         }
     }
 
+    /// True if the chunk has failed on any worker, or was lost with one.
+    pub fn has_failed(&self, chunk: u32) -> bool {
+        self.failed_on.with(chunk).is_some()
+    }
+
     /// True if the lowest unheld chunk has failed on this worker.
     pub fn has_next_failed_on(&self, node: NodeId) -> bool {
         let failed_on = self.unheld.first().and_then(|chunk| self.failed_on.with(chunk));
@@ -278,18 +287,21 @@ impl JobView {
         ranges.find(|(_, nodes)| nodes.is_none_or(|nodes| !nodes.contains(&Some(node)))).map(|(range, _)| range)
     }
 
-    /// Removes and returns unheld chunks for a worker: one range of one attempt, with at most `count_max` chunks.
-    /// `holding` of the job's chunks are there already. If others are elsewhere, they are left the chunks that have
-    /// failed on this worker.
-    pub fn take_unheld(&mut self, count_max: u64, node: NodeId, holding: u32) -> Option<(ChunkRange, u32)> {
+    /// The lowest unheld chunks for a worker. `holding` of the job's chunks are there already. If others are elsewhere,
+    /// they are left the chunks that have failed on this worker.
+    pub fn next_in_order(&self, node: NodeId, holding: u32) -> Option<ChunkRange> {
         let is_choosy = self.holding > u64::from(holding) || self.trials.paused_until(node).is_some();
         let untried = if is_choosy { self.untried_range(node) } else { None };
-        let run = untried.or_else(|| Some(self.unheld_ranges().next()?.0))?;
+        untried.or_else(|| Some(self.unheld_ranges().next()?.0))
+    }
+
+    /// Removes and returns the beginning of an unheld range: at most `count_max` chunks of one attempt.
+    pub fn take_unheld(&mut self, run: ChunkRange, count_max: u64) -> (ChunkRange, u32) {
         let (attempt, end) = self.attempts.run_at(run.first);
         let count = count_max.min(end - u64::from(run.first)).min(run.count.into());
         let range = ChunkRange::new(run.first, count as u32);
         self.unheld.remove(range);
-        Some((range, attempt.unwrap_or(1)))
+        (range, attempt.unwrap_or(1))
     }
 
     /// Sets the current attempt of the chunks in `range` that have not ended.

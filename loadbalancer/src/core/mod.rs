@@ -4,22 +4,26 @@
 //! (`worker_view`) report which chunks they hold and which resources are free. A load balancer starts without state
 //! and requests both. Until it has them, it assigns only chunks that no worker can hold.
 //!
-//! `dispatch` chooses chunks and workers, with the help of `indexes` that are derived from both views.
+//! `dispatch` chooses chunks and workers, with the help of `indexes` that are derived from both views. `placement`
+//! prefers the workers that have the data of a chunk.
 
 #![warn(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+mod data_table;
 mod dispatch;
 mod epoch;
 mod explain;
 mod holders;
 mod indexes;
 mod invariant;
+mod job_data;
 mod load;
 mod log_event;
 mod log_view;
 mod master_link;
 mod membership;
 mod order;
+mod placement;
 mod prefetch;
 mod report;
 mod reservation;
@@ -39,6 +43,7 @@ use wire::{
     Kind, MasterAction, MasterAddress, MasterLink, NodeId, PeerId, TimerTable, ToLoadBalancer, error_frame, refusal,
 };
 
+use data_table::DataTable;
 use indexes::Indexes;
 use log_view::LogView;
 use trials::Blames;
@@ -177,6 +182,7 @@ pub struct LoadBalancer {
     checks: BTreeSet<(Instant, NodeId)>,
     indexes: Indexes,
     blames: Blames,
+    data: DataTable,
     /// See `LoadBalancer::steps`.
     steps: Cell<u64>,
     /// Set while this load balancer is primary.
@@ -212,6 +218,7 @@ impl LoadBalancer {
             checks: BTreeSet::new(),
             indexes: Indexes::default(),
             blames: Blames::default(),
+            data: DataTable::default(),
             steps: Cell::new(0),
             primary: None,
             now,

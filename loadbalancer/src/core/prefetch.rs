@@ -15,6 +15,10 @@ use super::worker_view::WorkerView;
 const QUEUED_TIME_MAX: Duration = Duration::from_secs(1);
 /// A queue is filled up when this part of it is missing, so that ranges stay long.
 const REFILL_DIVISOR: u64 = 4;
+/// Maximum number of ranges of a job that are prefetched at once. There are several if data decides the ranges.
+const REFILL_RANGES_MAX: usize = 16;
+/// With fewer chunks waiting, those whose data is elsewhere are not prefetched: their holder may soon get to them.
+const FOREIGN_BACKLOG_MIN: u64 = 256;
 
 impl LoadBalancer {
     /// Fills the queues of a worker on which nothing more can start.
@@ -23,12 +27,25 @@ impl LoadBalancer {
         let jobs = credit.into_iter().flat_map(|credit| &credit.jobs);
         let short: Vec<JobCredit> = jobs.filter(|job| job.prefetch_window(1) > 0).cloned().collect();
         for job in short {
-            if let Some(count) = self.count_to_prefetch(node, &job).filter(|count| *count > 0) {
-                let behind = self.workers[&node].load.holding(job.job);
-                self.assign(node, job.job, count, Some(behind));
-                self.indexes.order.on_served(self.log.jobs[&job.job].owner.account);
-                self.refresh();
+            if let Some(count) = self.count_to_prefetch(node, &job) {
+                self.refill(node, job.job, count);
             }
+        }
+    }
+
+    fn refill(&mut self, node: NodeId, job: JobId, mut count: u64) {
+        let ranges_max = if self.log.jobs[&job].data.per_chunk.is_some() { REFILL_RANGES_MAX } else { 1 };
+        for _ in 0..ranges_max {
+            let load = &self.workers[&node].load;
+            count = count.min(load.chunks);
+            let behind = load.holding(job);
+            let is_nearly_done = self.log.jobs[&job].unheld.len() < FOREIGN_BACKLOG_MIN;
+            if count == 0 || is_nearly_done && self.would_move_data(job, node) {
+                return;
+            }
+            count -= self.assign(node, job, count, Some(behind));
+            self.indexes.order.on_served(self.log.jobs[&job].owner.account);
+            self.refresh();
         }
     }
 

@@ -8,6 +8,7 @@ use wire::job::{JobDemand, JobShape, WorkerKind};
 use wire::{AccountId, Duration, JobId, NodeId};
 
 use super::LoadBalancer;
+use super::job_data::NEGLIGIBLE_BYTES;
 use super::log_view::JobView;
 use super::order::{JobRank, PlaceInLine, ShapeView, Tier};
 use super::reservation::Opening;
@@ -40,13 +41,27 @@ impl AllowedLimits {
     const ALL: Self = Self { first: None, last: Duration::MAX };
 }
 
-/// The merits of a worker for a chunk. The smallest is the best.
+/// The reasons to avoid a worker that outweigh its data. The smallest is the best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Preference {
+struct Drawbacks {
     has_failed: bool,
     is_suspect: bool,
     wastes_gpus: bool,
+}
+
+/// The merits of a worker for a chunk.
+#[derive(Clone, Copy)]
+struct Preference {
+    drawbacks: Drawbacks,
+    missing_bytes: u64,
     room: RoomKey,
+}
+
+/// The best of these workers: the best fit among those with the fewest drawbacks that lack about the fewest bytes.
+fn best_of(found: &[Preference]) -> Option<&Preference> {
+    let (drawbacks, least) = found.iter().map(|it| (it.drawbacks, it.missing_bytes)).min()?;
+    let is_close = |it: &&Preference| it.drawbacks == drawbacks && it.missing_bytes - least <= NEGLIGIBLE_BYTES;
+    found.iter().filter(is_close).min_by_key(|it| it.room)
 }
 
 impl Vacancy<'_> {
@@ -240,26 +255,31 @@ impl LoadBalancer {
         let view = &self.log.jobs[&job];
         let preference = |node: NodeId| {
             let vacancy = self.vacancy(node).filter(|vacancy| self.count_for(vacancy, view, job) > 0)?;
-            Some(Preference {
+            let drawbacks = Drawbacks {
                 has_failed: view.has_next_failed_on(node) || view.trials.failures(node) > 0,
                 is_suspect: self.blames.is_suspect(node),
                 wastes_gpus: view.shape.requirements.gpus_milli == 0 && vacancy.worker.kind.total.gpus_milli > 0,
-                room: RoomKey::new(&vacancy.room(view.is_service).free, node),
-            })
+            };
+            let room = RoomKey::new(&vacancy.room(view.is_service).free, node);
+            Some(Preference { drawbacks, missing_bytes: self.missing_bytes(view, node), room })
         };
-        let mut best = known.and_then(preference);
+        let mut found: Vec<Preference> = known.and_then(preference).into_iter().collect();
         for nodes in self.with_room(&view.shape, self.indexes.rooms.serving(view.owner.account)) {
             for (looks, node) in nodes.enumerate() {
-                if best.is_some() && looks >= WORKER_LOOKS_MAX {
+                if !found.is_empty() && looks >= WORKER_LOOKS_MAX {
                     break;
                 }
-                let Some(found) = preference(node) else { continue };
-                best = best.into_iter().chain([found]).min();
-                if !found.has_failed && !found.is_suspect && view.shape.placement.is_none() {
+                let Some(next) = preference(node) else { continue };
+                found.push(next);
+                if !next.drawbacks.has_failed && !next.drawbacks.is_suspect && view.shape.placement.is_none() {
                     break;
                 }
             }
         }
-        best.map(|best| best.room.node)
+        let best = *best_of(&found)?;
+        if best.missing_bytes > NEGLIGIBLE_BYTES {
+            found.extend(self.workers_with_data(view, best.room.node).into_iter().filter_map(preference));
+        }
+        best_of(&found).map(|best| best.room.node)
     }
 }

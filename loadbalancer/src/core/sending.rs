@@ -9,6 +9,7 @@ use content::SealedRange;
 use wire::{ChunkRange, Duration, FixedPart, Hash, JobId, Kill, NodeId, Retract, WorkerRequest};
 
 use super::log_view::JobView;
+use super::placement::ChosenChunks;
 use super::worker_view::{
     Claim, HeldState, KILLS_MAX, NumberedCommand, SentRange, UnansweredKill, UnansweredRetract, WorkerView,
 };
@@ -18,14 +19,17 @@ use super::{Action, LoadBalancer, REPEAT_INTERVAL};
 const RESEND_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl LoadBalancer {
-    /// Assigns at most `count_max` unheld chunks to a worker that has room for them. See `SentRange::behind`.
-    pub(super) fn assign(&mut self, node: NodeId, job: JobId, count_max: u64, behind: Option<u32>) {
+    /// Assigns at most `count_max` unheld chunks to a worker that has room for them, and returns their number. See
+    /// `SentRange::behind`.
+    pub(super) fn assign(&mut self, node: NodeId, job: JobId, count_max: u64, behind: Option<u32>) -> u64 {
+        let chosen = self.choose_chunks(job, node).map(ChosenChunks::range);
         let epoch = self.epoch().expect("only a primary assigns");
         let sealer = self.sealer(node);
         let worker = self.workers.get_mut(&node).expect("the worker is registered");
         let to = worker.peer.expect("the chosen worker is connected");
         let view = self.log.jobs.get_mut(&job).expect("the chosen job has not ended");
-        let (range, attempt) = view.take_unheld(count_max, node, worker.load.holding(job)).expect("the job waits");
+        let run = chosen.or_else(|| view.next_in_order(node, worker.load.holding(job))).expect("the job waits");
+        let (range, attempt) = view.take_unheld(run, count_max);
         let need = view.need_on(&worker.kind);
         let room = if behind.is_some() { u64::MAX } else { worker.load.room.count_of(&need) };
         assert!((1..=room.min(worker.load.chunks)).contains(&range.count.into()), "{node} has no room for {range:?}");
@@ -37,8 +41,10 @@ impl LoadBalancer {
         worker.bodies.entry(job).or_insert(sequence);
         let frame = request_frame(sealer, worker, epoch, sequence, &sent, Some(view));
         self.actions.push(Action::Send { to, frame });
+        self.record_data(node, job, range);
         self.schedule_resend(node);
         self.touch_job(job);
+        range.count.into()
     }
 
     fn sealer(&self, worker: NodeId) -> Sealer {

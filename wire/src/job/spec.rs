@@ -205,6 +205,10 @@ pub struct Input {
     /// `make` never takes an old result for up to date.
     #[bilrost(7)]
     pub modified_ns: Option<u64>,
+    /// For a tree, the total length of the stored files that it lists, in bytes; `None` = unknown. It only guides the
+    /// choice of workers, and is not verified.
+    #[bilrost(8)]
+    pub parts_length: Option<u64>,
 }
 
 /// An input that consists of another job's results. The results only have to exist once a chunk that uses them starts.

@@ -503,6 +503,9 @@ pub struct FileRecord {
     /// Name under which a person stored it; empty = the cluster stored it for a job.
     #[bilrost(tag(9), encoding(plainbytes))]
     pub name: Vec<u8>,
+    /// For a tree, the total length of the stored files that it lists, in bytes.
+    #[bilrost(10)]
+    pub parts_length: Option<u64>,
 }
 
 /// The state of the cluster, as shown by `zg status`.

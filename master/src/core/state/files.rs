@@ -232,6 +232,7 @@ impl FileTable {
     pub fn record(&self, id: FileId, account: AccountId) -> Option<FileRecord> {
         let file = self.get(id)?;
         let seen = || file.holders.iter().filter(|hold| account.is_operators() || hold.account == account);
+        let parts = file.parts.iter().filter_map(|part| self.get(*part)).map(|part| part.length);
         Some(FileRecord {
             file: id,
             hash: file.hash,
@@ -242,6 +243,7 @@ impl FileTable {
             needed_by: file.needed_by,
             pinned_until: seen().filter_map(|hold| hold.pinned_until).max(),
             name: seen().map(|hold| &hold.name).find(|name| !name.is_empty()).cloned().unwrap_or_default(),
+            parts_length: (file.class == FileClass::Tree).then(|| parts.fold(0, u64::saturating_add)),
         })
     }
 

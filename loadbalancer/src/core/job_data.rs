@@ -1,0 +1,105 @@
+//! The data that a job reads and writes, as keys of the `DataTable`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use wire::job::{CHUNK_FILES_PATH, JobSpec, TABLE_PATH};
+use wire::limit::MIB;
+use wire::{ArraySpec, ChunkRange, FileId, JobId, NodeId};
+
+use super::data_table::{DataKey, Numbering};
+
+/// Up to this many bytes are fetched so quickly that they do not affect any choice.
+pub const NEGLIGIBLE_BYTES: u64 = MIB as u64;
+/// What the results of one chunk count as. The log that a load balancer reads does not have their size.
+const RESULT_BYTES: u64 = 2 * NEGLIGIBLE_BYTES;
+/// Number of a job's shared inputs that count, the largest first.
+const SHARED_INPUTS_MAX: usize = 4;
+
+/// Data that a chunk reads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SizedKey {
+    pub key: DataKey,
+    /// What a worker without the data has to fetch for one chunk.
+    pub bytes: u64,
+}
+
+#[derive(Debug)]
+pub struct JobData {
+    /// The large inputs that all chunks read.
+    pub shared: Vec<SizedKey>,
+    /// The largest input that differs from chunk to chunk. It decides which range goes where.
+    pub per_chunk: Option<SizedKey>,
+    /// The key of its own results; `None` if it runs no program.
+    pub results: Option<DataKey>,
+    /// Added to the index of a chunk to get its place under a key.
+    offset: u32,
+    /// For each worker, the chunk at which the search for its own ranges continues.
+    pub cursors: BTreeMap<NodeId, u32>,
+    /// Some of the jobs whose `parent` this one is, and that have started.
+    pub children: Vec<JobId>,
+}
+
+impl JobData {
+    /// `files` has the uuids of the job's stored inputs.
+    pub fn of(job: JobId, chunk_count: u32, spec: &JobSpec, files: &[FileId]) -> Self {
+        let (numbering, offset) = numbering_of(&spec.array, chunk_count);
+        let (mut shared, mut per_chunk) = (Vec::new(), Vec::new());
+        for (&file, input) in files.iter().zip(&spec.inputs.files) {
+            let bytes = input.piece.map(|(_, length)| length).or(input.parts_length).unwrap_or(input.file_length);
+            // Of a stored table, a chunk reads only its row.
+            if bytes <= NEGLIGIBLE_BYTES || input.path.starts_with(TABLE_PATH) {
+                continue;
+            }
+            if input.path == CHUNK_FILES_PATH {
+                let key = DataKey::ChunkFiles { tree: file, numbering };
+                per_chunk.push(SizedKey { key, bytes: bytes / u64::from(chunk_count.max(1)) });
+            } else {
+                shared.push(SizedKey { key: DataKey::Shared { file, piece: input.piece }, bytes });
+            }
+        }
+        for parent in spec.inputs.results.iter().filter(|results| results.is_same_chunk) {
+            per_chunk.push(SizedKey { key: DataKey::Results { job: parent.job, numbering }, bytes: RESULT_BYTES });
+        }
+        shared.sort_by_key(|input| (Reverse(input.bytes), input.key));
+        shared.dedup();
+        Self {
+            shared: shared.iter().copied().take(SHARED_INPUTS_MAX).collect(),
+            per_chunk: per_chunk.into_iter().min_by_key(|input| Reverse(input.bytes)),
+            results: (!spec.command.is_noop).then_some(DataKey::Results { job, numbering }),
+            offset,
+            cursors: BTreeMap::new(),
+            children: Vec::new(),
+        }
+    }
+
+    /// The job whose results decide which range goes where.
+    pub fn parent(&self) -> Option<JobId> {
+        match self.per_chunk?.key {
+            DataKey::Results { job, .. } => Some(job),
+            DataKey::Shared { .. } | DataKey::ChunkFiles { .. } => None,
+        }
+    }
+
+    /// The place of these chunks under a key.
+    pub fn place_of(&self, range: ChunkRange) -> ChunkRange {
+        ChunkRange::new(range.first + self.offset, range.count)
+    }
+
+    /// The chunks at a place that `place_of` has returned, or at a part of it.
+    pub fn chunks_at(&self, place: ChunkRange) -> ChunkRange {
+        ChunkRange::new(place.first - self.offset, place.count)
+    }
+}
+
+/// The numbering of an array, and its offset.
+fn numbering_of(array: &ArraySpec, chunk_count: u32) -> (Numbering, u32) {
+    if let [(first, _, 1)] = array.parts[..]
+        && first < u64::from(u32::MAX - chunk_count)
+    {
+        return (Numbering::Numbers, first as u32);
+    }
+    let numbers = array.parts.iter().flat_map(|(first, last, step)| [first, last, step]);
+    let bytes: Vec<u8> = numbers.flat_map(|number| number.to_le_bytes()).collect();
+    (Numbering::Positions(content::hash_bytes(&bytes)), 0)
+}
