@@ -100,8 +100,9 @@ impl Dev {
         let cluster = folder.path().join("cluster");
         let log = File::create(folder.path().join("dev.log")).expect("a log");
         let mut child = Command::new(ZG)
-            .args(["dev", "--workers", &workers.to_string(), "--cpus", "2", "--dir"])
+            .args(["dev", "--workers", &workers.to_string(), "--dir"])
             .arg(&cluster)
+            .args(if arguments.contains(&"--cpus") { &[][..] } else { &["--cpus", "2"] })
             .args(arguments)
             .env("XDG_RUNTIME_DIR", folder.path())
             .env("ZG_LOG", "info")

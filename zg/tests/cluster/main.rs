@@ -28,6 +28,7 @@ mod market;
 mod members;
 mod monitoring;
 mod openapi;
+mod placement;
 mod processes;
 mod projects;
 mod reference;

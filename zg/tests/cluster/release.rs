@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::dev::Dev;
+use crate::placement::{ArraySize, read_from_two_storage_nodes, run_array_twice, run_pipeline, with_four_workers};
 use crate::verdicts::{signal_all, stop_storage, stream};
 
 #[test]
@@ -30,4 +31,12 @@ fn a_sparse_file_of_15_terabytes_costs_its_slot_a_minute_beyond_the_time_limit()
     assert_eq!(dev.job(&job)["state"], "failed");
     assert!(dev.zg(&["job", "logs", "--stderr", &job]).text().contains("'huge' is not kept"));
     assert_eq!(dev.zg(&["job", "cat", &format!("{job}.0/small")]).text(), "42\n");
+}
+
+#[test]
+fn two_hundred_chunks_of_four_mebibytes_go_to_their_data() {
+    let size = ArraySize { chunks: 200, length: 4 << 20 };
+    run_array_twice(&with_four_workers(), size);
+    run_pipeline(&with_four_workers(), size);
+    read_from_two_storage_nodes(640 << 20);
 }
