@@ -105,6 +105,7 @@ fn results_entry(first: u32, shape: &Shape) -> Vec<u8> {
             signal: None,
             cause: Cause::None,
             bundle: None,
+            cache: None,
         };
         if shape.alike == 1 {
             return program;

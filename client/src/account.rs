@@ -14,6 +14,7 @@ use wire::change::{AccessChange, NamedUser, NewInvitation, NewToken, Sharing};
 use wire::query::{FindTokenOwner, GetOwnAccount, ListAccounts, ListEvents};
 use wire::quota::QuotaChange;
 use wire::record::{AccountRecord, EventRecord};
+use wire::secret::NewSecret;
 use wire::{
     AccountId, Audience, ChangeAccess, ClientKey, Duration, FixedPart, JobId, MasterAddress, Record, Role, Scope,
     ShareJob,
@@ -156,6 +157,17 @@ impl Connection {
     /// Revokes a key of an account. Returns false if it was already revoked.
     pub fn revoke_key(&mut self, key: ClientKey, with_joined: bool) -> Result<bool, ClientError> {
         self.change_access(&AccessChange::Revoke { key, with_joined })
+    }
+
+    /// Sets a secret of this account.
+    pub fn set_secret(&mut self, secret: NewSecret) -> Result<(), ClientError> {
+        secret.check().map_err(ClientError::Request)?;
+        self.change_access(&AccessChange::SetSecret(secret)).map(drop)
+    }
+
+    /// Returns false if this account has no such secret.
+    pub fn remove_secret(&mut self, name: &str) -> Result<bool, ClientError> {
+        self.change_access(&AccessChange::RemoveSecret { name: name.into() })
     }
 
     pub(crate) fn change_access(&mut self, change: &AccessChange) -> Result<bool, ClientError> {

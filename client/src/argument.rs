@@ -20,7 +20,7 @@ pub fn describe(name: &str, of: &Type) -> &'static str {
         "customer_signature" => "The customer's signature of the canonical JSON, if another account signs the command",
         "customer_tid" => "Number of the customer's account, if another account signs the command",
         "data_json" => "Additional data as a JSON object",
-        "datadir" => "Location of the data",
+        "datadir" => "URL of the data, or id of a stored directory; the protocol's jobs find it at `datadir`",
         "description" => "Description of the account",
         "digest" => "Hash, 64 hex digits",
         "dispatcher" => "Account of the dispatcher",

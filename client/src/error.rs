@@ -92,7 +92,7 @@ impl ClientError {
     }
 
     /// True if the same request for another file would fail too.
-    pub(crate) fn affects_all(&self) -> bool {
+    pub fn affects_all(&self) -> bool {
         matches!(self, Self::Interrupted | Self::NoMaster { .. })
     }
 

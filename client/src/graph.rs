@@ -102,8 +102,7 @@ impl Connection {
     /// Returns the request that submits a job whose files are stored.
     pub fn request_for(&mut self, draft: &JobDraft) -> JobRequest {
         let mut numbers: BTreeMap<JobId, String> = BTreeMap::new();
-        for other in draft.spec.start.after.iter().map(|after| after.job).chain(draft.spec.inputs.uses.iter().copied())
-        {
+        for other in draft.spec.start.after.iter().map(|after| after.job).chain(draft.spec.needed_jobs()) {
             let known = self.job_by_id(other).map(|job| job.number.to_string());
             numbers.insert(other, known.unwrap_or_else(|_| other.to_string()));
         }
@@ -174,7 +173,8 @@ impl Connection {
             }
             again.push((dependent, draft));
         }
-        let jobs = again.into_iter().map(|(_, draft)| draft).collect();
+        let mut jobs: Vec<JobDraft> = again.into_iter().map(|(_, draft)| draft).collect();
+        jobs.iter_mut().try_for_each(|draft| self.find_earlier_jobs(&mut draft.spec))?;
         Ok(GraphDraft { resumed, ..GraphDraft::new(job.name.clone(), jobs) })
     }
 
@@ -216,6 +216,12 @@ fn renewed(result: &ResultInput, old: &JobRecord, new: &JobDraft) -> Result<Vec<
             None => (old.job, directory.clone(), directory),
         }
     };
+    if result.is_merged {
+        let number = old.number;
+        return Err(ClientError::Request(format!(
+            "merged results come from one job. Rerun the whole job: zg job resubmit {number} --with-dependents"
+        )));
+    }
     if !result.path.is_empty() {
         let path = bytes_text(&result.path);
         let (chunk, rest) = path.split_once('/').map_or((&path[..], None), |(chunk, rest)| (chunk, Some(rest)));
@@ -234,7 +240,7 @@ fn renewed(result: &ResultInput, old: &JobRecord, new: &JobDraft) -> Result<Vec<
     }
     let each = (0..count as u32).map(place).map(|(job, path, name)| {
         let to = [&result.to[..], b"/", name.as_bytes()].concat();
-        ResultInput { job, path: path.into_bytes(), to, is_same_chunk: false }
+        ResultInput { job, path: path.into_bytes(), to, is_same_chunk: false, is_merged: false }
     });
     Ok(each.collect())
 }

@@ -3,7 +3,8 @@
 //! An index maps stamps to hashes, and is a file in the user's cache directory. It may be lost or unwritable at any
 //! time: then files are read again, and nothing is taken for a result of an earlier `zg job get`.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, Metadata};
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -11,8 +12,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use content::hash_bytes;
-use wire::Hash;
+use content::{hash_bytes, hash_file};
+use wire::job::TableRow;
+use wire::{Hash, JobId};
 
 /// Number of entries that an index keeps although they were not used.
 const UNUSED_MAX: usize = 100_000;
@@ -31,8 +33,14 @@ impl FileStamp {
         Self::of_bytes(&numbers.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
     }
 
+    /// Identifies an absolute path, or a content at that path.
+    fn of_place(path: &Path, content: Option<Hash>) -> Self {
+        let content = content.as_ref().map_or(&[][..], |hash| &hash.0);
+        Self::of_bytes(&[path.as_os_str().as_bytes(), &[0], content].concat())
+    }
+
     /// Identifies a directory, whatever it contains, until it is renamed or made again.
-    fn of_directory(path: &Path, directory: &Metadata) -> Self {
+    pub(crate) fn of_directory(path: &Path, directory: &Metadata) -> Self {
         let born = directory.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
         let numbers = [directory.dev().into(), directory.ino().into(), born.as_nanos()].map(u128::to_le_bytes);
         Self::of_bytes(&[&numbers.concat(), path.as_os_str().as_bytes()].concat())
@@ -62,6 +70,34 @@ impl HashIndex {
     /// The hashes of the results that were written to a directory.
     pub(crate) fn of_written(directory: &Path) -> Self {
         Self::open("written", directory)
+    }
+
+    /// The results that were added to a directory, and not put in the place of an input, each with the hash of the
+    /// command that has made it.
+    pub(crate) fn of_added(directory: &Path) -> Self {
+        Self::open("added", directory)
+    }
+
+    /// Records an added file, so that it is known by its content once its stamp has changed.
+    pub(crate) fn insert_added(&mut self, path: &Path, stamp: FileStamp, content: Hash, command: Hash) {
+        self.insert(stamp, command);
+        self.insert(FileStamp::of_place(path, None), Hash::NIL);
+        self.insert(FileStamp::of_place(path, Some(content)), command);
+    }
+
+    /// The command that has added a file or directory.
+    pub(crate) fn maker_of(&self, path: &Path, found: &Metadata) -> Option<Hash> {
+        if found.is_dir() {
+            return self.peek(FileStamp::of_directory(path, found));
+        }
+        self.peek(FileStamp::of_file(found)).or_else(|| {
+            self.peek(FileStamp::of_place(path, None))?;
+            let content = match found.is_file() {
+                true => hash_file(fs::File::open(path).ok()?).ok()?.0,
+                false => hash_bytes(fs::read_link(path).ok()?.as_os_str().as_bytes()),
+            };
+            self.peek(FileStamp::of_place(path, Some(content)))
+        })
     }
 
     fn open(subject: &str, directory: &Path) -> Self {
@@ -129,6 +165,67 @@ impl ResultDirectories {
 
     pub fn save(&mut self) {
         self.0.save();
+    }
+}
+
+/// Identifies a command in an index. `words` are its arguments, or its only script.
+pub fn command_hash<'a>(words: impl IntoIterator<Item = &'a [u8]>) -> Hash {
+    hash_bytes(&words.into_iter().collect::<Vec<_>>().join(&0))
+}
+
+/// Identifies the command of one chunk, from the `command_hash` of its job.
+pub fn row_hash(command: Hash, row: &TableRow) -> Hash {
+    if row.0.is_empty() { command } else { hash_bytes(&[&command.0[..], &row.name()].concat()) }
+}
+
+/// The files and directories that `zg job get` has added anywhere, and whose content has not changed since.
+#[derive(Debug, Default)]
+pub struct AddedResults(RefCell<BTreeMap<PathBuf, HashIndex>>);
+
+impl AddedResults {
+    /// True for an added file, and for an added directory with nothing else in it. With `commands`, only what these
+    /// have made counts. `path` must be canonical.
+    pub fn contains(&self, path: &Path, found: &Metadata, commands: Option<&BTreeSet<Hash>>) -> bool {
+        let maker = path.ancestors().skip(usize::from(!found.is_dir())).find_map(|directory| {
+            let mut indexes = self.0.borrow_mut();
+            if !indexes.contains_key(directory) {
+                indexes.insert(directory.to_owned(), HashIndex::of_added(directory));
+            }
+            indexes[directory].maker_of(path, found)
+        });
+        let is_added = |entry: io::Result<fs::DirEntry>| {
+            entry.is_ok_and(|entry| entry.metadata().is_ok_and(|found| self.contains(&entry.path(), &found, commands)))
+        };
+        maker.is_some_and(|maker| commands.is_none_or(|commands| commands.contains(&maker)))
+            && (!found.is_dir() || fs::read_dir(path).is_ok_and(|mut entries| entries.all(is_added)))
+    }
+}
+
+/// The local files that a cached job has its rows from, or has sent to single chunks.
+#[derive(Debug, Default)]
+pub struct RowFiles(HashIndex);
+
+impl RowFiles {
+    fn index(job: JobId) -> HashIndex {
+        HashIndex::open("rows", job.to_string().as_ref())
+    }
+
+    /// Adds those of an earlier job, as far as this machine knows them.
+    pub fn inherit(&mut self, job: JobId) {
+        self.0.used.append(&mut Self::index(job).unused);
+    }
+
+    /// `path` is absolute.
+    pub fn insert(&mut self, path: &Path) {
+        self.0.insert(FileStamp::of_place(path, None), Hash::NIL);
+    }
+
+    pub fn contains(&self, path: &Path) -> bool {
+        !self.0.used.is_empty() && self.0.peek(FileStamp::of_place(path, None)).is_some()
+    }
+
+    pub fn save(self, job: JobId) {
+        HashIndex { has_changed: !self.0.used.is_empty(), used: self.0.used, ..Self::index(job) }.save();
     }
 }
 

@@ -111,11 +111,11 @@ impl Connection {
         Ok(JobId::keyed(content::hash_bytes(key.as_bytes()), self.own_account()?))
     }
 
-    /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the begin time and,
-    /// with `is_singleton`, the dependencies. A repeated request is then equal to the first one.
+    /// If a job with this draft's ID exists, copies its time-dependent settings into the draft: the begin time, the
+    /// jobs that it reuses and, with `is_singleton`, the dependencies. A repeated request is then equal to the first.
     pub(crate) fn keep_first_times(&mut self, draft: &mut JobDraft, is_singleton: bool) -> Result<(), ClientError> {
         let has_begin = draft.spec.start.begin_at.is_some();
-        if !has_begin && !is_singleton {
+        if !has_begin && !is_singleton && draft.spec.cache.is_none() {
             return Ok(());
         }
         let first = match self.job_by_id(draft.job) {
@@ -124,6 +124,11 @@ impl Connection {
             }
             record => self.as_submitted(&record?)?.spec,
         };
+        if let Some((cache, first)) = draft.spec.cache.as_mut().zip(first.cache)
+            && !cache.is_chosen
+        {
+            cache.earlier = first.earlier;
+        }
         if has_begin {
             draft.spec.start.begin_at = first.start.begin_at;
         }

@@ -44,7 +44,7 @@ pub use connection::{Connection, OnProgress, OnWaiting, Position};
 pub use error::{ClientError, ReadError};
 pub use file::{InputSource, stage_reader};
 pub use graph::{GraphDraft, Rerun};
-pub use index::{HashIndex, ResultDirectories};
+pub use index::{AddedResults, HashIndex, ResultDirectories, RowFiles, command_hash, row_hash};
 pub use job::{JobDraft, Submitted};
 pub use keep::{Checked, FileCheck};
 pub use ledger::escaped;

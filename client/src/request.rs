@@ -9,6 +9,7 @@
 //! `JobRequest::of` is the reverse of the last step. Both functions name every field of the request and of the spec, so
 //! a new field does not compile until both handle it.
 
+mod cache;
 mod graph;
 mod input;
 mod json;
@@ -26,13 +27,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wire::job::{
     ChunkLimits, HostAccess, Invocation, JobInputs, JobOutputs, JobPayment, JobSpec, JobTable, Project, Requirements,
-    RetryPolicy, StartRules, TemplateNames,
+    RetryPolicy, StartRules, TemplateNames, is_url,
 };
 use wire::{ArraySpec, JobId};
 
+pub use cache::{CacheChoice, ParentRows};
 pub use graph::{GraphJob, GraphRequest};
 pub use input::{FutureResults, StoredSource};
-pub use lookup::{ParentJob, Referents};
+pub use lookup::{DATADIR_PATH, ParentJob, Referents};
 pub use project::ProjectRequest;
 pub use table::{TableSource, TableSources, split_column};
 pub use value::{
@@ -98,9 +100,12 @@ pub struct JobRequest {
     /// or if it has a Makefile, pyproject.toml or .zgignore. Its files then keep their paths, even ignored ones. A path
     /// with a column, such as 'reads/{sample}.fq', gives each chunk only its own file.
     ///
+    /// SRC may be a URL: s3://BUCKET/PREFIX, hdfs://HOST:PORT/PATH, or https:// for one file. Its objects are imported
+    /// once, and again only when they have changed; see doc/urls.md.
+    ///
     /// job:JOB, job:JOB.CHUNK and job:JOB/PATH select results of another job, as listed by `zg job ls`. If DST is `.`,
     /// the results are placed directly in the working directory. A quoted pattern such as 'job:JOB/*/part.txt'
-    /// concatenates the files in chunk order.
+    /// concatenates the files in chunk order. job:JOB.merged is one directory with the files of all chunks.
     ///
     /// If the other job has not ended, this one waits for it. 'job:JOB.%{CHUNK}' selects the results of the chunk with
     /// the same number: each chunk starts when its counterpart has finished, as with --after each:JOB.
@@ -174,6 +179,20 @@ pub struct JobRequest {
     #[arg(long, help_heading = COMMAND)]
     #[schemars(skip)]
     pub env_all: bool,
+    /// Set the variable NAME to your secret of that name; see `zg secret set`
+    ///
+    /// The job holds only the name. Transfers from and to URLs get those that begin with AWS_ or HADOOP_.
+    #[arg(long, value_name = "NAME", help_heading = COMMAND)]
+    #[serde(deserialize_with = "value::list")]
+    pub secret: Vec<String>,
+    /// Reuse the results of earlier chunks that had the same command, variables and inputs
+    ///
+    /// They come from your last three jobs with --cache and the same name or command, or from JOB. With
+    /// --cache=refresh, all chunks run again. The worker's own programs and the network are not compared. With a
+    /// table, $ZG_CHUNK is not set. `zg job explain` says why chunks ran; see doc/cache.md.
+    #[arg(long, value_name = "JOB", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(help_heading = COMMAND)]
+    pub cache: Option<CacheChoice>,
     /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
     ///
     /// The value may contain columns, and %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), and %{NODE}, the name of
@@ -349,6 +368,8 @@ impl JobRequest {
             name,
             replace,
             env,
+            secret,
+            cache,
             chunk_env,
             stdin,
             image,
@@ -397,8 +418,15 @@ impl JobRequest {
             Some(script) => shell_arguments(script, &command, &names)?,
             None => arguments(command, noop, image.is_some())?,
         };
+        if let Some(url) = output.iter().map(|pattern| pattern.clone().into_bytes()).find(|pattern| is_url(pattern)) {
+            return Err(ClientError::field(
+                "output",
+                format!("{} is a URL. To write results there, use --put", Text(url)),
+            ));
+        }
         let standard = JobSpec::default();
         let spec = JobSpec {
+            cache: cache.map_or(Ok(None), |choice| choice.to_cache(name.as_ref(), referents))?,
             name: name.unwrap_or_default().0,
             array: self.chunks(&table),
             command: Invocation {
@@ -409,6 +437,7 @@ impl JobRequest {
                 submit_dir: submit_dir.map(|path| path.0).filter(|path| !path.is_empty()),
                 is_noop: noop,
                 is_shell: shell.is_some(),
+                secrets: secret.into_iter().collect(),
             },
             inputs: JobInputs { prefetch, ..JobInputs::default() },
             outputs: JobOutputs {
@@ -483,10 +512,19 @@ impl JobRequest {
             table,
             project,
             requirements,
+            cache,
         } = draft.spec.clone();
         let Requirements { gpus_milli, named, labels, nodes, excluded_nodes, is_exclusive } = requirements;
-        let Invocation { mut arguments, environment, chunk_environment, replace, submit_dir, is_noop, is_shell } =
-            command;
+        let Invocation {
+            mut arguments,
+            environment,
+            chunk_environment,
+            replace,
+            submit_dir,
+            is_noop,
+            is_shell,
+            secrets,
+        } = command;
         let shell = is_shell.then(|| std::mem::take(&mut arguments).pop()).flatten().map(Text);
         let JobInputs { prefetch, files: _, stdin: _, program: _, image: _, results: _, uses: _ } = inputs;
         let JobOutputs { patterns, save_every_ms, keep } = outputs;
@@ -518,6 +556,8 @@ impl JobRequest {
             name: unless(name, Vec::new()).map(Text),
             replace: replace.map(Text),
             env: Variable::list(environment),
+            secret: secrets.into_iter().collect(),
+            cache: cache.map(|cache| CacheChoice::of(cache, &word_of)),
             chunk_env: Variable::list(chunk_environment),
             stdin,
             image,
@@ -609,6 +649,7 @@ fn replaced(text: Text, arguments: &[Vec<u8>], project: &Project) -> Result<Vec<
 
 fn absolute(field: &str, path: Option<Text>) -> Result<Option<Vec<u8>>, ClientError> {
     match path {
+        Some(path) if is_url(&path.0) => Err(ClientError::field(field, format!("{path} is a URL, not a path"))),
         Some(path) if !path.0.starts_with(b"/") => {
             Err(ClientError::local_form(field, format!("the relative path '{path}'"), "use an absolute path"))
         }

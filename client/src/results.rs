@@ -342,6 +342,7 @@ impl Connection {
             if let Err(error) = directory.and_then(|it| it.set_permissions(mode).and(it.set_times(times(result)))) {
                 fetched.fail(result, ReadError::Output(error))?;
             }
+            known.record_directory(Path::new(OsStr::from_bytes(&result.path)));
         }
         Ok(())
     }

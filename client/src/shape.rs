@@ -55,6 +55,7 @@ pub fn job(job: &JobRecord) -> JobJson {
         command: text(&job.command),
         array: array_text(&job.array),
         files_lost: job.files_lost,
+        reused: job.reused,
         owner: owner(job),
         reason: logged_reason(job).map(|reason| reason.code),
         waits_for: job.waits_for.clone(),
@@ -134,6 +135,7 @@ pub fn chunk(array: &ArraySpec, chunk: &ChunkRecord, outputs: Option<&[OutputEnt
         cause: cause(chunk),
         attempt: chunk.attempt,
         exit_code: result.and_then(|result| result.exit_code),
+        reused: result.and_then(|result| result.cache).map(|mark| mark.is_reused),
         signal: result.and_then(|result| result.signal),
         node: chunk.node.and_then(node_id),
         executor: result.map(|result| result.executor.word()),
@@ -386,6 +388,7 @@ mod tests {
             signal: None,
             cause: Cause::None,
             bundle: Some(bundle),
+            cache: None,
         };
         let node = NodeId([2; 16]);
         let record = ChunkRecord {
@@ -411,7 +414,7 @@ mod tests {
         };
         let outputs = [output(b"a", 3), output(b"empty", 0), output(b"b", 4)];
         let value = json!(chunk(&ArraySpec::parse("5-6").unwrap(), &record, Some(&outputs)));
-        let documented = "chunk state cause attempt exit_code signal node executor sandbox cpu_us max_rss_bytes load \
+        let documented = "chunk state cause attempt exit_code reused signal node executor sandbox cpu_us max_rss_bytes load \
                           started_at finished_at stdout stderr outputs";
         assert_eq!(keys(&value).join(" "), documented);
         assert_eq!((&value["chunk"], &value["max_rss_bytes"]), (&json!(6), &json!(3072)));

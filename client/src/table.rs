@@ -57,7 +57,7 @@ impl SentChunkFiles {
 
 impl Connection {
     /// Reads the tree that is the input of a job at `path`, if there is one.
-    pub(crate) fn input_tree(&mut self, draft: &JobDraft, path: &[u8]) -> Result<Option<Tree<Vec<u8>>>, ClientError> {
+    pub fn input_tree(&mut self, draft: &JobDraft, path: &[u8]) -> Result<Option<Tree<Vec<u8>>>, ClientError> {
         let Some(position) = draft.spec.input_at(path) else { return Ok(None) };
         self.tree(draft.inputs[position], draft.spec.inputs.files[position].file_length).map(Some)
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use client::{Cluster, Connection};
 use ledger::Kind;
 use ledger::action::text::hex;
-use ledger::tasks::PROGRAM;
+use ledger::tasks::{PRIVATE, PROGRAM};
 use oci_client::client::{ClientConfig, ClientProtocol};
 use oci_client::secrets::RegistryAuth;
 use oci_client::{Reference, RegistryOperation};
@@ -20,6 +20,8 @@ use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tokio::runtime::Handle;
 use tokio_stream::StreamExt;
+use wire::query::GetRegistryLogin;
+use wire::secret::REGISTRY_PREFIX;
 use wire::{FileAddress, FileId, Hash};
 
 use crate::config::{Config, Error};
@@ -51,7 +53,8 @@ pub struct Importer {
 struct Imported {
     hash: Hash,
     length: u64,
-    is_program: bool,
+    /// Empty, `PROGRAM` or `PRIVATE`.
+    kind: &'static str,
 }
 
 impl Importer {
@@ -92,9 +95,8 @@ impl Importer {
             set_status(connection, &signer, json!({ "task_id": id, "status": "IMPORTING", "import": import }))?;
         }
         let repository = task["repository"].as_str().unwrap_or_default();
-        let mut status = match self.store(connection, repository) {
-            Ok(Imported { hash, length, is_program }) => {
-                let kind = if is_program { PROGRAM } else { "" };
+        let mut status = match self.store(connection, id.as_u64().unwrap_or_default(), repository) {
+            Ok(Imported { hash, length, kind }) => {
                 json!({ "task_id": id, "status": "READY", "digest": hex(&hash.0), "size": length, "error": kind })
             }
             Err(why) => {
@@ -109,7 +111,7 @@ impl Importer {
     }
 
     /// Stores an image and pins its file.
-    fn store(&self, connection: &mut Connection, repository: &str) -> Result<Imported, Error> {
+    fn store(&self, connection: &mut Connection, task: u64, repository: &str) -> Result<Imported, Error> {
         let (file, imported) = match repository.strip_prefix("file:") {
             Some(uuid) => {
                 let file: FileId = uuid.parse().map_err(|_| format!("'{uuid}' is not the UUID of a file"))?;
@@ -122,17 +124,45 @@ impl Importer {
                 if !is_program {
                     self.check(&archive)?;
                 }
-                (file, Imported { hash: record.hash, length: record.length, is_program })
+                (
+                    file,
+                    Imported { hash: record.hash, length: record.length, kind: if is_program { PROGRAM } else { "" } },
+                )
             }
             None => {
-                let archive = self.runtime.block_on(self.fetch(repository))?;
+                let (archive, kind) = match self.runtime.block_on(self.fetch(repository)) {
+                    Ok(archive) => (archive, ""),
+                    Err(error) => (self.pull_with_password(connection, task, repository, error)?, PRIVATE),
+                };
                 self.check(&archive)?;
                 let staged = connection.put_file(archive.path())?;
-                (staged.file, Imported { hash: staged.hash, length: staged.length, is_program: false })
+                (staged.file, Imported { hash: staged.hash, length: staged.length, kind })
             }
         };
         connection.pin_file(file, PIN_SECONDS, None)?;
         Ok(imported)
+    }
+
+    /// Tries again with the password of the task's owner. `error` is why the import has failed without one.
+    fn pull_with_password(
+        &self,
+        connection: &mut Connection,
+        task: u64,
+        repository: &str,
+        error: Error,
+    ) -> Result<NamedTempFile, Error> {
+        let Some(registry) = repository.parse().ok().map(|reference: Reference| reference.registry().to_owned()) else {
+            return Err(error);
+        };
+        let Some(login) = connection.ask(&GetRegistryLogin { task, registry: registry.clone() })?.login else {
+            let is_refused = error.to_string().to_lowercase().contains("authori");
+            let hint = format!("{error}. To give it USER:PASSWORD: zg secret set {REGISTRY_PREFIX}{registry}");
+            return Err(if is_refused { hint.into() } else { error });
+        };
+        let login = String::from_utf8_lossy(&login.0);
+        let (user, password) = login.split_once(':').unwrap_or((&login, ""));
+        let auth = RegistryAuth::Basic(user.into(), password.into());
+        self.runtime.block_on(self.pull(repository, &auth, NamedTempFile::new()?))
     }
 
     /// Unpacks the image once, so that a broken one is reported here and not by each of its runs.
@@ -157,7 +187,7 @@ impl Importer {
                 return Ok(archive);
             }
         }
-        self.pull(repository, archive).await
+        self.pull(repository, &RegistryAuth::Anonymous, archive).await
     }
 
     /// Writes a piece of an image, and adds its length to `size`, the bytes of the image so far.
@@ -170,7 +200,12 @@ impl Importer {
         Ok(file.write_all(piece)?)
     }
 
-    async fn pull(&self, repository: &str, mut archive: NamedTempFile) -> Result<NamedTempFile, Error> {
+    async fn pull(
+        &self,
+        repository: &str,
+        auth: &RegistryAuth,
+        mut archive: NamedTempFile,
+    ) -> Result<NamedTempFile, Error> {
         let reference: Reference = repository.parse().map_err(|error| format!("{repository}: {error}"))?;
         let registry = reference.registry().to_owned();
         if !self.registries.contains(&registry) {
@@ -189,9 +224,8 @@ impl Importer {
             ..ClientConfig::default()
         });
         let failed = |error: oci_client::errors::OciDistributionError| format!("{registry}: {error}");
-        let auth = RegistryAuth::Anonymous;
-        client.auth(&reference, &auth, RegistryOperation::Pull).await.map_err(failed)?;
-        let (mut manifest, _) = client.pull_image_manifest(&reference, &auth).await.map_err(failed)?;
+        client.auth(&reference, auth, RegistryOperation::Pull).await.map_err(failed)?;
+        let (mut manifest, _) = client.pull_image_manifest(&reference, auth).await.map_err(failed)?;
         // Ignore the URLs in the manifest: they could point into the gateway's internal network.
         manifest.layers.iter_mut().chain([&mut manifest.config]).for_each(|blob| blob.urls = None);
         let mut config = Vec::new();

@@ -12,6 +12,12 @@ pub fn whole_repository(text: &str) -> Result<String> {
     Ok(require!(complete(text), "repository_invalid", "not an image reference: {text}"))
 }
 
+/// Host and port of the registry that an image reference names.
+pub(crate) fn registry_of(text: &str) -> &str {
+    let first = text.split_once('/').map(|(first, _)| first);
+    first.filter(|first| first.contains(['.', ':']) || *first == "localhost").unwrap_or("docker.io")
+}
+
 fn complete(text: &str) -> Option<String> {
     if let Some(file) = text.strip_prefix("file:") {
         return from_uuid(file).map(|_| text.to_owned());

@@ -46,7 +46,13 @@ impl JobBuilder {
 
     /// Each chunk reads the results of its counterpart.
     fn reading(mut self, job: JobId) -> Self {
-        self.spec.inputs.results.push(ResultInput { job, is_same_chunk: true, path: Vec::new(), to: b"in".to_vec() });
+        self.spec.inputs.results.push(ResultInput {
+            job,
+            is_same_chunk: true,
+            path: Vec::new(),
+            to: b"in".to_vec(),
+            is_merged: false,
+        });
         self.spec.inputs.uses.push(job);
         self
     }

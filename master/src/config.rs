@@ -296,6 +296,8 @@ pub struct CoreConfig {
     /// Address at which other masters reach this one. If it is empty, no master can be added to the group.
     pub raft_endpoint: String,
     pub public_key: ClientKey,
+    /// The secret half of `public_key`. It opens this master's share of the key that encrypts secrets.
+    pub secret_key: [u8; 32],
     pub pid: u32,
     /// The keys of the first nodes and operators, from this master's certificate directory.
     pub seeds: Vec<AdmittedKey>,
@@ -322,6 +324,7 @@ impl CoreConfig {
             endpoint: String::new(),
             raft_endpoint: String::new(),
             public_key: ClientKey::default(),
+            secret_key: [0; 32],
             pid: 0,
             seeds: Vec::new(),
             receipt_key,

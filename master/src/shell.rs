@@ -44,6 +44,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         .map_err(|error| format!("receipt key {}: {error}", config.receipt_key.display()))?;
 
     let (public_key, own_certificate) = (certificate.public, certificate.clone());
+    let secret_key = certificate.secret.ok_or("the certificate of this master has no secret key")?;
     let mut binds = vec![Bind { address: config.bind.clone(), class: PeerClass::Control }];
     binds.extend(config.raft_bind.clone().map(|address| Bind { address, class: PeerClass::Raft }));
     let mut endpoint = Endpoint::open(EndpointConfig {
@@ -92,6 +93,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         endpoint: control.clone(),
         raft_endpoint,
         public_key,
+        secret_key,
         seeds,
         pid: std::process::id(),
         receipt_key,

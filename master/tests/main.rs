@@ -19,6 +19,7 @@ mod query;
 mod raft;
 mod records;
 mod remains;
+mod reuse;
 mod scenario;
 mod shell_master;
 mod succession;

@@ -4,6 +4,7 @@ use crate::BootNonce;
 use crate::allocator::AllocatorPlan;
 use crate::job::JobControl;
 use crate::quota::QuotaChange;
+use crate::secret::NewSecret;
 use crate::{AccountId, Audience, ClientKey, NodeId, Role, Scope, WallTime, choice_record};
 
 /// The body of `change_job`: a change of how the chunks of a job are started.
@@ -169,9 +170,14 @@ pub enum AccessChange {
     /// Removes the plan of an allocator of the sender's account.
     #[bilrost(tag(10), message)]
     RemoveAllocator { name: String },
+    /// Sets a secret of the sender's account. This request itself never enters the log.
+    #[bilrost(11)]
+    SetSecret(NewSecret),
+    #[bilrost(tag(12), message)]
+    RemoveSecret { name: String },
 }
 
-choice_record!(AccessChange, 1 - 10);
+choice_record!(AccessChange, 1 - 12);
 
 /// An invitation to create.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]

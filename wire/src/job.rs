@@ -5,14 +5,17 @@
 //! log to the load balancer and the worker. Each of them refuses a job with a field that it does not know.
 
 mod addition;
+mod cache;
 mod fit;
 mod placeholder;
 mod project;
 mod rule;
 mod spec;
 mod table;
+mod transfer;
 
 pub use addition::{JobAdditions, JobCopy, Service, Volume};
+pub use cache::{CacheMark, EARLIER_JOBS_MAX, JobCache};
 pub use fit::{JobDemand, JobShape, Misfit, WAIT_HINT, WorkerFacts, WorkerKind};
 pub use placeholder::{
     ChunkValues, PlaceholderError, PlaceholderValues, Substitute, Substitution, TemplateNames, check_placeholders,
@@ -22,6 +25,7 @@ pub use project::*;
 pub use rule::{SpecError, check_path};
 pub use spec::*;
 pub use table::*;
+pub use transfer::{OBJECT_SUFFIXES, TRANSFER_NAME, is_url, object_columns};
 
 use crate::{DecodeError, FileId, Reader, Record, Writer};
 

@@ -40,6 +40,7 @@ pub mod resources;
 pub mod result;
 pub mod run;
 pub mod running;
+pub mod secret;
 pub mod segment;
 mod session;
 mod status;

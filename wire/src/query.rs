@@ -7,6 +7,7 @@ use crate::job::Input;
 use crate::record::{
     AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord,
 };
+use crate::secret::{AssignmentProof, RegistryLogin, SecretRecord, SecretsAnswer};
 use crate::segment::SegmentRecord;
 use crate::{ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record, choice_record};
 
@@ -335,6 +336,45 @@ pub struct GetDemand {
     pub allocator: String,
 }
 
+/// Lists the newest of the sender's cached jobs that have finished chunks and this name or this command. If there are
+/// too many, those with both are preferred, and then those with the name. None is older than such a job
+/// with `--cache=refresh`. There is only one page.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListCachedJobs {
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub name: Vec<u8>,
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub arguments: Vec<Vec<u8>>,
+    #[bilrost(3)]
+    pub page: Paging,
+}
+
+/// Lists the secrets of the sender's account, without their values.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListSecrets {
+    #[bilrost(1)]
+    pub page: Paging,
+}
+
+/// For workers: reads the secrets of a job of which the sender holds a chunk.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetJobSecrets {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub proof: AssignmentProof,
+}
+
+/// For gateways: reads the password with which the image of a task is imported, while that import is under way.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetRegistryLogin {
+    #[bilrost(1)]
+    pub task: u64,
+    /// Host and port.
+    #[bilrost(2)]
+    pub registry: String,
+}
+
 /// Reads a view of the ledger.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ViewLedger {
@@ -446,5 +486,9 @@ questions! {
     26 GetGatewayKey "gateway key" -> ClusterSecret;
     27 ListAllocators "allocators" -> [AllocatorRecord];
     28 GetDemand "demand" -> WorkerDemand;
-    35 CheckStored "stored" -> FileVerdicts;
+    29 ListCachedJobs "cached jobs" -> [JobRecord];
+    30 ListSecrets "secrets" -> [SecretRecord];
+    31 GetJobSecrets "job secrets" -> SecretsAnswer;
+    32 GetRegistryLogin "registry login" -> RegistryLogin;
+    33 CheckStored "stored" -> FileVerdicts;
 }

@@ -232,6 +232,15 @@ pub struct StoredFile {
 }
 
 impl StoredFile {
+    /// Names a file of an earlier job in a batch with reused results. The masters know the rest.
+    pub fn reference(file: FileId) -> Self {
+        Self { file, hash: Hash::NIL, length: 0, class: FileClass::Result, receipts: Vec::new() }
+    }
+
+    pub fn is_reference(&self) -> bool {
+        *self == Self::reference(self.file)
+    }
+
     /// Appends the dense encoding, which results and `record_file` use.
     pub fn encode(&self, to: &mut Writer) {
         self.put(to);

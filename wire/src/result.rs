@@ -1,6 +1,7 @@
 //! The result of a chunk, and where its outputs are stored.
 
 use crate::encoding::{Encoding, encode_fields};
+use crate::job::CacheMark;
 use crate::tree::EntryTime;
 use crate::{
     Cause, DecodeError, EntryKind, Executor, FileAddress, FileId, Hash, OutputStream, Reader, SandboxLevel, WallTime,
@@ -189,6 +190,10 @@ const EXECUTOR_SHIFT: u8 = 6;
 /// The two bits below are its sandbox level.
 const SANDBOX_SHIFT: u8 = 4;
 
+/// Bits beside the cause of a result: a key follows, and the result is reused.
+const HAS_KEY: u8 = 0x80;
+const IS_REUSED: u8 = 0x40;
+
 /// The result of a chunk, as measured by its worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ChunkResult {
@@ -217,9 +222,17 @@ pub struct ChunkResult {
     /// `None` = the chunk wrote nothing.
     #[bilrost(10)]
     pub bundle: Option<Bundle>,
+    /// Set for the successes of a job with `JobSpec::cache`.
+    #[bilrost(11)]
+    pub cache: Option<CacheMark>,
 }
 
 impl ChunkResult {
+    /// True if no program ran, and the bundle is that of an earlier job.
+    pub fn is_reused(&self) -> bool {
+        self.cache.is_some_and(|mark| mark.is_reused)
+    }
+
     pub fn finished_at(&self) -> Option<WallTime> {
         self.started_at.map(|at| WallTime(at.0.saturating_add(self.duration_us)))
     }
@@ -227,7 +240,8 @@ impl ChunkResult {
     /// Appends the result once for `count` neighbouring chunks that all have it. The start is written relative to
     /// `base`, see `earliest_start`.
     pub fn encode_alike(&self, count: u32, base: WallTime, to: &mut Writer) {
-        let plain_exit = self.exit_code == Some(0) && self.signal.is_none() && self.cause == Cause::None;
+        let plain_exit =
+            self.exit_code == Some(0) && self.signal.is_none() && self.cause == Cause::None && self.cache.is_none();
         // A missing start is written as zero. That cannot be relative to a base, so it has a flag.
         let never_started = self.started_at.is_none() && base != WallTime(0);
         let flags = [!plain_exit, self.bundle.is_some(), never_started, count > 1];
@@ -242,7 +256,11 @@ impl ChunkResult {
             .varint(self.max_rss_kib);
         if !plain_exit {
             self.exit_code.map(u32::from).put(to);
-            to.raw(&[self.signal.unwrap_or(0), self.cause as u8]);
+            let cache_bits = self.cache.map_or(0, |mark| if mark.is_reused { HAS_KEY | IS_REUSED } else { HAS_KEY });
+            to.raw(&[self.signal.unwrap_or(0), self.cause as u8 | cache_bits]);
+            if let Some(mark) = &self.cache {
+                to.plain(&mark.key);
+            }
         }
         if let Some(bundle) = &self.bundle {
             bundle.put(to);
@@ -266,17 +284,34 @@ impl ChunkResult {
         let started_at =
             known_time(base.0.checked_add(from.varint()?).ok_or(DecodeError::Body { what: "a time is too large" })?);
         let (duration_us, cpu_us, max_rss_kib) = (from.varint()?, from.varint()?, from.varint()?);
-        let (mut exit_code, mut signal, mut cause) = (Some(0), None, Cause::None);
+        let (mut exit_code, mut signal, mut cause, mut cache) = (Some(0), None, Cause::None, None);
         if flags & 1 != 0 {
             let code = <Option<u32> as Encoding>::take(from)?.map(u8::try_from).transpose();
             exit_code = code.map_err(|_| DecodeError::Body { what: "an exit code is above 255" })?;
             signal = Some(from.raw(1)?[0]).filter(|number| *number != 0);
-            cause = Cause::take(from)?;
+            let mut number = from.raw(1)?[0];
+            if number & HAS_KEY != 0 {
+                cache = Some(CacheMark { key: *from.plain()?, is_reused: number & IS_REUSED != 0 });
+                number &= !(HAS_KEY | IS_REUSED);
+            }
+            cause = Cause::from_number(number).ok_or(DecodeError::Body { what: "unknown Cause" })?;
         }
         let bundle = if flags & 2 != 0 { Some(decode_bundle(files, from)?) } else { None };
         Ok((
             count,
-            Self { started_at, duration_us, cpu_us, max_rss_kib, executor, sandbox, exit_code, signal, cause, bundle },
+            Self {
+                started_at,
+                duration_us,
+                cpu_us,
+                max_rss_kib,
+                executor,
+                sandbox,
+                exit_code,
+                signal,
+                cause,
+                bundle,
+                cache,
+            },
         ))
     }
 }

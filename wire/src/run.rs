@@ -164,6 +164,7 @@ mod tests {
             signal: None,
             cause: Cause::None,
             bundle: None,
+            cache: None,
         }
     }
 

@@ -206,6 +206,7 @@ mod tests {
             signal: None,
             cause: Cause::None,
             bundle: None,
+            cache: None,
         };
         of_result(chunk, ChunkState::Finished, W1, result)
     }

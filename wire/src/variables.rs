@@ -7,8 +7,8 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ("Set for every chunk", &[
         ("ZG_JOB_NUMBER", "The number of the job."),
         ("ZG_JOB_ID", "The uuid of the job."),
-        ("ZG_CHUNK", "The number of the chunk in the job's array."),
-        ("ZG_CHUNK_COUNT", "The number of chunks that the job has."),
+        ("ZG_CHUNK", "The number of the chunk in the job's array. Not set if the job has a table and `--cache`."),
+        ("ZG_CHUNK_COUNT", "The number of chunks that the job has. Not set if `ZG_CHUNK` is not."),
         ("ZG_ATTEMPT", "The number of this attempt, from 1. It rises after a failure, and after the loss of a worker."),
         ("ZG_CPUS", "The CPUs of the chunk; may be a fraction."),
         ("ZG_MEM", "Its memory limit in bytes; 0 = it has none."),
@@ -39,6 +39,9 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("ZG_TOKEN", "For Python: an access token."),
         ("NO_COLOR", "Turns colors off."),
     ]),
+    ("Read by transfers", &[
+        ("ZG_TRANSFER_TIMEOUT", "Seconds for which a [transfer](../urls.md) waits for a store that does not answer; 300 by default."),
+    ]),
     ("Read by nodes", &[
         ("ZG_JOIN", "The text of an invitation, instead of its file."),
         ("ZG_MASTERS", "Overrides the masters in the settings: `ENDPOINT KEY,ENDPOINT KEY`."),
@@ -47,3 +50,9 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
         ("TMPDIR", "Where a guest worker and `zg dev` keep their files."),
     ]),
 ];
+
+/// True for the variables above that begin with `ZG_`. They are no part of a job's work, even if it sets them.
+pub fn is_ours(name: &[u8]) -> bool {
+    let mut listed = GROUPS.iter().flat_map(|(_, variables)| *variables);
+    name.starts_with(b"ZG_") && listed.any(|(listed, _)| listed.as_bytes() == name)
+}

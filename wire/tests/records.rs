@@ -5,8 +5,8 @@
 use wire::change::{AccessChange, JobStep, NewToken};
 use wire::event::LogEvent;
 use wire::job::{
-    ChunkInput, Dependency, EarlySignal, FactorRows, Input, JobAdditions, JobCopy, JobMount, JobPayment, JobSpec,
-    JobTable, MountKind, Project, ResultInput, Service, SystemPython, TableFactor, Volume,
+    ChunkInput, Dependency, EarlySignal, FactorRows, Input, JobAdditions, JobCache, JobCopy, JobMount, JobPayment,
+    JobSpec, JobTable, MountKind, Project, ResultInput, Service, SystemPython, TableFactor, Volume,
 };
 use wire::query::{AnyQuestion, GetJob, ListChunks, Paging, Question};
 use wire::record::{ChunkCounts, JobRecord};
@@ -51,7 +51,8 @@ fn a_full_spec() -> JobSpec {
     spec.inputs.stdin = Some(0);
     spec.inputs.program = Some(1);
     spec.inputs.image = Some(2);
-    spec.inputs.results = vec![ResultInput { job: JOB, is_same_chunk: true, path: b"p".to_vec(), to: b"t".to_vec() }];
+    spec.inputs.results =
+        vec![ResultInput { job: JOB, is_same_chunk: true, path: b"p".to_vec(), to: b"t".to_vec(), is_merged: false }];
     spec.inputs.uses = vec![JOB];
     spec.inputs.prefetch = true;
     spec.outputs.patterns = vec![b"*".to_vec()];
@@ -111,11 +112,26 @@ fn a_table_and_a_project_keep_their_bytes() {
         program: Some(b"/p".to_vec()),
         architecture: Some("x".into()),
         interpreters: vec![SystemPython { path: b"/i".to_vec(), version: "3".into() }],
+        object_columns: Vec::new(),
     };
     check(
         JobSpec { table: JobTable { factors }, project, ..JobSpec::default() },
         "09050100000100190704e80610b0e900050a09060504010203040803111d05080501610503050178010a05016209050503312d\
          3201050501630c03052605022f66050605022f6d0401050805037b617d05017405022f70050178050705022f69050133",
+    );
+}
+
+#[test]
+fn a_cache_secrets_and_objects_keep_their_bytes() {
+    let mut spec = JobSpec { cache: Some(JobCache { earlier: vec![JOB], is_chosen: true }), ..JobSpec::default() };
+    spec.command.secrets = ["S".to_owned()].into();
+    spec.project.object_columns = vec!["o".into()];
+    spec.inputs.results =
+        vec![ResultInput { job: JOB, is_same_chunk: false, path: Vec::new(), to: b"t".to_vec(), is_merged: true }];
+    check(
+        spec,
+        "090501000001000903210153051915170510040404040404040404040404040404040d017404010d0704e80610b0e900050a\
+         0906050401020304080315031d016f0915051110040404040404040404040404040404040401",
     );
 }
 

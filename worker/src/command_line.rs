@@ -1,8 +1,8 @@
 //! The command line of `zg-worker` and `zg worker`.
 //!
 //! The worker starts its own executable again for its helper processes: `zg-worker slot` runs programs in one slot,
-//! `zg-worker watch` is the watchdog of the mount, and `zg-worker container` stands in for a container that runs in a
-//! Docker Engine.
+//! `zg-worker watch` is the watchdog of the mount, `zg-worker container` stands in for a container that runs in a
+//! Docker Engine, and `zg-worker transfer` is the program of transfers.
 
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -122,6 +122,13 @@ pub fn command() -> Command {
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
     match &arguments[..] {
         [word] if word == "slot" => slot::process::run(),
+        #[cfg(feature = "remote")]
+        [word, rest @ ..] if word == "transfer" => remote::main(rest),
+        #[cfg(not(feature = "remote"))]
+        [word, ..] if word == "transfer" => {
+            eprintln!("zg: this worker was built without the feature 'remote', so it cannot use URLs");
+            ExitCode::FAILURE
+        }
         [word, mount, source] if word == "watch" && source.to_str().is_some() => {
             node::log::init("zg-worker");
             crate::watch::run(Path::new(mount), &source.to_string_lossy());

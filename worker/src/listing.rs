@@ -131,10 +131,19 @@ impl Listing {
 
 /// Lists the outputs of a chunk.
 pub fn outputs_of(bundle: &Bundle, from: &StoredReader<'_>) -> Result<Vec<Placed>, InputError> {
-    let Some(address) = bundle.index() else { return Ok(Vec::new()) };
-    let index = from.read_all(&[address])?.pop().unwrap_or_default();
-    let index = OutputIndex::decode(&index).map_err(|error| error.to_string())?;
-    Ok(bundle.places(&index.outputs).map(|(entry, place)| (entry.name.clone(), entry.clone(), place)).collect())
+    outputs_of_all(std::slice::from_ref(bundle), from)
+}
+
+/// Lists the outputs of several chunks, whose indexes are fetched in parallel.
+pub fn outputs_of_all(bundles: &[Bundle], from: &StoredReader<'_>) -> Result<Vec<Placed>, InputError> {
+    let (bundles, addresses): (Vec<&Bundle>, Vec<FileAddress>) =
+        bundles.iter().filter_map(|bundle| Some((bundle, bundle.index()?))).unzip();
+    let mut outputs = Vec::new();
+    for (bundle, index) in bundles.into_iter().zip(from.read_all(&addresses)?) {
+        let index = OutputIndex::decode(&index).map_err(|error| error.to_string())?;
+        outputs.extend(bundle.places(&index.outputs).map(|(entry, place)| (entry.name.clone(), entry.clone(), place)));
+    }
+    Ok(outputs)
 }
 
 /// Builds a tree of these results. Sparse results must already be in the cache, or be restored when a program opens

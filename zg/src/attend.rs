@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use client::request::Text;
 use client::{Connection, GraphDraft, JobDraft, LoadedTable, ReadError, Submitted};
 use serde_json::json;
 use wire::record::JobRecord;
@@ -13,7 +14,8 @@ use super::failure::Failure;
 use super::get::{self, GetOptions};
 use super::output::Output;
 use super::printer::{PrintOptions, Printer};
-use super::{ledger, wait};
+use super::transfer::{self, refuse_url};
+use super::{ledger, reuse, wait};
 
 pub const HEADING: &str = "Waiting and results";
 
@@ -31,6 +33,11 @@ pub struct Attendance {
     /// Wait like --wait, then copy the job's result files to this directory
     #[arg(long, value_name = "DIR")]
     pub get: Option<PathBuf>,
+    /// Write the job's result files to s3://BUCKET/PREFIX or hdfs://HOST:PORT/PATH, in the layout of --get
+    ///
+    /// A second job writes the files of each chunk once it has finished, and replaces objects of the same name.
+    #[arg(long, value_name = "URL")]
+    pub put: Option<Text>,
     #[command(flatten)]
     pub getting: GetOptions,
 }
@@ -52,11 +59,15 @@ pub fn numbered(
 impl Attendance {
     /// Refuses options that would have no effect. `prints` means that the command prints output without `--follow`.
     pub fn check(&self, prints: bool) -> Result<(), Failure> {
+        if let Some(directory) = &self.get {
+            refuse_url(directory, &format!("To write the results there: --put {}", directory.display()))?;
+        }
+        self.put.iter().try_for_each(|url| transfer::check_destination(url).map(drop))?;
         let (prints, gets) = (prints || self.follow, self.get.is_some());
         let needs = [
             (self.printing.label && !prints, "--label needs --follow"),
             (self.printing.keep_order && !prints, "--keep-order needs --follow"),
-            (self.getting.merge && !gets, "--merge needs --get DIR"),
+            (self.getting.merge && !gets && self.put.is_none(), "--merge needs --get DIR or --put URL"),
             (self.getting.force && !gets, "--force needs --get DIR"),
         ];
         needs.into_iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, why)| Err(Failure::usage(why)))
@@ -66,8 +77,15 @@ impl Attendance {
     pub fn submit(&self, connection: &mut Connection, output: &Output, graph: GraphDraft) -> CommandResult {
         let load = |job| if self.follow { connection.load_table(job) } else { Ok(LoadedTable::default()) };
         let tables = graph.jobs.iter().map(load).collect::<Result<_, _>>()?;
+        self.check_jobs(&graph)?;
         let submitted = connection.submit_graph(&graph)?;
-        self.attend(connection, output, submitted, PreparedJobs { graph, tables, advice: Vec::new() }, None)
+        self.attend(
+            connection,
+            output,
+            submitted,
+            PreparedJobs { graph, tables, advice: Vec::new(), imports: Vec::new() },
+            None,
+        )
     }
 
     /// Prints the number of a new job or graph, and waits for it if that is asked for. With an `agreement`, the wait
@@ -80,7 +98,8 @@ impl Attendance {
         prepared: PreparedJobs,
         agreement: Option<&str>,
     ) -> CommandResult {
-        let PreparedJobs { graph: GraphDraft { jobs, .. }, tables, advice } = prepared;
+        let PreparedJobs { graph: GraphDraft { jobs, .. }, tables, advice, imports } = prepared;
+        let puts = self.submit_puts(connection, output, submitted, &jobs)?;
         print_submitted(output, &submitted, jobs.len());
         if !self.wait && !self.follow && self.get.is_none() {
             return Ok(0);
@@ -106,10 +125,36 @@ impl Attendance {
                 wait::wait_all(connection, output, &record, None)?
             }
         };
+        reuse::note(output, &ended);
         let missing = self.get_results(connection, output, &ended, self.follow)?;
+        transfer::wait_for(connection, output, &[imports, puts].concat())?;
         wait::summarize(connection, output, &ended, self.get.as_deref());
         advice.iter().filter(|_| ended.counts.failed > 0).for_each(|line| output.note(line));
         Ok(wait::report_ended(output, &[ended], false)?.max(missing))
+    }
+
+    /// Refuses options that do not suit these jobs.
+    pub fn check_jobs(&self, graph: &GraphDraft) -> Result<(), Failure> {
+        if self.put.is_some() && self.getting.merge && graph.jobs.len() > 1 {
+            return Err(Failure::usage("--put cannot merge the results of several jobs").hint("Remove --merge"));
+        }
+        Ok(())
+    }
+
+    /// Obeys `--put`.
+    pub fn submit_puts(
+        &self,
+        connection: &mut Connection,
+        output: &Output,
+        submitted: Submitted,
+        jobs: &[JobDraft],
+    ) -> Result<Vec<Submitted>, Failure> {
+        let Some(url) = &self.put else { return Ok(Vec::new()) };
+        let puts = transfer::put(connection, submitted, jobs, url, self.getting.merge);
+        let puts = puts.map_err(|failure| failure.at(&format!("job {} runs without --put", submitted.number)))?;
+        let numbers: Vec<String> = puts.iter().map(|put| put.number.to_string()).collect();
+        output.note(&format!("zg: job {} writes the results to {url}", numbers.join(",")));
+        Ok(puts)
     }
 
     /// Obeys `--get`, unless no chunk has left anything to get. Returns the exit code.

@@ -9,23 +9,26 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use client::quantity::size_text;
-use client::request::{After, Begin, FutureResults, Referents, StoredSource, Text};
+use client::request::{After, Begin, CacheChoice, FutureResults, Referents, StoredSource, Text};
 use client::{
-    Connection, GraphDraft, HashIndex, InputSource, JobRequest, LoadedTable, LocalTree, Staged, Trust, shape,
-    stage_reader,
+    Connection, GraphDraft, HashIndex, InputSource, JobRequest, LoadedTable, LocalTree, Staged, Submitted, Trust,
+    shape, stage_reader,
 };
 use content::Source;
-use wire::job::{CHUNK_FILES_PATH, FilePlace, JobMount, MountKind, Project, TableFactor, WORK_DIRECTORY, as_path};
-use wire::{FileAddress, limit};
+use wire::job::{
+    CHUNK_FILES_PATH, FilePlace, JobMount, MountKind, Project, TableFactor, WORK_DIRECTORY, as_path, is_url,
+};
+use wire::{FileAddress, FileId, limit};
 
 use super::command::Program;
 use super::failure::Failure;
 use super::local::{absolute_pattern, inner_path, inputs, is_stdin, source};
 use super::output::Output;
 use super::progress;
-use super::project::{self, Here, LocalOptions, ProjectPlan};
+use super::project::{self, Here, LocalOptions, ProjectPlan, UnkeyedFiles};
 use super::results::{self, PlacedInput};
-use super::table::LocalRows;
+use super::table::{Cells, LocalRows, RemoteRows};
+use super::transfer::{self, Import, TO_WRITE, Transfers, refuse_url};
 use super::{resume, script};
 
 pub const NO_FOLDER: &str = "zg: this folder was not sent; if the program needs it, add --input .";
@@ -45,6 +48,8 @@ pub struct PreparedJobs {
     pub tables: Vec<LoadedTable>,
     /// What to print if a chunk fails: what was sent, or how to send more.
     pub advice: Vec<String>,
+    /// The jobs that import their URLs. They have been submitted.
+    pub imports: Vec<Submitted>,
 }
 
 /// Builds jobs that are submitted together.
@@ -65,6 +70,8 @@ pub struct DraftBuilder<'a> {
     stdin: Option<(Source, Staged)>,
     /// The lines that say what is sent.
     sent: Vec<String>,
+    /// The jobs that import URLs.
+    imports: Vec<Import>,
 }
 
 /// Builds the job of a request, and stores its files.
@@ -127,6 +134,7 @@ fn replace_local_values(request: &mut JobRequest, here: &Path) -> Result<(), Fai
         if path.0.is_empty() {
             return Err(Failure::usage("the path of --cwd, --stdout or --stderr is empty"));
         }
+        refuse_url(path.as_path(), TO_WRITE)?;
         *path = Text(absolute_pattern(here, path.as_path()));
     }
     request.submit_dir.get_or_insert(here.into());
@@ -143,18 +151,52 @@ fn stored_path(word: &Text, referents: &Referents) -> Option<PathBuf> {
     Some(as_path(&results.input(referents.job("input", results.job).ok()?).ok()?.to).to_owned())
 }
 
+/// Reads the factors of one request from the cluster.
+struct ClusterRows<'a, 'b> {
+    builder: &'a mut DraftBuilder<'b>,
+    inputs: &'a [StoredSource],
+    /// The request, without its table.
+    options: JobRequest,
+}
+
+impl RemoteRows for ClusterRows<'_, '_> {
+    fn stored(&mut self, position: usize) -> Result<Vec<u8>, Failure> {
+        let input = self.inputs.iter().find(|input| input.path == TableFactor::input_path(position));
+        let missing = || Failure::usage(format!("factor {position} of the table is stored, but is not an input"));
+        let address = input.ok_or_else(missing)?.address;
+        // The table of an earlier job of the same graph is not stored yet.
+        let mut pending = self.builder.prepared.tables.iter().flat_map(|table| &table.stored);
+        if let Some(bytes) = pending.find(|bytes| FileId::of(content::hash_bytes(bytes)) == address.file) {
+            return Ok(bytes.clone());
+        }
+        let mut bytes = Vec::new();
+        self.builder.connection.read_to(address, &mut bytes)?;
+        Ok(bytes)
+    }
+
+    fn objects(&mut self, column: &str, url: &Text) -> Result<Cells, Failure> {
+        Transfers::of(&self.options)?.rows(self.builder.connection, self.builder.output, column, url)
+    }
+}
+
 impl<'a> DraftBuilder<'a> {
     pub fn new(connection: &'a mut Connection, defaults: Defaults, output: &'a Output) -> Self {
-        let (referents, files, trees, tables, stdin, sent) = Default::default();
-        let prepared =
-            PreparedJobs { graph: GraphDraft::new(Vec::new(), Vec::new()), tables: Vec::new(), advice: Vec::new() };
-        Self { connection, output, defaults, prepared, referents, files, trees, tables, stdin, sent }
+        let (referents, files, trees, tables, stdin, sent, imports) = Default::default();
+        let prepared = PreparedJobs {
+            graph: GraphDraft::new(Vec::new(), Vec::new()),
+            tables: Vec::new(),
+            advice: Vec::new(),
+            imports: Vec::new(),
+        };
+        Self { connection, output, defaults, prepared, referents, files, trees, tables, stdin, sent, imports }
     }
 
     /// Adds a job, which may depend on those added earlier. The request has passed `with_script_options`.
-    pub fn add(&mut self, mut request: JobRequest) -> Result<(), Failure> {
+    pub fn add(&mut self, request: JobRequest) -> Result<(), Failure> {
         let here = Here::find()?;
+        let mut request = self.connection.completed(request, &mut self.referents)?;
         let rows = self.read_table(&mut request)?;
+        self.import_urls(&mut request, &rows)?;
         let is_paid = request.protocol.is_some() || request.researcher.is_some() || request.redundancy.is_some();
         // A printed definition has its directory, and everything else that it needs.
         let is_final = request.submit_dir.is_some() || request.project.is_some() || has_folder(&request);
@@ -162,16 +204,21 @@ impl<'a> DraftBuilder<'a> {
         project::settle_variables(&mut request, &rows.names())?;
         replace_local_values(&mut request, &here.path)?;
         let built = self.take_built_software(&mut request)?;
+        let unkeyed = request.is_cached().then(|| self.unkeyed_files(&request, &rows)).transpose()?;
         let mut options =
-            LocalOptions { has_defaults, has_built_software: !built.is_empty(), ..LocalOptions::default() };
+            LocalOptions { has_defaults, has_built_software: !built.is_empty(), unkeyed, ..LocalOptions::default() };
         self.replace_inputs(&mut request, &rows, &mut options)?;
         options.chunk_stdin = request.stdin.take_if(|word| rows.names().is_in(&word.0) && !is_stdin(word.as_path()));
         self.replace_single_files(&mut request)?;
         let mut plan = project::plan(&mut request, &rows, options, &here)?;
         request.software.clear();
         plan.project.mounts.splice(..0, built);
+        let row_files = plan.row_files.take();
         self.add_plan(&mut request, plan)?;
         let draft = self.connection.draft(&request, &mut self.referents)?;
+        if let Some(files) = row_files {
+            files.save(draft.job);
+        }
         self.prepared.graph.jobs.push(draft);
         self.prepared.tables.push(rows.table);
         Ok(())
@@ -187,9 +234,14 @@ impl<'a> DraftBuilder<'a> {
         Ok(())
     }
 
-    /// Stores the files of the jobs, and returns the jobs.
+    /// Stores the files of the jobs, submits their imports, and returns the jobs.
     pub fn finish(mut self) -> Result<PreparedJobs, Failure> {
         self.upload()?;
+        for Import { draft, summary, .. } in &self.imports {
+            let submitted = self.connection.submit(draft)?;
+            self.output.note(&format!("zg: job {} imports {summary}", submitted.number));
+            self.prepared.imports.push(submitted);
+        }
         Ok(self.prepared)
     }
 
@@ -197,12 +249,11 @@ impl<'a> DraftBuilder<'a> {
     fn read_table(&mut self, request: &mut JobRequest) -> Result<LocalRows, Failure> {
         let inputs: Vec<StoredSource> = request.input.iter().filter_map(StoredSource::parse).collect();
         let stored = |position| inputs.iter().find(|input| input.path == TableFactor::input_path(position));
-        let rows = LocalRows::read(request, |position| {
-            let missing = || Failure::usage(format!("factor {position} of the table is stored, but is not an input"));
-            let mut bytes = Vec::new();
-            self.connection.read_to(stored(position).ok_or_else(missing)?.address, &mut bytes)?;
-            Ok(bytes)
-        })?;
+        let options = JobRequest { table: Default::default(), ..request.clone() };
+        let rows = LocalRows::read(request, &mut ClusterRows { builder: self, inputs: &inputs, options })?;
+        if !rows.object_columns.is_empty() {
+            transfer::add_store_variables(request);
+        }
         for (position, bytes) in rows.table.stored.iter().enumerate() {
             if !bytes.is_empty() && stored(position).is_none() {
                 let (content, staged) = stage_reader(&bytes[..])?;
@@ -219,6 +270,41 @@ impl<'a> DraftBuilder<'a> {
             }
         }
         Ok(rows)
+    }
+
+    /// Replaces each URL among the inputs by the results of a job that imports it.
+    fn import_urls(&mut self, request: &mut JobRequest, rows: &LocalRows) -> Result<(), Failure> {
+        for position in 0..request.input.len() {
+            let word = &request.input[position];
+            if !is_url(&word.0) {
+                continue;
+            }
+            if rows.names().is_in(&word.0) {
+                let hint = "Use --each-file with a pattern such as 's3://BUCKET/*.csv', or import the whole prefix";
+                return Err(Failure::usage(format!("--input {word}: a URL cannot have a column")).hint(hint));
+            }
+            let import = Transfers::of(request)?.import(self.connection, self.output, word, &mut self.referents)?;
+            // Jobs of a graph that name the same URL in the same way share its import.
+            let same = self.imports.iter().find(|known| known.draft.spec == import.draft.spec);
+            request.input[position] = match same {
+                Some(known) => {
+                    FutureResults::parse(&import.input).expect("it is one").with_job(&known.draft.job.to_string())
+                }
+                None => import.input.clone(),
+            };
+            if same.is_none() {
+                self.imports.push(import);
+            }
+        }
+        Ok(())
+    }
+
+    fn unkeyed_files(&mut self, request: &JobRequest, rows: &LocalRows) -> Result<UnkeyedFiles, Failure> {
+        let mut unkeyed = UnkeyedFiles::new(request, rows)?;
+        for word in request.each_parents() {
+            unkeyed.rows.inherit(word.parse().or_else(|_| self.connection.job(&word).map(|job| job.job))?);
+        }
+        Ok(unkeyed)
     }
 
     /// The number of the newest job if `word` is `last`.
@@ -266,6 +352,11 @@ impl<'a> DraftBuilder<'a> {
                 && let Some(number) = self.last_job(job)?
             {
                 *job = number;
+            }
+        }
+        if let Some(CacheChoice::Jobs(words)) = &mut request.cache {
+            for word in words {
+                *word = self.last_job(word)?.unwrap_or_else(|| word.clone());
             }
         }
         let mut has_replaced = false;
@@ -334,7 +425,8 @@ impl<'a> DraftBuilder<'a> {
         let parent = self.referents.job("input", wanted.job)?;
         let is_awaited = self.referents.dependencies(&request.after)?.iter().any(|after| after.job == parent.job);
         // `.finished` selects the chunks that have finished by now, unless this job waits for the other one anyway.
-        let do_exist = wanted.is_partial && !is_awaited || parent.has_ended && !wanted.is_same_chunk;
+        let do_exist =
+            wanted.is_partial && !is_awaited || parent.has_ended && !wanted.is_same_chunk && !wanted.is_merged;
         if !do_exist {
             placed.push(word);
             return Ok(());
@@ -349,7 +441,7 @@ impl<'a> DraftBuilder<'a> {
 
     /// Hashes the local files of a job, and makes them its inputs.
     fn add_plan(&mut self, request: &mut JobRequest, plan: ProjectPlan) -> Result<(), Failure> {
-        let ProjectPlan { project, trees, remarks, notes, lacks_folder } = plan;
+        let ProjectPlan { project, trees, remarks, notes, lacks_folder, row_files: _ } = plan;
         let has_own = request.project.is_some() && project != Project::default();
         if has_own || has_folder(request) && trees.iter().any(|tree| tree.paths.contains(&Vec::new())) {
             let hint = "Store them with zg file put, and add them as --input UUID:PATH";

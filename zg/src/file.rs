@@ -19,6 +19,7 @@ use wire::{ErrorCode, FileAddress, FileClass, FileId};
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::output::{Output, fields, local_time, printable};
+use super::transfer::{TO_READ, TO_WRITE, refuse_url};
 
 #[derive(Subcommand)]
 pub enum FileCommand {
@@ -101,6 +102,7 @@ impl FileCommand {
         connection.on_progress = output.transfer_progress(connection.clock());
         match self {
             Self::Put { path, pin, name, exclude, follow } => {
+                refuse_url(&path, TO_READ)?;
                 let name = name.unwrap_or_else(|| name_of(&path)).into_vec();
                 let links = if follow { LinkRule::Follow } else { LinkRule::Keep };
                 let rules =
@@ -168,6 +170,7 @@ fn put_tree(
 }
 
 fn get(connection: &mut Connection, output: &Output, address: FileAddress, path: Option<PathBuf>) -> CommandResult {
+    path.iter().try_for_each(|path| refuse_url(path, TO_WRITE))?;
     let path = path.unwrap_or_else(|| address.file.to_string().into());
     if path.as_os_str() == "-" {
         return cat(connection, address);

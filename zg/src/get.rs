@@ -13,12 +13,13 @@ use client::{ClientError, Connection, Destination, Fetched, ResultDirectories, R
 use content::DirectoryHandle;
 use serde_json::json;
 use wire::record::JobRecord;
-use wire::{EntryKind, ErrorCode};
+use wire::{EntryKind, ErrorCode, Hash};
 
 use super::context::CommandResult;
 use super::failure::Failure;
 use super::output::{Output, printable, quoted};
 use super::results::{self, Selection};
+use super::transfer::{TO_WRITE, refuse_url};
 
 #[derive(Args, Clone, Copy, Default)]
 pub struct GetOptions {
@@ -41,6 +42,8 @@ struct LocalResults {
     /// False if the name comes from the job, so that it must not lead through a link.
     is_chosen: bool,
     is_forced: bool,
+    /// True if the results of several jobs are written as those of one.
+    is_mixed: bool,
     /// The permission bits that no result gets.
     masked: u32,
     known: Option<Destination>,
@@ -66,8 +69,14 @@ impl LocalResults {
         };
         let (root, real) = (root.map_err(failed)?, self.path.canonicalize().map_err(failed)?);
         let known = self.known.get_or_insert_with(|| Destination::open(&real, self.is_forced));
-        if is_first && !is_new {
+        if is_first && (!is_new || job.reused.is_some()) {
             known.expect(connection, job);
+        }
+        if self.is_mixed {
+            known.command = Hash::NIL;
+        }
+        if is_new {
+            known.record_root();
         }
         // The directories of chunks and of a graph's jobs are ours too.
         let is_ours = |result: &&ResultEntry| result.path != result.entry.name && !is_new;
@@ -105,6 +114,7 @@ pub fn get(
     directory: Option<PathBuf>,
     options: GetOptions,
 ) -> CommandResult {
+    directory.iter().try_for_each(|path| refuse_url(path, TO_WRITE))?;
     let found = selection.find(connection)?;
     let is_own = found.owner == connection.own_account()?;
     let mut local = LocalResults {
@@ -116,6 +126,7 @@ pub fn get(
             None => OsStr::from_bytes(&directory_of(&found)).into(),
         },
         is_forced: options.force,
+        is_mixed: options.merge && found.num_jobs.is_some(),
         // Another account must not decide who may use this person's files either.
         masked: if is_own { 0 } else { umask() },
         known: None,

@@ -21,6 +21,7 @@ use super::failure::Failure;
 use super::get::{self, GetOptions};
 use super::logs::{self, LogOptions};
 use super::output::{Output, fields, local_time, printable};
+use super::reuse::Reuse;
 use super::{progress, requeue, results, shell, table, timeline, wait};
 
 #[derive(Subcommand)]
@@ -293,13 +294,19 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
     let (mut values, mut texts) = (Vec::new(), Vec::new());
     for job in connection.select_parts(selector, matches!(selector, JobSelector::One(_)))? {
         let (reason, failures) = (connection.wait_reason(&job)?, connection.failures(&job)?);
-        values.push(shape::explanation(&job, reason.as_ref(), &failures).into());
+        let reuse = Reuse::of(connection, &job)?;
+        let mut value: serde_json::Value = shape::explanation(&job, reason.as_ref(), &failures).into();
+        if let Some(reuse) = &reuse {
+            value["reuse"] = reuse.json();
+        }
+        values.push(value);
         let why = reason.as_ref().map_or_else(String::new, |reason| format!(": {}", printable(reason.text.as_bytes())));
         let verb = if job.state.is_terminal() { "" } else { "is " };
         let mut text = format!("job {} {verb}{}{why}\n", job.number, job.state);
         for line in reason.iter().flat_map(WaitReason::details) {
             text += &format!("  {}\n", printable(line.as_bytes()));
         }
+        text.extend(reuse.map(|reuse| reuse.text() + "\n"));
         let table = if failures.is_empty() { None } else { connection.table_of(&job).ok() }.unwrap_or_default();
         for group in failures {
             let (chunk, line) = group.example;
@@ -479,6 +486,7 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ("submitted", Some(local_time(job.submitted_at))),
         ("started", Some(local_time(job.started_at.unwrap_or_default()))),
         ("finished", Some(local_time(job.finished_at.unwrap_or_default()))),
+        ("reused", job.reused.map(|count| format!("{count} chunks"))),
         ("lost files", (job.files_lost != 0).then(|| format!("{}. See: zg file fsck", job.files_lost))),
     ];
     fields(&lines.into_iter().filter_map(|(name, value)| Some((name, value?))).collect::<Vec<_>>())

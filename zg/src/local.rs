@@ -10,6 +10,7 @@ use wire::FileAddress;
 
 use super::failure::Failure;
 use super::pattern;
+use super::transfer::{TO_READ, refuse_url};
 
 /// True if a value names the standard input of this process.
 pub fn is_stdin(path: impl AsRef<Path>) -> bool {
@@ -32,6 +33,7 @@ pub fn inner_path(path: &Path) -> Option<PathBuf> {
 
 /// The text of a small file, or of standard input if `path` is `-`.
 pub fn text(path: &Path) -> Result<String, Failure> {
+    refuse_url(path, TO_READ)?;
     let text = if is_stdin(path) { io::read_to_string(io::stdin().lock()) } else { std::fs::read_to_string(path) };
     text.map_err(|error| Failure::unreadable(path, &error))
 }
@@ -42,6 +44,7 @@ pub fn source(word: &OsStr) -> Result<InputSource, Failure> {
         return Ok(InputSource::Stored(address));
     }
     let path = Path::new(word);
+    refuse_url(path, TO_READ)?;
     match path.metadata() {
         Ok(metadata) if metadata.is_file() || metadata.is_dir() => Ok(InputSource::Local(path.to_owned())),
         Ok(_) => {

@@ -34,8 +34,10 @@ mod requeue;
 mod result;
 mod results;
 mod resume;
+mod reuse;
 mod role;
 mod script;
+mod secret;
 mod server;
 mod service;
 mod shell;
@@ -47,6 +49,7 @@ mod table;
 mod timeline;
 mod token;
 mod top;
+mod transfer;
 mod unread;
 mod user;
 mod wait;
@@ -120,6 +123,9 @@ enum TopLevelCommand {
     /// Manage access tokens for the REST API and the web page
     #[command(subcommand)]
     Token(token::TokenCommand),
+    /// Manage passwords and keys that jobs get as variables
+    #[command(subcommand)]
+    Secret(secret::SecretCommand),
     /// Found a cluster on this machine, or run its server again
     #[command(subcommand)]
     Server(server::ServerCommand),
@@ -197,6 +203,7 @@ fn main() -> ExitCode {
         TopLevelCommand::Key(command) => command.execute(&context),
         TopLevelCommand::Login(command) => command.execute(&context),
         TopLevelCommand::Token(command) => command.execute(&context),
+        TopLevelCommand::Secret(command) => command.execute(&context),
         TopLevelCommand::Whoami => user::whoami(&context),
         TopLevelCommand::Invite(command) => command.execute(&context),
         TopLevelCommand::Server(command) => command.execute(&context),
@@ -259,7 +266,7 @@ mod tests {
 
     #[test]
     fn unknown_flags_are_refused() {
-        for flags in [&["--tpus", "1"][..], &["--nonsense"], &["--cache"]] {
+        for flags in [&["--tpus", "1"][..], &["--nonsense"]] {
             let words = [&["zg", "submit"], flags, &["--", "true"]].concat();
             let error = Cli::try_parse_from(words).err().expect("an unknown flag");
             assert_eq!(error.exit_code(), 2);

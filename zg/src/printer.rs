@@ -386,6 +386,7 @@ mod tests {
             signal,
             cause,
             bundle: None,
+            cache: None,
         };
         let (node, started_at, finished_at) = (None, result.started_at, result.finished_at());
         ChunkRecord {

@@ -5,6 +5,7 @@ mod chunk_files;
 mod folder;
 mod named;
 mod software;
+mod unkeyed;
 mod variables;
 
 use std::os::unix::ffi::OsStrExt;
@@ -12,16 +13,18 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use client::request::Text;
-use client::{FileSet, JobRequest};
+use client::{FileSet, JobRequest, RowFiles};
 use wire::job::{CHUNK_FILES_PATH, FilePlace, JobMount, MountKind, Project, can_be_covered};
 
 use super::failure::Failure;
 use super::local::LocalInput;
 use super::table::LocalRows;
+use super::transfer::{TO_READ, refuse_url};
 use chunk_files::ChunkFiles;
 use folder::{Extent, FolderFiles};
 use named::NamedPaths;
 use software::SoftwareSet;
+pub use unkeyed::UnkeyedFiles;
 pub use variables::{is_own_variable, settle_variables};
 
 /// Local files that become one stored tree.
@@ -45,6 +48,8 @@ pub struct ProjectPlan {
     pub notes: Vec<String>,
     /// True if the folder could have been sent by default, but was not.
     pub lacks_folder: bool,
+    /// For a cached job.
+    pub row_files: Option<RowFiles>,
 }
 
 /// The local things that the options of a job name.
@@ -61,6 +66,15 @@ pub struct LocalOptions {
     pub has_defaults: bool,
     /// True if another job supplies software, which may have the program.
     pub has_built_software: bool,
+    /// Set for a cached job.
+    pub unkeyed: Option<UnkeyedFiles>,
+}
+
+impl LocalOptions {
+    /// See `UnkeyedFiles::is_own_result`. `path` is absolute.
+    fn is_own_result(&self, path: &Path) -> bool {
+        self.unkeyed.as_ref().is_some_and(|unkeyed| unkeyed.is_own_result(path))
+    }
 }
 
 /// The directory in which `zg` was called.
@@ -121,6 +135,14 @@ pub fn plan(
     let is_asked_for = options.inputs.extract_if(.., is_folder).count() > 0;
 
     let chunks = ChunkFiles::find(request, rows, &options, here)?;
+    if let Some(unkeyed) = &mut options.unkeyed {
+        rows.files.iter().for_each(|path| unkeyed.rows.insert(&here.absolute(path)));
+        for place in &chunks.sources {
+            if let FilePlace::Inside(inner) = place {
+                unkeyed.rows.insert(&here.absolute(inner));
+            }
+        }
+    }
     let mut named = NamedPaths::find(request, rows, &options, &chunks, here)?;
     let is_project = || {
         ["Makefile", "makefile", "GNUmakefile", "pyproject.toml", client::ZG_IGNORE]
@@ -135,6 +157,7 @@ pub fn plan(
 
     let mut software = SoftwareSet::new(here, can_mount);
     for prefix in &request.software {
+        refuse_url(prefix.as_path(), TO_READ)?;
         software.add_prefix(prefix.as_path())?;
     }
     let mut is_placed = extent != Extent::Nothing || chunks.needs_folder_path;
@@ -172,6 +195,8 @@ pub fn plan(
         plan.notes.extend(named.note_of_programs(request, &plan.project).filter(|_| !is_shared));
         variables::add_defaults(request, &plan.project, named.is_program_unknown);
     }
+    plan.project.object_columns.clone_from(&rows.object_columns);
+    plan.row_files = options.unkeyed.map(|unkeyed| unkeyed.rows);
     if !chunks.inputs.is_empty() {
         plan.project.chunk_inputs = chunks.inputs;
         plan.project.mounts.extend(chunks.directories.iter().map(|path| mount(path, MountKind::ChunkFiles)));

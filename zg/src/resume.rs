@@ -50,12 +50,12 @@ pub fn resumption(
     Ok(Resumption { job: draft.job, earlier, only: None })
 }
 
-fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
+pub fn changed_variables(earlier: &JobDraft, new: &JobDraft) -> Vec<String> {
     let [before, now] = [earlier, new].map(|draft| &draft.spec.command.environment);
     let names: BTreeSet<&Vec<u8>> = before.keys().chain(now.keys()).collect();
     names
         .into_iter()
-        .filter(|name| before.get(*name) != now.get(*name))
+        .filter(|name| before.get(*name) != now.get(*name) && !wire::variables::is_ours(name))
         .map(|name| format!("${}", printable(name)))
         .collect()
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use client::request::{Referents, Text};
-use client::{Connection, JobRequest, ReadError};
+use client::{Connection, JobDraft, JobRequest, ReadError};
 use wire::job::{replace as replace_all, shell_word};
 use wire::{ErrorCode, JobState};
 
@@ -15,8 +15,8 @@ use super::draft::{self, Defaults, DraftBuilder, PreparedJobs};
 use super::failure::Failure;
 use super::output::Output;
 use super::printer::{self, PrintOptions, Printer};
-use super::table::LocalRows;
-use super::{graph_file, ledger, progress, unread, wait};
+use super::table::{Cells, LocalRows, RemoteRows};
+use super::{graph_file, ledger, progress, reuse, transfer, unread, wait};
 
 pub const SUBMIT_EXAMPLES: &str = "\
 Examples:
@@ -93,7 +93,7 @@ impl JobCommandLine {
     /// `--dry-run`: prints each chunk's command as a line for a shell.
     fn print_commands(self, output: &Output) -> CommandResult {
         let mut request = draft::with_script_options(JobRequest { command: self.command, ..self.request })?;
-        let rows = LocalRows::read(&mut request, |_| Err(Failure::usage("--dry-run cannot read a stored table")))?;
+        let rows = LocalRows::read(&mut request, &mut DryRun)?;
         rows.warn(&request);
         let JobRequest { command, shell, table, replace, noop, .. } = request;
         let is_used = |text: &Text| command.iter().chain(&shell).any(|word| text.is_in(&word.0));
@@ -122,6 +122,19 @@ impl JobCommandLine {
     }
 }
 
+/// A dry run does not use the cluster.
+struct DryRun;
+
+impl RemoteRows for DryRun {
+    fn stored(&mut self, _: usize) -> Result<Vec<u8>, Failure> {
+        Err(Failure::usage("--dry-run cannot read a stored table"))
+    }
+
+    fn objects(&mut self, _: &str, url: &Text) -> Result<Cells, Failure> {
+        Err(Failure::usage(format!("--dry-run cannot list {url}, because that takes a job")))
+    }
+}
+
 #[derive(Args)]
 pub struct SubmitCommand {
     #[command(flatten)]
@@ -130,7 +143,7 @@ pub struct SubmitCommand {
     #[arg(long, value_name = "ADDRESS", conflicts_with = "file", help_heading = "Payment and verification")]
     agreement: Option<String>,
     /// Store the job's files and print its definition, for --file or the REST API; submit nothing
-    #[arg(long, conflicts_with_all = ["agreement", "resume", "dry_run", "wait", "follow", "get"])]
+    #[arg(long, conflicts_with_all = ["agreement", "resume", "dry_run", "wait", "follow", "get", "put"])]
     #[arg(help_heading = "Command and environment")]
     store_only: bool,
     #[command(flatten)]
@@ -174,6 +187,11 @@ impl SubmitCommand {
                 .object(serde_json::json!({ "spec": definition, "notes": notes }), || format!("{definition:#}\n"));
             return Ok(0);
         }
+        self.attendance.check_jobs(&prepared.graph)?;
+        let is_unpaid_only = |job: &JobDraft| job.spec.cache.is_some() || !job.spec.project.object_columns.is_empty();
+        if agreement.is_some() && prepared.graph.jobs.iter().any(is_unpaid_only) {
+            return Err(Failure::usage("a job with --agreement cannot use --cache, or --each-file with a URL"));
+        }
         let submitted = connection.submit_graph(&prepared.graph)?;
         if let Some((client, agreement)) = client.zip(agreement) {
             ledger::attach(&mut connection, &client, agreement, submitted)?;
@@ -199,7 +217,8 @@ impl RunCommand {
 
     fn run(self, context: &Context, defaults: Defaults) -> CommandResult {
         let (mut connection, output) = (context.connect()?, &context.output);
-        let PreparedJobs { graph, tables, advice } = self.job.prepare(&mut connection, defaults, output)?;
+        let PreparedJobs { graph, tables, advice, imports } = self.job.prepare(&mut connection, defaults, output)?;
+        self.attendance.check_jobs(&graph)?;
         connection.catch_signals();
         let submitted = connection.submit_graph(&graph)?;
         let number = submitted.number;
@@ -208,6 +227,8 @@ impl RunCommand {
         if io::stderr().is_terminal() {
             output.note(&format!("{} {number} ({})", if is_graph { "graph" } else { "job" }, submitted.job));
         }
+        let puts = self.attendance.submit_puts(&mut connection, output, submitted, &graph.jobs)?;
+        let is_cached = graph.jobs.iter().any(|job| job.spec.cache.is_some());
         wait::survive_restarts(&mut connection, output, number);
         let mut is_note_settled = graph.jobs.iter().any(|job| job.spec.inputs.stdin.is_some());
         let mut note_unread = || {
@@ -218,7 +239,8 @@ impl RunCommand {
         };
         note_unread();
         let jobs = attend::numbered(submitted, graph.jobs, tables);
-        let ids: Vec<_> = jobs.iter().map(|(job, ..)| job.job).collect();
+        let own = jobs.iter().map(|(job, ..)| job);
+        let ids: Vec<_> = imports.iter().chain(own).chain(&puts).map(|job| job.job).collect();
         let (mut unfinished, mut chunk_count, mut exit, mut reason) = (0, 0, 0, None);
         let mut summary = None;
         for (job, draft, table) in jobs {
@@ -237,16 +259,25 @@ impl RunCommand {
         // Data may have arrived in the pipe after the first check.
         note_unread();
         let mut missing = 0;
-        if is_graph || self.attendance.get.is_some() || summary.is_some() {
+        let mut is_success = false;
+        if is_graph || is_cached || self.attendance.get.is_some() || summary.is_some() {
             let ended = connection.job_by_id(submitted.job)?;
+            reuse::note(output, &ended);
             missing = self.attendance.get_results(&mut connection, output, &ended, true)?;
             if let Some((summary, table)) = &summary {
                 summary.print(output, &ended, table, self.attendance.get.as_deref());
             }
             // A graph also succeeds without the jobs that would only have run after a failure.
-            if is_graph && ended.state == JobState::Finished {
-                return Ok(missing);
-            }
+            is_success = is_graph && ended.state == JobState::Finished;
+        }
+        if let Err(failure) = transfer::wait_for(&mut connection, output, &[imports, puts].concat()) {
+            return Err(match connection.check_signals() {
+                Err(error) => printer::stop(&mut connection, error.into(), number, &ids),
+                Ok(()) => failure,
+            });
+        }
+        if is_success {
+            return Ok(missing);
         }
         if unfinished > 0 {
             let message = format!("{unfinished} of {chunk_count} chunks did not finish");

@@ -2,14 +2,14 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use client::request::{TableSource, Text, split_column};
 use client::{ChunkSelector, Connection, JobRequest, LoadedTable, ReadError};
 use serde_json::{Map, Value, json};
 use wire::job::{
     ChunkValues, FILE_COLUMN, FactorRows, LINE_COLUMN, PlaceholderValues, ROW_SIZE_MAX, TableFactor, TableRow,
-    TemplateNames, encode_rows,
+    TemplateNames, encode_rows, is_url,
 };
 use wire::{ArraySpec, ChunkState, OutputStream, bytes_text};
 
@@ -17,6 +17,7 @@ use super::context::CommandResult;
 use super::failure::Failure;
 use super::local::is_stdin;
 use super::output::{Output, eprint};
+use super::transfer::{TO_READ, refuse_url};
 use super::{chunk, pattern};
 
 /// A factor with more bytes is stored as a file, instead of in the log.
@@ -28,31 +29,53 @@ const FILE_SIZE_MAX: u64 = 2 << 30;
 pub struct LocalRows {
     pub table: LoadedTable,
     pub array: ArraySpec,
-    /// The columns of `--each-file`.
+    /// The columns of `--each-file` with local files.
     pub file_columns: Vec<String>,
+    /// Those of `--each-file` with a URL.
+    pub object_columns: Vec<String>,
+    /// The files that the rows were read from.
+    pub files: Vec<PathBuf>,
     /// The text of `-I`.
     replace: Option<Text>,
 }
 
+/// Supplies the factors of a table that are not on this machine.
+pub trait RemoteRows {
+    /// The file of the stored factor at this position, which the request has as an input already.
+    fn stored(&mut self, position: usize) -> Result<Vec<u8>, Failure>;
+
+    /// The rows of the objects that a URL names.
+    fn objects(&mut self, column: &str, url: &Text) -> Result<Cells, Failure>;
+}
+
 impl LocalRows {
-    /// Reads the local sources of a request's table, and replaces them by their rows. `stored` returns the file of a
-    /// factor that the request has as an input already.
-    pub fn read(
-        request: &mut JobRequest,
-        mut stored: impl FnMut(usize) -> Result<Vec<u8>, Failure>,
-    ) -> Result<Self, Failure> {
+    /// Reads the sources of a request's table, and replaces them by their rows.
+    pub fn read(request: &mut JobRequest, remote: &mut dyn RemoteRows) -> Result<Self, Failure> {
         check_stdin(request)?;
         let (mut table, mut file_columns) = (LoadedTable::default(), Vec::new());
+        let (mut object_columns, mut read_files) = (Vec::new(), Vec::new());
         for (position, source) in request.table.0.iter_mut().enumerate() {
             let (columns, cells) = match source {
-                TableSource::EachLine(word) => lines(word)?,
+                TableSource::EachLine(word) => {
+                    read_files.push(named(word, LINE_COLUMN).1.as_path().to_owned());
+                    lines(word)?
+                }
+                TableSource::EachFile(word)
+                    if let (column, url) = split_column(word, FILE_COLUMN)
+                        && is_url(&url.0) =>
+                {
+                    remote.objects(&column, &url).inspect(|_| object_columns.push(column))?
+                }
                 TableSource::EachFile(word) => {
                     files(word).inspect(|(columns, _)| file_columns.extend(columns.clone()))?
                 }
-                TableSource::EachRow(word) => rows(word.as_path())?,
+                TableSource::EachRow(word) => {
+                    read_files.push(word.as_path().to_owned());
+                    rows(word.as_path())?
+                }
                 TableSource::Param(_) | TableSource::Listed { .. } | TableSource::Stored { .. } => {
                     let is_stored = matches!(source, TableSource::Stored { .. });
-                    table.stored.push(if is_stored { stored(position)? } else { Vec::new() });
+                    table.stored.push(if is_stored { remote.stored(position)? } else { Vec::new() });
                     continue;
                 }
             };
@@ -63,7 +86,7 @@ impl LocalRows {
         table.table = request.table.to_table()?;
         let array = request.chunks(&table.table);
         table.table.check_array(&array).map_err(client::ClientError::from)?;
-        Ok(Self { table, array, file_columns, replace: request.replace.clone() })
+        Ok(Self { table, array, file_columns, object_columns, files: read_files, replace: request.replace.clone() })
     }
 
     pub fn names(&self) -> TemplateNames<'_> {
@@ -126,10 +149,10 @@ fn check_stdin(request: &JobRequest) -> Result<(), Failure> {
 }
 
 /// Names of columns, and the cells of all rows.
-type Cells = (Vec<String>, Vec<Vec<u8>>);
+pub type Cells = (Vec<String>, Vec<Vec<u8>>);
 
 /// Returns the factor, and its file if it is too large to be listed.
-fn factor(columns: Vec<String>, cells: Vec<Vec<u8>>) -> Result<(TableFactor, Vec<u8>), Failure> {
+pub fn factor(columns: Vec<String>, cells: Vec<Vec<u8>>) -> Result<(TableFactor, Vec<u8>), Failure> {
     let size_of = |cells: &[Vec<u8>]| cells.iter().map(|cell| cell.len() + 1).sum::<usize>();
     for (number, row) in (1..).zip(cells.chunks(columns.len())) {
         if row.iter().any(|cell| cell.contains(&0)) {
@@ -154,6 +177,7 @@ fn named(word: &Text, default: &str) -> (String, Text) {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    refuse_url(path, TO_READ)?;
     let failed = |error: io::Error| Failure::unreadable(path, &error);
     let mut text = Vec::new();
     let mut length = 0;

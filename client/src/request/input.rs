@@ -10,6 +10,7 @@ use crate::{ClientError, JobDraft, Staged, array_text, split_job};
 const EXECUTABLE: &[u8] = b"executable:";
 const MODIFIED: &[u8] = b"modified=";
 const JOB: &str = "job:";
+const MERGED: &str = ".merged";
 
 /// The options of a request that become inputs.
 pub(super) struct Sources {
@@ -122,8 +123,14 @@ impl Sources {
                 }
             }
         }
-        for ResultInput { job, is_same_chunk, path, to } in &inputs.results {
-            let chunk = if *is_same_chunk { ".%{CHUNK}" } else { "" };
+        for ResultInput { job, is_same_chunk, path, to, is_merged } in &inputs.results {
+            let chunk = if *is_same_chunk {
+                ".%{CHUNK}"
+            } else if *is_merged {
+                MERGED
+            } else {
+                ""
+            };
             let slash = if path.is_empty() { "" } else { "/" };
             let start = format!("{JOB}{}{chunk}{slash}", word_of(*job));
             sources.input.push(Text([start.as_bytes(), path, b":", to].concat()));
@@ -133,6 +140,9 @@ impl Sources {
 }
 
 fn local_path(field: &str, word: &Text) -> ClientError {
+    if wire::job::is_url(&word.0) {
+        return ClientError::local_form(field, format!("the URL {word}"), "import it with zg submit --store-only");
+    }
     ClientError::local_form(field, format!("the path '{word}'"), "store the file, and use its address")
 }
 
@@ -179,6 +189,8 @@ pub struct FutureResults<'a> {
     pub is_same_chunk: bool,
     /// Only the chunks that have finished so far.
     pub is_partial: bool,
+    /// See `ResultInput::is_merged`.
+    pub is_merged: bool,
     pub chunk: Option<&'a str>,
     pub path: &'a str,
     pub target: Option<&'a str>,
@@ -192,13 +204,14 @@ impl<'a> FutureResults<'a> {
         let colon = word[start..].rfind(':').map(|at| start + at);
         let (text, target) = colon.map_or((word, None), |at| (&word[..at], Some(&word[at + 1..])));
         let (chunks, path) = text.split_once('/').unwrap_or((text, ""));
+        let merged = chunks.strip_suffix(MERGED).filter(|_| start == 0);
         let (job, chunk) = match chunks.strip_suffix(".%{CHUNK}") {
             Some(job) => (job, Some("%{CHUNK}")),
-            None => split_job(chunks),
+            None => merged.map_or_else(|| split_job(chunks), |job| (job, None)),
         };
         let path = path.trim_end_matches('/');
         let (is_same_chunk, is_partial) = (chunk == Some("%{CHUNK}"), chunk == Some("finished"));
-        Some(Self { word, job, is_same_chunk, is_partial, chunk, path, target })
+        Some(Self { word, job, is_same_chunk, is_partial, is_merged: merged.is_some(), chunk, path, target })
     }
 
     /// The same input with another word for the job.
@@ -238,6 +251,9 @@ impl<'a> FutureResults<'a> {
     /// The input that these results of `parent` become.
     pub fn input(&self, parent: &ParentJob) -> Result<ResultInput, ClientError> {
         let wrong = |what: &str| Err(ClientError::field("input", format!("{JOB}{}: {what}", self.word)));
+        if self.is_merged && !self.path.is_empty() {
+            return wrong("merged results can only be used as a whole");
+        }
         if PathPattern::has_wildcard(self.path) {
             return wrong(
                 "a pattern can only select results that exist, but the job has not ended. Use all of them (job:JOB), or \
@@ -268,6 +284,6 @@ impl<'a> FutureResults<'a> {
         if to.contains(&b':') {
             return wrong("the name of an input cannot contain ':'. End the option with another name");
         }
-        Ok(ResultInput { job: parent.job, is_same_chunk: self.is_same_chunk, path, to })
+        Ok(ResultInput { job: parent.job, is_same_chunk: self.is_same_chunk, path, to, is_merged: self.is_merged })
     }
 }

@@ -3,16 +3,21 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use wire::job::Dependency;
+use ledger::Name;
+use wire::job::{Dependency, JobSpec, is_url};
+use wire::query::{ListCachedJobs, Paging};
 use wire::record::JobRecord;
 use wire::{AccountId, ArraySpec, DependencyKind, FileAddress, JobId, WallTime};
 
 use super::input::named_in;
-use super::{After, JobRequest};
+use super::{After, CacheChoice, FutureResults, JobRequest, ParentRows, StoredSource};
 use crate::{ClientError, Connection, InputSource, JobDraft, Staged, directory_name, directory_of};
 
 /// The word that selects the newest job. Only `zg` accepts it in a request: a program cannot know what it will select.
 const LAST: &str = "last";
+
+/// The path at which the jobs of a protocol find its `datadir`.
+pub const DATADIR_PATH: &str = "datadir";
 
 /// What the words of requests stand for.
 #[derive(Debug, Default)]
@@ -26,6 +31,8 @@ pub struct Referents {
     pub jobs: BTreeMap<String, Vec<ParentJob>>,
     /// The sender's unfinished jobs with the name of the request.
     pub namesakes: Vec<JobId>,
+    /// The rows of the jobs that were built so far, if they have a table.
+    pub rows: BTreeMap<JobId, Option<ParentRows>>,
 }
 
 /// A job that another one waits for, or whose results it uses.
@@ -50,7 +57,7 @@ impl ParentJob {
 }
 
 impl Referents {
-    fn selected(&self, field: &str, word: &str) -> Result<&[ParentJob], ClientError> {
+    pub(super) fn selected(&self, field: &str, word: &str) -> Result<&[ParentJob], ClientError> {
         match self.jobs.get(word) {
             _ if word == LAST => Err(ClientError::local_form(field, "the job 'last'", "use its number or its name")),
             Some(jobs) => Ok(jobs),
@@ -91,8 +98,10 @@ impl Referents {
 impl Connection {
     /// Builds and checks the job of a request. It is added to `referents`, so that later jobs of a graph can use it.
     pub fn draft(&mut self, request: &JobRequest, referents: &mut Referents) -> Result<JobDraft, ClientError> {
+        let request = &self.completed(request.clone(), referents)?;
         self.look_up(request, referents)?;
         let mut draft = request.to_draft(referents)?;
+        self.find_earlier_jobs(&mut draft.spec)?;
         draft.job = self.new_job_id(request.idempotency_key.as_deref())?;
         if request.idempotency_key.is_some() {
             self.keep_first_times(&mut draft, request.after.contains(&After::Singleton))?;
@@ -101,7 +110,75 @@ impl Connection {
         let directory = directory_name(&draft.spec.name).unwrap_or_else(|| b"results".to_vec());
         let parent = ParentJob { job: draft.job, directory, array: draft.spec.array.clone(), has_ended: false };
         referents.jobs.insert(draft.job.to_string(), vec![parent]);
+        referents.rows.insert(draft.job, ParentRows::of(&draft));
         Ok(draft)
+    }
+
+    /// Adds what a request takes from elsewhere, unless it has that: the `datadir` of the protocol that pays for it, and
+    /// with `cache`, the table of the job that it follows chunk by chunk.
+    pub fn completed(&mut self, mut request: JobRequest, referents: &mut Referents) -> Result<JobRequest, ClientError> {
+        // Without a table, `replace` stands for the number of the chunk.
+        if request.is_cached() && request.table.0.is_empty() && request.replace.is_none() {
+            for word in request.each_parents() {
+                if let Some(rows) = self.rows_of(&word, referents)? {
+                    rows.give_to(&mut request);
+                    break;
+                }
+            }
+        }
+        let is_datadir = |word: &super::Text| {
+            let stored = StoredSource::parse(word).map(|source| source.path);
+            stored.is_some_and(|path| path == DATADIR_PATH.as_bytes())
+                || FutureResults::parse(word).is_some_and(|results| results.target == Some(DATADIR_PATH))
+        };
+        if !request.input.iter().any(is_datadir) {
+            let datadir = self.datadir_of(&request)?;
+            request.input.extend(datadir.map(|datadir| format!("{datadir}:{DATADIR_PATH}").into()));
+        }
+        Ok(request)
+    }
+
+    /// `None` if the job has no table, or one that only its owner may see.
+    fn rows_of(&mut self, word: &str, referents: &Referents) -> Result<Option<ParentRows>, ClientError> {
+        if let Some(rows) = word.parse().ok().and_then(|job| referents.rows.get(&job)) {
+            return Ok(rows.clone());
+        }
+        match self.job(word).and_then(|job| self.definition(&job)) {
+            Err(ClientError::Refused { code: wire::ErrorCode::NotAllowed, .. }) => Ok(None),
+            draft => Ok(ParentRows::of(&draft?)),
+        }
+    }
+
+    /// The `datadir` of the protocol that pays for a request, if it is a URL or the address of a stored file. Any other
+    /// text is only a description.
+    fn datadir_of(&mut self, request: &JobRequest) -> Result<Option<String>, ClientError> {
+        if request.protocol.is_none() && request.researcher.is_none() {
+            return Ok(None);
+        }
+        let referents = Referents { sender: self.own_account()?, ..Referents::default() };
+        let Some(payment) = super::payment(request.researcher, request.protocol, &referents) else { return Ok(None) };
+        let researcher = Name::of(payment.researcher);
+        let protocols = match self.view_all(&format!("protocols?researcher={researcher}")) {
+            Err(error) if error.affects_all() => return Err(error),
+            // The masters refuse the job, and say why.
+            found => found.unwrap_or_default(),
+        };
+        // As in `Ledger::protocol_for`: the named one, or else the researcher's own, or else the first.
+        let owner = payment.protocol.map_or(researcher, Name::of).to_string();
+        let first = protocols.first().filter(|_| payment.protocol.is_none());
+        let Some(protocol) = protocols.iter().find(|it| it["owner"] == owner).or(first) else { return Ok(None) };
+        let is_input = |text: &&str| is_url(text.as_bytes()) || text.parse::<FileAddress>().is_ok();
+        Ok(protocol["datadir"].as_str().filter(is_input).map(str::to_owned))
+    }
+
+    /// Names the jobs whose results a cached job reuses, unless its owner has chosen them.
+    pub(crate) fn find_earlier_jobs(&mut self, spec: &mut JobSpec) -> Result<(), ClientError> {
+        if let Some(cache) = spec.cache.as_mut().filter(|cache| !cache.is_chosen) {
+            let (name, arguments) = (spec.name.clone(), spec.command.arguments.clone());
+            let found = self.ask(&ListCachedJobs { name, arguments, page: Paging::default() })?;
+            cache.earlier = found.items.iter().map(|job| job.job).collect();
+        }
+        Ok(())
     }
 
     /// Adds what a request refers to, unless `referents` has it. Local forms are skipped.
@@ -116,7 +193,10 @@ impl Connection {
                 After::Job { job, .. } => self.look_up_job(job, referents)?,
             }
         }
-        let (files, jobs) = named_in(request);
+        let (files, mut jobs) = named_in(request);
+        if let Some(CacheChoice::Jobs(words)) = &request.cache {
+            jobs.extend(words.iter().cloned());
+        }
         for job in jobs {
             self.look_up_job(&job, referents)?;
         }

@@ -29,6 +29,9 @@ pub struct ProjectRequest {
     /// Pythons that the workers must have
     #[serde(skip_serializing_if = "Vec::is_empty")]
     interpreters: Vec<InterpreterRequest>,
+    /// Columns with the path of an object that each chunk fetches; COLUMN_url, _version and _size describe it
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    object_columns: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema, Clone, Debug, PartialEq)]
@@ -64,7 +67,8 @@ struct InterpreterRequest {
 
 impl From<ProjectRequest> for Project {
     fn from(request: ProjectRequest) -> Self {
-        let ProjectRequest { folder, mounts, chunk_inputs, program, architecture, interpreters } = request;
+        let ProjectRequest { folder, mounts, chunk_inputs, program, architecture, interpreters, object_columns } =
+            request;
         let mount = |mount| match mount {
             MountRequest::Software(Text(path)) => JobMount { path, kind: MountKind::Software },
             MountRequest::Prefix(Text(path)) => JobMount { path, kind: MountKind::Prefix },
@@ -80,12 +84,15 @@ impl From<ProjectRequest> for Project {
             program: program.map(|path| path.0),
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
+            object_columns,
         }
     }
 }
 
 impl From<Project> for ProjectRequest {
-    fn from(Project { folder, mounts, chunk_inputs, program, architecture, interpreters }: Project) -> Self {
+    fn from(
+        Project { folder, mounts, chunk_inputs, program, architecture, interpreters, object_columns }: Project,
+    ) -> Self {
         let mount = |JobMount { path, kind }| match kind {
             MountKind::Software => MountRequest::Software(Text(path)),
             MountKind::Prefix => MountRequest::Prefix(Text(path)),
@@ -101,6 +108,7 @@ impl From<Project> for ProjectRequest {
             program: program.map(Text),
             architecture,
             interpreters: interpreters.into_iter().map(python).collect(),
+            object_columns,
         }
     }
 }

@@ -50,6 +50,9 @@ struct TableFlags {
     ///
     /// {file.dir}, {file.name} and {file.stem} are the directory, the name, and the name without its extension. With
     /// NAME=GLOB, the column has another name.
+    ///
+    /// GLOB may be a URL, such as 's3://BUCKET/raw/*.csv'. Each chunk's worker then fetches its own object, which the
+    /// cluster does not store.
     #[arg(long, value_name = "GLOB", help_heading = TABLE)]
     each_file: Vec<Text>,
     /// Run one chunk for each {line} of a file

@@ -23,7 +23,7 @@ use crate::quantity::{cpus_text, parse_cpus_milli, parse_duration_ms, parse_size
 use crate::{ClientError, JobSelector, ParseError, array_text};
 
 /// The text of a JSON string or number.
-fn scalar(value: Value) -> Result<String, String> {
+pub(super) fn scalar(value: Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text),
         // Some programs write 5 as 5.0.

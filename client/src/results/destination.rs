@@ -1,25 +1,34 @@
 //! Decides which local files a result may replace: those that an earlier fetch wrote and those that were sent to the
 //! job, if they have not changed since. Their content is on the cluster, so nothing is lost.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use content::{DirectoryEntry, Hasher, hash_bytes};
 use wire::job::{FilePlace, as_path};
 use wire::record::JobRecord;
 use wire::tree::Tree;
-use wire::{EntryKind, Hash};
+use wire::{ArraySpec, EntryKind, Hash};
 
 use super::ResultEntry;
 use crate::index::FileStamp;
-use crate::{Connection, HashIndex, SentChunkFiles};
+use crate::{Connection, HashIndex, LoadedTable, SentChunkFiles, command_hash, row_hash};
 
 /// What is known of the files in the directory that results are written to.
 #[derive(Debug, Default)]
 pub struct Destination {
     /// Replace any file or link.
     pub is_forced: bool,
+    directory: PathBuf,
     written: HashIndex,
+    added: HashIndex,
+    /// The directories that have got results, as relative paths.
+    inner: BTreeSet<PathBuf>,
+    /// See `command_hash`; nil if it is not known.
+    pub command: Hash,
+    /// The table of a cached job, and the numbers of its chunks.
+    rows: Option<(LoadedTable, ArraySpec)>,
     /// The folder that was sent to the job, and the files of its single chunks.
     folder: Option<Tree<Vec<u8>>>,
     chunk_files: Option<SentChunkFiles>,
@@ -28,12 +37,21 @@ pub struct Destination {
 impl Destination {
     /// `directory` must be canonical.
     pub fn open(directory: &Path, is_forced: bool) -> Self {
-        Self { is_forced, written: HashIndex::of_written(directory), folder: None, chunk_files: None }
+        let (written, added) = (HashIndex::of_written(directory), HashIndex::of_added(directory));
+        let (inner, command, rows, folder, chunk_files) = Default::default();
+        Self { is_forced, directory: directory.to_owned(), written, added, inner, command, rows, folder, chunk_files }
     }
 
     /// Looks up what was sent to a job. If that is gone, its local files count as the user's own.
     pub fn expect(&mut self, connection: &mut Connection, job: &JobRecord) {
         let draft = connection.definition(job).ok();
+        self.command = draft.as_ref().map_or(Hash::NIL, |draft| {
+            let command = &draft.spec.command;
+            let skipped = if command.is_shell { command.arguments.len().saturating_sub(1) } else { 0 };
+            command_hash(command.arguments[skipped..].iter().map(Vec::as_slice))
+        });
+        let cached = draft.as_ref().filter(|draft| draft.spec.cache.is_some());
+        self.rows = cached.and_then(|draft| Some((connection.load_table(draft).ok()?, job.array.clone())));
         self.folder = draft.as_ref().and_then(|draft| connection.input_tree(draft, b"").ok()?);
         self.chunk_files = draft.as_ref().and_then(|draft| connection.chunk_files(draft).ok()?);
     }
@@ -60,7 +78,8 @@ impl Destination {
         if local == Some(hash_of(result)) && found.is_symlink() == is_link {
             return Ok(true);
         }
-        if self.is_forced || written.is_some() || sent.is_some_and(|(hash, _)| Some(hash) == local) {
+        let was_added = || self.added.maker_of(&self.directory.join(as_path(&result.path)), &found).is_some();
+        if self.is_forced || written.is_some() || sent.is_some_and(|(hash, _)| Some(hash) == local) || was_added() {
             return Ok(false);
         }
         Err(io::Error::new(ErrorKind::AlreadyExists, "a different file already exists; to replace it, add --force"))
@@ -83,6 +102,37 @@ impl Destination {
     /// Remembers that a result was written.
     pub(super) fn record(&mut self, result: &ResultEntry, stamp: FileStamp) {
         self.written.insert(stamp, hash_of(result));
+        if !self.was_sent(&result.entry.name) && self.sent(result).is_none() {
+            let path = self.directory.join(as_path(&result.path));
+            let row = self.rows.as_ref().and_then(|(table, array)| table.row(array.number(result.chunk)).ok());
+            let maker = row.map_or(Hash::NIL, |row| row_hash(self.command, &row));
+            self.added.insert_added(&path, stamp, hash_of(result), maker);
+        }
+        self.record_directory(as_path(&result.path).parent().expect("a result has a name"));
+    }
+
+    /// Remembers that a directory and those above it hold results. `inner` is its relative path.
+    pub(super) fn record_directory(&mut self, inner: &Path) {
+        for inner in inner.ancestors().filter(|inner| *inner != Path::new("")) {
+            if !self.inner.insert(inner.to_owned()) || self.was_sent(inner.as_os_str().as_encoded_bytes()) {
+                return;
+            }
+            let path = self.directory.join(inner);
+            if let Ok(found) = path.symlink_metadata() {
+                self.added.insert(FileStamp::of_directory(&path, &found), self.command);
+            }
+        }
+    }
+
+    /// Remembers that the directory itself was made for the results.
+    pub fn record_root(&mut self) {
+        if let Ok(found) = self.directory.symlink_metadata() {
+            self.added.insert(FileStamp::of_directory(&self.directory, &found), self.command);
+        }
+    }
+
+    fn was_sent(&self, path: &[u8]) -> bool {
+        self.folder.as_ref().is_some_and(|folder| folder.find_path(path).is_some())
     }
 }
 
@@ -90,6 +140,7 @@ impl Destination {
 impl Drop for Destination {
     fn drop(&mut self) {
         self.written.save();
+        self.added.save();
     }
 }
 

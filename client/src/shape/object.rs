@@ -43,6 +43,8 @@ pub struct JobJson {
     pub array: String,
     /// Number of the job's files that have no copy left
     pub files_lost: u64,
+    /// Number of chunks that have taken the result of an earlier job; null if the job is not cached
+    pub reused: Option<u64>,
     /// The account that submitted it. Null for an operator
     pub owner: Option<String>,
     /// Why the job waits or was aborted, such as held or dependency
@@ -234,6 +236,8 @@ pub struct ChunkJson {
     pub attempt: u32,
     /// Exit code of the program
     pub exit_code: Option<u8>,
+    /// Whether the result is that of an earlier job; null unless the chunk has finished in a cached job
+    pub reused: Option<bool>,
     /// Signal that ended the program
     pub signal: Option<u8>,
     /// UUID of the worker

@@ -21,6 +21,12 @@ impl Ledger {
         Ok((owner, self.registry.find(owner, researcher)?))
     }
 
+    /// The owner and the `datadir` of each protocol that pays for a researcher.
+    pub fn datadirs_for(&self, researcher: Name) -> impl Iterator<Item = (Name, &str)> {
+        let owners = self.registry.owners.get(&researcher).into_iter().flatten();
+        owners.map(move |owner| (*owner, &*self.registry.protocols[&(*owner, researcher)].datadir))
+    }
+
     /// If this command deletes a protocol, returns the protocol's owner and researcher.
     pub fn deleted_protocol(command: &[u8]) -> Option<(Name, Name)> {
         let command = SignedCommand::decode(command).ok()?;

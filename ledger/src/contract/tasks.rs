@@ -2,14 +2,16 @@
 //!
 //! A gateway signs the commands of its callers, and names the caller in the argument `on_behalf_of`.
 
+use wire::AccountId;
+
 use crate::arguments::unpack;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::{ensure, reject, require};
-use crate::repository::whole_repository;
+use crate::repository::{registry_of, whole_repository};
 use crate::table::accounts::{GATEWAY, OPERATOR};
-use crate::table::tasks::{PROGRAM, TIMES_MAX, Task, TaskRun, TaskRunEnd, TaskStatus, job_of};
+use crate::table::tasks::{PRIVATE, PROGRAM, TIMES_MAX, Task, TaskRun, TaskRunEnd, TaskStatus, job_of};
 use crate::{Digest, Kind, Name, Result, SignedCommand};
 
 /// Maximum bytes of a command and its parameters, as for any job.
@@ -37,17 +39,35 @@ impl Ledger {
         self.tasks.tasks.values().filter(is_new).map(|task| &*task.repository)
     }
 
+    /// The owner of a task that waits for an image from this registry.
+    pub fn importer_from(&self, task: u64, registry: &str) -> Option<Name> {
+        let task = self.tasks.tasks.get(&task).filter(|task| task.status == TaskStatus::Importing)?;
+        (registry_of(&task.repository) == registry).then_some(task.owner)
+    }
+
+    /// True for the names under which operators act.
+    pub fn is_of_operators(&self, name: Name) -> bool {
+        self.accounts.has_roles(name, OPERATOR | GATEWAY)
+    }
+
+    /// True if all tasks with this image are private to others than `account`.
+    pub fn is_image_private(&self, digest: Digest, account: AccountId) -> bool {
+        let mut tasks = self.tasks.tasks.values().filter(|task| task.digest == Some(digest)).peekable();
+        let is_hidden = |task: &Task| task.is_private && task.owner != Name::of(account);
+        !account.is_operators() && tasks.peek().is_some() && tasks.all(is_hidden)
+    }
+
     /// BLAKE3 hashes of the stored images of all tasks.
     pub fn task_images(&self) -> impl Iterator<Item = Digest> {
         self.tasks.tasks.values().filter_map(|task| task.digest)
     }
 
-    /// BLAKE3 hash and size of the image with this name, if a task has imported it.
+    /// BLAKE3 hash and size of the image with this name, if a task has imported it without a password.
     pub fn stored_image(&self, repository: &str) -> Option<(Digest, u64)> {
         let whole = whole_repository(repository).ok()?;
         let is_it = |task: &&Task| {
             let stored = task.previous.as_ref().unwrap_or(&task.repository);
-            !task.is_program && whole_repository(stored).as_ref() == Ok(&whole)
+            !task.is_program && !task.is_private && whole_repository(stored).as_ref() == Ok(&whole)
         };
         self.tasks.tasks.values().find(is_it).and_then(|task| Some((task.digest?, task.size)))
     }
@@ -201,6 +221,7 @@ impl Ledger {
         match next {
             TaskStatus::Ready => {
                 (task.digest, task.size, task.is_program) = (digest, size, error == PROGRAM);
+                task.is_private = error == PRIVATE;
                 (task.error, task.previous) = (String::new(), None);
             }
             TaskStatus::Error => match task.previous.take() {

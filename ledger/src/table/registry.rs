@@ -62,7 +62,7 @@ impl Protocol {
 pub(crate) struct Registry {
     pub(crate) protocols: BTreeMap<ProtocolKey, Protocol>,
     /// The owners of each researcher's protocols.
-    owners: BTreeMap<Name, BTreeSet<Name>>,
+    pub(crate) owners: BTreeMap<Name, BTreeSet<Name>>,
 }
 
 impl Registry {

@@ -19,6 +19,9 @@ pub(crate) const RUNS_MAX: usize = 100_000;
 /// The value of `error` in a READY status that marks the task as a program instead of an image.
 pub const PROGRAM: &str = "program";
 
+/// In the place of `PROGRAM`: the image has needed a password.
+pub const PRIVATE: &str = "private";
+
 worded!(
     /// The state of a task's image. While it is importing, a gateway copies it to the storage nodes.
     #[derive(Default)]
@@ -52,6 +55,8 @@ pub struct Task {
     pub size: u64,
     /// The stored file is a program that runs without a container.
     pub is_program: bool,
+    /// The import needed a password, so only the owner and operators may run the image.
+    pub is_private: bool,
     pub error: String,
     /// During a refresh, the repository of the previous image. The task returns to it if the import fails.
     pub(crate) previous: Option<String>,

@@ -32,6 +32,7 @@ impl Ledger {
             "digest": task.digest.as_ref().map(|digest| hex(digest)),
             "size": task.size,
             "is_program": task.is_program,
+            "is_private": task.is_private,
             "imports": task.imports,
             "error": Some(&task.error).filter(|error| !error.is_empty()),
             "created_at": task.created,

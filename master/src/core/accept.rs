@@ -16,7 +16,7 @@ use wire::{
     bytes_text,
 };
 
-use wire::change::{JobStep, MasterStep, NodeStep};
+use wire::change::{AccessChange, JobStep, MasterStep, NodeStep};
 
 use super::backlog::{PendingReply, ReplyKind, RequestKey};
 use super::entry::{
@@ -54,6 +54,8 @@ impl Core {
             Ok(parsed) => parsed,
             Err(error) => return self.refuse(&reply, error.into(), turn),
         };
+        // The request that enters the log instead of the one that was received.
+        let mut replacement = None;
         let check = match &parsed {
             _ if let Err(refused) = access::check(&self.state, by, scope, &parsed) => {
                 // The request is checked again once leadership is confirmed. Record the refusal only then.
@@ -120,6 +122,12 @@ impl Core {
                 false => Ok(Some(RequestOutcome::UnknownJob { job: share.job })),
             },
             LogRequest::ChangeJob(change) => self.check_job_change(*change, turn),
+            LogRequest::ChangeAccess(AccessChange::SetSecret(secret)) => {
+                self.encrypt_secret(by.account(), secret).and_then(|encrypted| {
+                    replacement = Some(encrypted);
+                    PROPOSE
+                })
+            }
             LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) => PROPOSE,
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
@@ -129,6 +137,8 @@ impl Core {
             | LogRequest::ArchiveDefinition(_)
             | LogRequest::Expire(_)
             | LogRequest::ImportKeys(_)
+            | LogRequest::StoreSecret(_)
+            | LogRequest::ShareKey(_)
             | LogRequest::FoundLedger(_)
             | LogRequest::TickLedger { .. }
             | LogRequest::RunTask(..) => refuse(ErrorCode::NotAllowed, "only the leader makes this request"),
@@ -154,7 +164,7 @@ impl Core {
                 } else if let LogRequest::Command(command) = &parsed {
                     self.state.ledger.as_ref().and_then(|ledger| task::with_job(ledger, command, turn.node))
                 } else {
-                    None
+                    replacement
                 };
                 let mut frame = extended.unwrap_or_else(|| frame.to_vec());
                 if sender != ClientKey::default() {
@@ -366,6 +376,9 @@ impl Core {
             return Ok(Some(RequestOutcome::UnknownJob { job: results.job }));
         };
         job.check_runs(&results.runs)?;
+        if let Err(refused) = self.state.check_reused(job, results) {
+            return Ok(Some(refused));
+        }
         let ResultBatch { attempt, state, ref runs, .. } = *results;
         let is_closed = runs.iter().all(|run| job.open.count_in(run.range()) == 0);
         let is_success = state == StatusState::Succeeded;

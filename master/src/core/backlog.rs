@@ -36,6 +36,8 @@ pub(super) enum RequestKey {
     Expiry,
     /// The keys of the first nodes and operators.
     Seeds,
+    /// The key of secrets, for masters that lack it.
+    KeyShares,
     /// The release of a job whose start time has been reached.
     Begin,
     /// The creation of the ledger, or its next block.

@@ -64,9 +64,13 @@ enum LeaderRequest<'a> {
     /// Packed `ChunkItem`s.
     #[bilrost(tag(11), encoding(plainbytes))]
     Survived(&'a [u8]),
+    #[bilrost(12)]
+    StoreSecret(EncryptedSecret),
+    #[bilrost(13)]
+    ShareKey(KeyShares),
 }
 
-choice_record!(LeaderRequest<'a>, 1 - 11);
+choice_record!(LeaderRequest<'a>, 1 - 13);
 
 impl LeaderRequest<'_> {
     fn frame(&self) -> Vec<u8> {
@@ -141,6 +145,18 @@ impl Expiry {
     }
 }
 
+impl EncryptedSecret {
+    pub fn frame(&self) -> Vec<u8> {
+        LeaderRequest::StoreSecret(self.clone()).frame()
+    }
+}
+
+impl KeyShares {
+    pub fn frame(&self) -> Vec<u8> {
+        LeaderRequest::ShareKey(self.clone()).frame()
+    }
+}
+
 impl ArchivedSegment {
     pub fn frame(&self) -> Vec<u8> {
         LeaderRequest::ArchiveSegment(self.clone()).frame()
@@ -198,6 +214,8 @@ impl<'a> LogRequest<'a> {
                 Self::ImportKeys(keys)
             }
             LeaderRequest::Survived(bytes) => Self::Survived(records(bytes)?),
+            LeaderRequest::StoreSecret(secret) => Self::StoreSecret(Box::new(secret)),
+            LeaderRequest::ShareKey(shares) => Self::ShareKey(shares),
         })
     }
 
@@ -353,6 +371,8 @@ fn check_access_change(change: &AccessChange) -> Result<(), String> {
         }
         AccessChange::SetQuotas { changes } => return changes.iter().try_for_each(QuotaChange::check),
         AccessChange::SetAllocator(plan) => return plan.check(),
+        AccessChange::SetSecret(secret) => return secret.check(),
+        AccessChange::RemoveSecret { name } => return wire::secret::check_secret_name(name),
         AccessChange::RemoveAllocator { .. } => return Ok(()),
         AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
         AccessChange::Remove { account, .. } | AccessChange::SetUnixUser { account, .. } if account.is_operators() => {
@@ -485,9 +505,23 @@ impl ResultBatch {
         }
         let ResultBody { seals, files, runs } = decode_batch(fixed, body)?;
         let seals = seals.to_vec();
+        let (references, files): (Vec<StoredFile>, _) = files.into_iter().partition(StoredFile::is_reference);
+        let references = references.iter().map(|file| file.file).collect();
         files.iter().try_for_each(check_name)?;
         let WorkerStatus { job_uuid: job, boot, batch, epoch, attempt, .. } = *fixed;
-        Ok(Self { job, state, worker: fixed.header.sender(), boot, batch, epoch, attempt, seals, files, runs })
+        Ok(Self {
+            job,
+            state,
+            worker: fixed.header.sender(),
+            boot,
+            batch,
+            epoch,
+            attempt,
+            seals,
+            files,
+            references,
+            runs,
+        })
     }
 }
 

@@ -30,6 +30,7 @@ mod raft;
 mod reads;
 mod recovery;
 mod retention;
+mod secrets;
 mod shares;
 mod snapshots;
 pub mod state;
@@ -322,6 +323,7 @@ impl Core {
                     self.consider_retention(turn.now, turn.wall);
                     self.consider_ledger(turn.now);
                     self.consider_seeds();
+                    self.consider_key_shares();
                     self.consider_begins(turn.wall);
                     self.consider_guests(turn.now);
                     self.expire_output_reads(turn);

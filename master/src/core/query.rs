@@ -127,6 +127,12 @@ impl Core {
             }
             AnyQuestion::ListAllocators(list) => encoded(list, self.allocators(asker, list)?),
             AnyQuestion::GetDemand(get) => encoded(get, self.worker_demand(asker, &get.allocator)?),
+            AnyQuestion::ListCachedJobs(list) => encoded(list, self.cached_jobs(by, list)),
+            AnyQuestion::ListSecrets(list) => {
+                encoded(list, by_position(self.state.secrets.records(by.account()), list.page))
+            }
+            AnyQuestion::GetJobSecrets(get) => encoded(get, self.job_secrets(by, asker.node, get)?),
+            AnyQuestion::GetRegistryLogin(get) => encoded(get, self.registry_login(get)?),
             AnyQuestion::ViewLedger(view) => encoded(view, self.ledger_view(by, &view.path)?),
             AnyQuestion::ReadJournal(_) => unreachable!("the shell reads it"),
         })

@@ -25,6 +25,8 @@ mod node_index;
 mod nodes;
 mod outcome;
 mod results;
+mod reuse;
+mod secrets;
 mod services;
 mod serving;
 mod snapshot;
@@ -60,11 +62,13 @@ use forget::DeletedJobs;
 pub use graphs::JobGraph;
 pub use job::{AcceptedJob, JobPlacement, event_ranges};
 use job::{BillingClock, ChunkHolder, EndedChunks, JobChanges};
+pub use job_settings::JobSettings;
 use limits::JobTallies;
 use node_index::NodeIndex;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
 pub use results::AcceptedResult;
+use secrets::SecretTable;
 pub use tries::Tries;
 
 /// Number of recent epochs whose load balancer is remembered, so that a late result can be credited to the load
@@ -123,6 +127,8 @@ pub struct State {
     pub directory: AccountDirectory,
     #[bilrost(13)]
     pub admin_events: AdminEvents,
+    #[bilrost(24)]
+    pub secrets: SecretTable,
     #[bilrost(14)]
     pub files: FileTable,
     #[bilrost(15)]
@@ -284,6 +290,8 @@ impl State {
             LogRequest::Share(share) => self.share(share).into(),
             LogRequest::ChangeJob(change) => self.change_job(change, applied).into(),
             LogRequest::Adopt(adoption) => self.adopt(&adoption, applied).into(),
+            LogRequest::StoreSecret(secret) => self.secrets.set(by.account(), *secret, self.stamp).into(),
+            LogRequest::ShareKey(shares) => self.secrets.share_key(shares).into(),
             LogRequest::ImportKeys(seeds) => {
                 let changed = self.directory.import(seeds, self.stamp);
                 self.keys_version += changed;
@@ -394,6 +402,8 @@ impl State {
             (AccessChange::RemoveAllocator { name }, by) => {
                 return Ok(self.directory.allocators.remove(by.account(), &name));
             }
+            (AccessChange::SetSecret(_), _) => return Err(RequestOutcome::refused("the secret is not encrypted")),
+            (AccessChange::RemoveSecret { name }, by) => return Ok(self.secrets.remove(by.account(), &name)),
             (AccessChange::Invite(invited), _) => self.directory.invite(&invited, maker, stamp)?,
             (AccessChange::Join { key, node, is_guest }, Caller::Invited(invitation)) => {
                 self.directory.join(invitation, key, node, is_guest, stamp)?
@@ -415,6 +425,7 @@ impl State {
             }
             (AccessChange::Remove { account, heir }, _) => {
                 let removed = self.directory.remove(account)?;
+                self.secrets.remove_account(account);
                 if let Some(heir) = heir {
                     self.files.give(account, heir);
                 }
@@ -460,6 +471,7 @@ impl State {
         let ResultBatch { job: id, worker, boot, attempt, state, ref runs, .. } = *results;
         let job = self.jobs.get(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
         job.check_runs(runs)?;
+        self.check_reused(job, results)?;
         let (stamp, clock) = (self.stamp, self.billing_clock());
         let (is_success, is_copy) = (state == StatusState::Succeeded, job.settings.copy.is_some());
         let memory_max = if state == StatusState::Failed { self.memory_max(job.owner) } else { 0 };
@@ -501,6 +513,11 @@ impl State {
             if is_stored && remains > 0 && job.remains.files.insert(file.file) {
                 self.files.need(file.file);
                 self.show_files(id, [file.file]);
+            }
+        }
+        for file in results.references.iter().filter(|_| changes.changed > 0) {
+            if self.jobs[&id].results.has_file(*file) {
+                self.keep_for(id, *file);
             }
         }
         self.release_files(id, &unused);

@@ -81,6 +81,7 @@ pub fn a_result() -> ChunkResult {
         signal: None,
         cause: Cause::None,
         bundle: None,
+        cache: None,
     }
 }
 

@@ -25,6 +25,7 @@ impl JobAdditions {
         spec.start.is_held = false;
         spec.retry.max_fails = None;
         spec.redundancy = None;
+        spec.cache = None;
     }
 }
 

@@ -46,6 +46,9 @@ pub struct Project {
     /// The interpreters of the system that the software needs.
     #[bilrost(6)]
     pub interpreters: Vec<SystemPython>,
+    /// Columns with the paths at which each chunk gets an object from outside the cluster. See `object_columns`.
+    #[bilrost(7)]
+    pub object_columns: Vec<String>,
 }
 
 /// A directory that programs see at an absolute path.

@@ -8,7 +8,7 @@ use super::{
 use crate::chunk::Repetition;
 use crate::resources::{WHOLE, check_word, thousandths_text};
 use crate::tree::check_name;
-use crate::{JobId, bytes_text, limit};
+use crate::{JobId, bytes_text, limit, secret};
 
 /// A rule that a job breaks, with the invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -59,6 +59,11 @@ pub enum SpecError {
     NoCpu,
     #[error("{0}")]
     Requirement(String),
+    /// Options that cannot be used together.
+    #[error("{0}")]
+    Conflict(String),
+    #[error("{0}")]
+    Secret(String),
     #[error("{number} is not a signal from 1 to 31")]
     Signal { number: u8 },
     #[error("a program in a container image cannot get a signal before its time limit")]
@@ -79,6 +84,8 @@ impl JobSpec {
         }
         self.check_amounts()?;
         self.requirements.check().map_err(SpecError::Requirement)?;
+        self.check_cache().and_then(|()| self.check_transfer()).map_err(SpecError::Conflict)?;
+        self.check_secrets().map_err(SpecError::Secret)?;
         for path in self.command.submit_dir.iter().chain(&self.outputs.patterns) {
             no_nul("path", path)?;
         }
@@ -88,6 +95,22 @@ impl JobSpec {
         }
         check_size("the job's name", self.name.len(), limit::NAME_SIZE_MAX)?;
         no_nul("name", &self.name)
+    }
+
+    fn check_secrets(&self) -> Result<(), String> {
+        let secrets = &self.command.secrets;
+        if secrets.len() > secret::NAMED_MAX {
+            return Err(format!("the job names {} secrets, the limit is {}", secrets.len(), secret::NAMED_MAX));
+        }
+        let is_set = |name: &&String| {
+            [&self.command.environment, &self.command.chunk_environment]
+                .iter()
+                .any(|it| it.contains_key(name.as_bytes()))
+        };
+        if let Some(name) = secrets.iter().find(is_set) {
+            return Err(format!("{name} is both a secret and a variable of the job. Remove one of them"));
+        }
+        secrets.iter().try_for_each(|name| secret::check_variable_name(name))
     }
 
     fn check_amounts(&self) -> Result<(), SpecError> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{ChunkValues, JobTable, Project, TemplateNames};
+use super::{ChunkValues, JobCache, JobTable, Project, TemplateNames};
 use crate::resources::NamedAmounts;
 use crate::{AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, WallTime};
 
@@ -42,6 +42,9 @@ pub struct JobSpec {
     pub project: Project,
     #[bilrost(15)]
     pub requirements: Requirements,
+    /// `None` = every chunk runs, and its result has no key.
+    #[bilrost(16)]
+    pub cache: Option<JobCache>,
 }
 
 /// A job of one chunk, without a command.
@@ -62,6 +65,7 @@ impl Default for JobSpec {
             table: JobTable::default(),
             project: Project::default(),
             requirements: Requirements::default(),
+            cache: None,
         }
     }
 }
@@ -142,6 +146,9 @@ pub struct Invocation {
     /// The last argument is the script of a shell, so the values that are put into it are quoted.
     #[bilrost(7)]
     pub is_shell: bool,
+    /// The names of the owner's secrets that programs get as variables.
+    #[bilrost(8)]
+    pub secrets: BTreeSet<String>,
 }
 
 impl Invocation {
@@ -225,6 +232,9 @@ pub struct ResultInput {
     /// Relative path under `$ZG_INPUT_DIR`.
     #[bilrost(tag(4), encoding(plainbytes))]
     pub to: Vec<u8>,
+    /// The files of all finished chunks in one directory, instead of one for each chunk.
+    #[bilrost(5)]
+    pub is_merged: bool,
 }
 
 /// What is kept of a chunk.

@@ -67,10 +67,11 @@ impl TableRow {
 
     /// The name of the chunk for people: its only cell, or else `lr=0.1 seed=3`.
     pub fn name(&self) -> Vec<u8> {
-        if let [(_, cell)] = &self.0[..] {
+        let cells: Vec<_> = self.0.iter().filter(|(column, _)| !self.is_about_object(column)).collect();
+        if let [(_, cell)] = &cells[..] {
             return cell.clone();
         }
-        let pairs: Vec<Vec<u8>> = self.0.iter().map(|(name, cell)| [name.as_bytes(), b"=", cell].concat()).collect();
+        let pairs: Vec<Vec<u8>> = cells.iter().map(|(name, cell)| [name.as_bytes(), b"=", cell].concat()).collect();
         pairs.join(&b' ')
     }
 }
@@ -107,11 +108,8 @@ impl JobTable {
         mut read: impl FnMut(usize, (u64, u64)) -> Result<Vec<u8>, E>,
     ) -> Result<TableRow, E> {
         let mut row = TableRow::default();
-        let mut stride = self.count();
-        for (position, factor) in self.factors.iter().enumerate() {
-            let (count, width) = (factor.count(), factor.columns.len());
-            stride /= count;
-            let index = (number - 1) / stride % count;
+        for (position, (factor, index)) in self.positions(number).enumerate() {
+            let width = factor.columns.len();
             let cells = match &factor.rows {
                 FactorRows::Empty => Vec::new(),
                 FactorRows::Listed { cells } => cells[index as usize * width..][..width].to_vec(),
@@ -124,6 +122,14 @@ impl JobTable {
             row.0.extend(factor.columns.iter().cloned().zip(cells));
         }
         Ok(row)
+    }
+
+    /// The position of row `number` in each factor.
+    pub fn positions(&self, number: u64) -> impl Iterator<Item = (&TableFactor, u64)> {
+        self.factors.iter().scan(self.count(), move |stride, factor| {
+            *stride /= factor.count();
+            Some((factor, (number - 1) / *stride % factor.count()))
+        })
     }
 
     /// Fails if the array has a chunk for which the table has no row.
@@ -197,6 +203,25 @@ fn range_of(value: &[u8]) -> Option<(u64, u64)> {
 
 fn count_of(value: &[u8]) -> u64 {
     range_of(value).map_or(1, |(first, last)| (last - first).saturating_add(1))
+}
+
+/// How often `values` have the cell at `index` before that position.
+pub fn equal_values_before(values: &[Vec<u8>], index: u64) -> u64 {
+    let cell = value_at(values, index);
+    let number = str::from_utf8(&cell).ok().and_then(|text| text.parse::<u64>().ok());
+    let (mut count, mut end) = (0, 0);
+    for value in values {
+        end += count_of(value);
+        if index < end {
+            break;
+        }
+        let offset = match range_of(value) {
+            Some((first, last)) => number.filter(|number| (first..=last).contains(number)).map(|number| number - first),
+            None => Some(0),
+        };
+        count += u64::from(offset.is_some_and(|offset| value_at(std::slice::from_ref(value), offset) == cell));
+    }
+    count
 }
 
 /// A range with leading zeros, such as `01-10`, keeps the width of its first number.

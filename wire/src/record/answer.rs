@@ -351,6 +351,9 @@ pub struct JobRecord {
     /// What its running chunks use together; `None` = it is not measured.
     #[bilrost(25)]
     pub load: Option<RunLoad>,
+    /// Number of finished chunks that have taken an earlier job's result; `None` = the job is not cached.
+    #[bilrost(26)]
+    pub reused: Option<u64>,
 }
 
 impl JobRecord {
@@ -382,6 +385,7 @@ impl JobRecord {
             copies: Vec::new(),
             requirements: Requirements::default(),
             load: None,
+            reused: None,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use wire::AccountId;
-use wire::job::{EarlySignal, JobAdditions, JobBody, JobSpec};
+use wire::job::{CacheMark, EarlySignal, JobAdditions, JobBody, JobSpec};
 use wire::query::AnyQuestion;
 use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
@@ -98,6 +98,14 @@ pub struct Parcel {
     pub bundle: Option<Bundle>,
     /// True if something that should have been kept is missing: the chunk fails with cause `policy`.
     pub is_refused: bool,
+}
+
+/// The key of a run of a cached job.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KeyedRun {
+    pub mark: CacheMark,
+    /// If the run is reused: the outputs of the earlier chunk, unless it has none.
+    pub bundle: Option<Bundle>,
 }
 
 /// The data that the shell needs to run chunks of a job.
@@ -226,6 +234,11 @@ pub enum Event<'a> {
     JobDisturbed {
         job: JobId,
         by: Disturbance,
+    },
+    /// The key of a run is known. If it is reused, `Exited` follows without a program.
+    Keyed {
+        run: u64,
+        keyed: KeyedRun,
     },
     /// The program of a run could not be started at `at`, but a later try may succeed.
     StartFailed {

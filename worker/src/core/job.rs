@@ -122,7 +122,10 @@ impl Worker {
             self.remove_job(idle, actions);
         }
         let spec = &details.spec;
-        let has_files = !details.program.is_empty() || details.has_inputs();
+        let has_files = !details.program.is_empty()
+            || details.has_inputs()
+            || spec.cache.is_some()
+            || !spec.project.object_columns.is_empty();
         let shape = JobShape::of(spec);
         let job = WorkerJob {
             need: shape.need_on(&self.kind, details.account),

@@ -9,7 +9,7 @@ use wire::{
     StatusState, WallTime, WorkerRequest, WorkerStatus, limit::OUTPUT_READ_SIZE_MAX,
 };
 
-use super::event::{Action, Disturbance, JobDetails, RunEnd, SlotIndex, Take, Usage};
+use super::event::{Action, Disturbance, JobDetails, KeyedRun, RunEnd, SlotIndex, Take, Usage};
 use super::job::{StagingState, WorkerJob};
 use super::queue::{Origin, Queued};
 use super::result::EndedChunk;
@@ -198,6 +198,7 @@ impl Worker {
                 deadline: None,
                 held_until: None,
                 result: None,
+                keyed: None,
             };
             let memory = need.is_memory_reserved.then_some(need.resources.memory);
             let cpus_milli = need.resources.cpus_milli as u32;
@@ -329,6 +330,12 @@ impl Worker {
         self.timers.stop(Timer::Save(slot));
     }
 
+    pub(super) fn on_keyed(&mut self, run: u64, keyed: KeyedRun) {
+        if let Some((_, held)) = self.slots.find(run) {
+            held.keyed = Some(keyed);
+        }
+    }
+
     pub(super) fn on_exited(
         &mut self,
         run: u64,
@@ -346,11 +353,13 @@ impl Worker {
         let result = result(end, usage, at, held, job);
         held.result = Some(result);
         let is_stopped = held.stop != StopReason::No;
-        let is_held = !is_stopped && job.seed_peer.is_none() && now.since(held.started_at) > HELD_DURATION_MIN;
+        let has_run = !held.keyed.is_some_and(|keyed| keyed.mark.is_reused);
+        let is_held =
+            has_run && !is_stopped && job.seed_peer.is_none() && now.since(held.started_at) > HELD_DURATION_MIN;
         held.held_until = is_held.then_some(now + RESULT_HOLD);
         held.deadline = is_stopped.then_some(now + COLLECT_TIME_MAX);
         // The status message of the original protocol has no field for outputs.
-        let take = if job.seed_peer.is_some() {
+        let take = if job.seed_peer.is_some() || !has_run {
             Take::Nothing
         } else if held.stop == StopReason::Overfull {
             Take::Heads
@@ -383,7 +392,9 @@ impl Worker {
             self.finish_seed_job(job, StatusState::Killed, actions);
         } else {
             let mut result = result.expect("outputs are collected after the program has ended");
-            if let (Cause::None, Some(by)) = (result.cause, disturbance) {
+            if let (Cause::None, Some(by)) = (result.cause, disturbance)
+                && !result.is_reused()
+            {
                 // Its files could not be collected.
                 result.cause = cause_of(by);
             }
@@ -468,6 +479,7 @@ fn noop_result(at: WallTime) -> ChunkResult {
         signal: None,
         cause: Cause::None,
         bundle: None,
+        cache: None,
     }
 }
 
@@ -499,6 +511,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
             RunEnd::Signal(_) => Cause::Signal,
         },
     };
+    let keyed = run.keyed.filter(|_| cause == Cause::None);
     ChunkResult {
         started_at: Some(WallTime(at.0.saturating_sub(usage.duration_us))),
         duration_us: usage.duration_us,
@@ -509,6 +522,7 @@ fn result(end: RunEnd, usage: Usage, at: WallTime, run: &SlotRun, job: &WorkerJo
         exit_code,
         signal,
         cause,
-        bundle: None,
+        bundle: keyed.and_then(|keyed| keyed.bundle),
+        cache: keyed.map(|keyed| keyed.mark),
     }
 }

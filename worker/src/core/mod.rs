@@ -29,13 +29,14 @@ mod stop;
 
 use wire::job::WorkerKind;
 use wire::record::InputCounts;
+use wire::secret::AssignmentProof;
 use wire::{
     ErrorCode, FixedPart, Instant, JobId, Kind, MasterLink, NodeId, PeerId, Role, TimerTable, ToWorker, WallTime,
     WorkerStatus,
 };
 
 pub use event::{
-    Action, DiskUsage, Disturbance, Event, JobDetails, Parcel, RunEnd, SlotIndex, StartTrouble, Take, Usage,
+    Action, DiskUsage, Disturbance, Event, JobDetails, KeyedRun, Parcel, RunEnd, SlotIndex, StartTrouble, Take, Usage,
 };
 pub use settings::{
     COLLECT_TIME_MAX, CoreConfig, DEFAULT_MEMORY, JOBS_MAX, KILLS_MAX, LeftRun, QUEUED_RANGES_MAX, RESULT_HOLD,
@@ -170,6 +171,7 @@ impl Worker {
             Event::Received { from, frame } => self.on_frame(from, frame, now, actions),
             Event::Staged { job } => self.on_staged(job),
             Event::StageFailed { job, is_temporary } => self.on_stage_failed(job, is_temporary, now, actions),
+            Event::Keyed { run, keyed } => self.on_keyed(run, keyed),
             Event::StartFailed { run, trouble, at } => self.on_start_failed(run, trouble, at, now, actions),
             Event::SlotProcessEnded { slot } => {
                 self.end_pause(slot, now);
@@ -255,6 +257,13 @@ impl Worker {
         let mut items = self.held_items().filter(|_| is_held);
         let item = items.find(|item| item.job() == job && item.range().contains(chunk))?;
         Some((item.state, item.attempt))
+    }
+
+    /// Proves to the masters that the chunk in this slot was assigned to this worker.
+    pub fn proof_for(&self, slot: SlotIndex) -> Option<AssignmentProof> {
+        let (_, run) = self.slots.runs().find(|(other, _)| *other == slot)?;
+        let (epoch, seal) = (run.origin.epoch, run.origin.seal);
+        Some(AssignmentProof { chunk: run.chunk, attempt: run.attempt, epoch, range: seal.range(), mac: seal.mac })
     }
 
     /// The highest epoch seen.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use wire::record::{ChunkItem, Seal, StoredFile, holding};
-use wire::result::ChunkResult;
+use wire::result::{Bundle, ChunkResult};
 use wire::run::{Run, encode_results};
 use wire::{Cause, ChunkRange, ChunkSet, Duration, FileId, Instant, JobId, StatusState};
 
@@ -68,8 +68,13 @@ impl EndedChunk {
         (job, self.state(), self.attempt, self.origin.epoch)
     }
 
+    /// The outputs that this worker has uploaded.
+    fn own_bundle(&self) -> Option<Bundle> {
+        self.result.bundle.filter(|_| !self.result.is_reused())
+    }
+
     fn drop_bundle(&self, files: &mut BTreeMap<FileId, OutputFile>) {
-        let Some(bundle) = self.result.bundle else { return };
+        let Some(bundle) = self.own_bundle() else { return };
         let file = files.get_mut(&bundle.file).expect("a file is kept as long as its bundles");
         file.references -= 1;
         if file.references == 0 {
@@ -338,7 +343,7 @@ impl Results {
 
     /// Time of the oldest receipt for outputs of these chunks.
     pub(super) fn receipts_at(&self, job: JobId, chunks: &ChunkSet) -> Option<Instant> {
-        let bundles = chunks.ranges().flat_map(|range| self.of(job, range)).filter_map(|ended| ended.result.bundle);
+        let bundles = chunks.ranges().flat_map(|range| self.of(job, range)).filter_map(EndedChunk::own_bundle);
         bundles.map(|bundle| self.files[&bundle.file].at).min()
     }
 
@@ -353,15 +358,19 @@ impl Results {
     /// Encodes the part of the batch body that follows the seals. Also returns the number of files and the number of
     /// `Run`s (sequences of consecutive chunks) in it.
     pub(super) fn encode(&self, job: JobId, chunks: &ChunkSet) -> (Vec<u8>, u32, u32) {
-        let mut positions: BTreeMap<FileId, u32> = BTreeMap::new();
+        let mut positions: BTreeMap<(FileId, bool), u32> = BTreeMap::new();
         let mut files = Vec::new();
         let mut runs = Vec::new();
         for range in chunks.ranges() {
             let mut results = Vec::with_capacity(range.count as usize);
             for mut result in self.of(job, range).map(|ended| ended.result) {
+                let is_reused = result.is_reused();
                 if let Some(bundle) = &mut result.bundle {
-                    bundle.file_index = *positions.entry(bundle.file).or_insert_with(|| {
-                        files.push(self.files[&bundle.file].stored.clone());
+                    bundle.file_index = *positions.entry((bundle.file, is_reused)).or_insert_with(|| {
+                        files.push(match is_reused {
+                            true => StoredFile::reference(bundle.file),
+                            false => self.files[&bundle.file].stored.clone(),
+                        });
                         files.len() as u32 - 1
                     });
                 }
@@ -401,7 +410,7 @@ impl Results {
                 ResultState::Ready => ready += 1,
                 ResultState::Sent { batch } => assert!(self.batches[&batch].chunks.contains(*chunk)),
             }
-            if let Some(bundle) = ended.result.bundle {
+            if let Some(bundle) = ended.own_bundle() {
                 *references.entry(bundle.file).or_default() += 1;
             }
         }

@@ -106,6 +106,7 @@ impl Worker {
                 signal: None,
                 cause: Cause::WorkerLost,
                 bundle: Some(Bundle { file_index: 0, ..bundle }),
+                cache: None,
             };
             self.results.last_batch += 1;
             let batch = self.results.last_batch;

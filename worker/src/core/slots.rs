@@ -7,7 +7,7 @@ use wire::record::RunLoad;
 use wire::result::ChunkResult;
 use wire::{ChunkRange, Instant, JobId, Resources};
 
-use super::event::{Disturbance, SlotIndex};
+use super::event::{Disturbance, KeyedRun, SlotIndex};
 use super::queue::Origin;
 use super::retry::{FailedStarts, Retry};
 
@@ -59,6 +59,8 @@ pub(super) struct SlotRun {
     pub(super) held_until: Option<Instant>,
     /// Set when the program has ended, while the outputs are collected and the slot is cleaned.
     pub(super) result: Option<ChunkResult>,
+    /// Set if its job is cached.
+    pub(super) keyed: Option<KeyedRun>,
 }
 
 /// The resources of a run.

@@ -6,12 +6,14 @@
 pub(super) mod cache;
 mod deleted;
 mod input_tree;
+mod keys;
 mod layout;
 mod machine;
 mod masters;
 mod mounting;
 mod previous;
 mod results;
+mod secrets;
 pub(super) mod stage;
 pub(super) mod volumes;
 mod written;
@@ -33,6 +35,7 @@ use crate::supply::Supplier;
 use cache::{Cache, CacheLimits};
 use masters::{MasterQueries, MasterQuestion, OpenQuestions, QuestionInbox};
 use mounting::{Mounted, mount};
+use secrets::RecentSecrets;
 use stage::{JOB_STAGERS, RUN_STAGERS, StageOrder, StagedFiles, StagedJob, StagingContext, StagingResult};
 use written::WrittenSoftware;
 
@@ -52,6 +55,7 @@ pub(super) struct InputState {
     pub(super) stager: OrderQueue<StageOrder>,
     pub(super) run_stager: OrderQueue<StageOrder>,
     pub(super) has_masters: bool,
+    secrets: Arc<RecentSecrets>,
     staged: Inbox<StagingResult>,
     /// Queries from the stagers to the masters.
     questions: QuestionInbox,
@@ -93,6 +97,7 @@ impl InputState {
         let (questions_tx, questions) = channel::to_owner(REPORTS_MAX, bell);
         let images = Arc::new(Images::new(runtime, directory.images(), config.free_bytes_min));
         let software = Arc::new(WrittenSoftware::default());
+        let secrets = Arc::new(RecentSecrets::default());
         let has_masters = !config.masters.is_empty();
         let masters = has_masters.then(|| MasterQueries::new(questions_tx));
         if let Some(masters) = &masters {
@@ -105,6 +110,7 @@ impl InputState {
             cache: cache.clone(),
             images: images.clone(),
             software: software.clone(),
+            secrets: secrets.clone(),
             supplier: supplier.clone(),
             mount: mount.clone(),
             storage: storage.clone(),
@@ -126,6 +132,7 @@ impl InputState {
             stager: OrderQueue::new(context.start(JOB_STAGERS, &staged_tx).map_err(cannot_start_threads)?),
             run_stager: OrderQueue::new(context.start(RUN_STAGERS, &staged_tx).map_err(cannot_start_threads)?),
             has_masters,
+            secrets,
             staged,
             questions,
             open_questions: OpenQuestions::new(),
@@ -185,6 +192,7 @@ impl Shell {
             self.inputs.open_questions.insert(request, answer);
             self.step(Event::Ask { request, question })?;
         }
+        self.inputs.secrets.drop_old(self.now);
         self.inputs.stager.flush();
         self.inputs.run_stager.flush();
         let counts = self.inputs.counts();
@@ -198,10 +206,10 @@ impl Shell {
     fn on_staged(&mut self, staged: StagingResult) -> Result<(), ShellError> {
         let StagingResult { job, inputs, run, result } = staged;
         let result = match (result, run) {
-            (Ok(StagedFiles::Run(run)), _) => return self.on_run_staged(run.id, inputs, Ok(run)),
+            (Ok(StagedFiles::Run(run)), _) => return self.on_run_staged(run.id, inputs, Ok(*run)),
             (Err(error), Some(run)) => return self.on_run_staged(run, inputs, Err(error)),
             (Ok(StagedFiles::Job(staged)), _) => {
-                self.inputs.staged_jobs.insert(job, Arc::new(staged));
+                self.inputs.staged_jobs.insert(job, staged);
                 Ok(())
             }
             (Err(error), None) => Err(error),

@@ -378,6 +378,8 @@ mod tests {
                 directory: WorkingDirectory::Container(string(b"/srv")),
                 patterns: vec![string(b"*.txt")],
                 input_links: vec![string(b"a"), string(b"b")],
+                objects: vec![string(b"raw/a.csv")],
+                objects_time_ns: 5,
                 size_max: 9,
                 free_bytes_min: 7,
             }),

@@ -11,6 +11,7 @@ use super::folder::explicit_rules;
 use super::{Here, LocalOptions};
 use crate::failure::Failure;
 use crate::table::LocalRows;
+use crate::transfer::refuse_url;
 
 /// Maximum number of directories outside the folder that are mounted. If there are more, their parents are.
 const DIRECTORIES_MAX: usize = 64;
@@ -48,6 +49,15 @@ impl ChunkFiles {
                 inputs.push(input);
             }
         }
+        let has_object =
+            |input: &&ChunkInput| rows.object_columns.iter().any(|it| input.path == format!("{{{it}}}").as_bytes());
+        if let Some(ChunkInput { path, .. }) = inputs.iter().find(has_object) {
+            let path = as_path(path).display();
+            let hint = format!("The program finds it at {path}. For standard input: --shell 'PROGRAM < {path}'");
+            return Err(
+                Failure::usage(format!("{path} is an object, and cannot be given to --stdin or --input")).hint(hint)
+            );
+        }
         let mut found = Self::default();
         if !inputs.is_empty() {
             rows.for_each(u64::MAX, |values| {
@@ -58,6 +68,16 @@ impl ChunkFiles {
                 Ok(())
             })?;
         }
+        // A local file at the path of an object is neither named nor sent.
+        rows.for_each(if rows.object_columns.is_empty() { 0 } else { u64::MAX }, |values| {
+            for path in rows.object_columns.iter().filter_map(|column| values.row.cell(column)).map(as_path) {
+                if let FilePlace::Inside(inner) = here.locate(path) {
+                    found.sources.insert(FilePlace::Inside(inner.clone()));
+                    found.provided.insert(inner);
+                }
+            }
+            Ok(())
+        })?;
         found.lift_directories();
         let can_place = request.image.is_none() && request.cwd.is_none();
         if found.needs_folder_path && !(can_place && can_be_covered(&here.path))
@@ -73,6 +93,10 @@ impl ChunkFiles {
 
     fn add(&mut self, path: &Path, to: Option<&[u8]>, here: &Here) -> Result<(), Failure> {
         let refused = |why: &str| Failure::usage(format!("the input '{}' of a chunk {why}", path.display()));
+        refuse_url(
+            path,
+            "To give each chunk its own object, use --each-file with a pattern such as 's3://BUCKET/*.csv'",
+        )?;
         let is_name = |component: &Component<'_>| matches!(component, Component::Normal(_));
         if path.components().skip_while(|it| !is_name(it)).any(|component| component == Component::ParentDir) {
             return Err(refused("has .. after a name").hint("Write the path without it"));

@@ -172,7 +172,9 @@ impl<'a> FolderFiles<'a> {
                 let mut set = FileSet::default();
                 let is_later =
                     |path: &Path| path.strip_prefix(here).is_ok_and(|inner| later.contains(&inner.to_owned()));
-                let skips = |path: &Path, metadata: &Metadata| is_later(path) || self.skips(path, metadata);
+                let skips = |path: &Path, metadata: &Metadata| {
+                    is_later(path) || self.skips(path, metadata) || self.is_unkeyed(path, metadata, extent)
+                };
                 let size_max = (extent == Extent::Default).then_some(DEFAULT_SIZE_MAX);
                 let report = add_sources(&mut set, [Path::new(""), here], &skips, size_max, has_editables)?;
                 if !report.is_too_large {
@@ -196,12 +198,23 @@ impl<'a> FolderFiles<'a> {
     /// True for an entry that is left out whatever the ignore files say.
     fn skips(&self, path: &Path, metadata: &Metadata) -> bool {
         let is_results = metadata.is_dir() && self.results.contains(path, metadata);
-        if is_results || metadata.is_dir() && is_apart(path, metadata) {
+        let is_own_result = || self.options.is_own_result(&self.here.absolute(path));
+        if is_results || metadata.is_dir() && is_apart(path, metadata) || is_own_result() {
             self.skipped.borrow_mut().push(path.to_owned());
             return true;
         }
         let is_of_chunk = !self.chunks.sources.is_empty() && self.chunks.sources.contains(&self.here.locate(path));
         is_of_chunk || is_apart(path, metadata)
+    }
+
+    /// True for an entry that a cached job gets only if its command names it, or a directory above it.
+    fn is_unkeyed(&self, path: &Path, metadata: &Metadata, extent: Extent) -> bool {
+        let Some(unkeyed) = &self.options.unkeyed else { return false };
+        let is_named = path.strip_prefix(&self.here.path).is_ok_and(|inner| self.named.has_match(inner));
+        let is_result = || extent == Extent::Default && !self.named.names_all && unkeyed.is_result(path, metadata);
+        let is_unkeyed = !is_named && (unkeyed.rows.contains(path) || is_result());
+        self.skipped.borrow_mut().extend(is_unkeyed.then(|| path.to_owned()));
+        is_unkeyed
     }
 
     fn is_in_cluster(&self, path: &Path) -> bool {

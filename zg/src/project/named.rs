@@ -55,6 +55,10 @@ pub(super) struct NamedPaths {
     pub(super) bare: BTreeSet<OsString>,
     /// True if the command looks at the folder without naming a file, as with `.` or `*.txt`.
     looks_around: bool,
+    /// True if a word stands for the whole folder.
+    pub(super) names_all: bool,
+    /// The paths of the folder that its patterns match.
+    matched: BTreeSet<PathBuf>,
     /// The program, if it is a file of the folder.
     pub(super) program_inside: Option<PathBuf>,
     /// The absolute path of the program, if it was typed as a relative one that leaves the folder.
@@ -70,6 +74,7 @@ struct WordSearch<'a> {
     named: NamedPaths,
     here: &'a Here,
     chunks: &'a ChunkFiles,
+    options: &'a LocalOptions,
     /// The paths of all other inputs.
     provided: BTreeSet<PathBuf>,
     /// The names in the folder.
@@ -80,6 +85,12 @@ struct WordSearch<'a> {
 }
 
 impl NamedPaths {
+    /// True if a pattern of the command matches this path of the folder, a directory above it, or something in it.
+    pub(super) fn has_match(&self, inner: &Path) -> bool {
+        let next = self.matched.range(inner.to_owned()..).next();
+        next.is_some_and(|next| next.starts_with(inner)) || inner.ancestors().any(|above| self.matched.contains(above))
+    }
+
     pub(super) fn find(
         request: &JobRequest,
         rows: &LocalRows,
@@ -92,11 +103,18 @@ impl NamedPaths {
         let shows_machine = request.no_sandbox || request.host_tmp && here.path.starts_with("/tmp");
         let mut search = WordSearch {
             named: Self::default(),
-            names: std::fs::read_dir(".").into_iter().flatten().flatten().map(|entry| entry.file_name()).collect(),
+            names: std::fs::read_dir(".")
+                .into_iter()
+                .flatten()
+                .flatten()
+                .map(|entry| entry.file_name())
+                .filter(|name| !options.is_own_result(&here.path.join(name)))
+                .collect(),
             covers_folder: can_be_covered(&here.path) && request.image.is_none() && !shows_machine,
-            has_inputs: !provided.is_empty() || !chunks.inputs.is_empty(),
+            has_inputs: !provided.is_empty() || !chunks.provided.is_empty() || !chunks.inputs.is_empty(),
             here,
             chunks,
+            options,
             provided,
         };
         let names = rows.names();
@@ -242,8 +260,14 @@ impl WordSearch<'_> {
         // With inputs, these mean the inputs.
         let is_pattern =
             || text.contains(['*', '?']) && word.is_relative() && !text.contains("**") && !text.contains("..");
-        let looks = LOOKING_WORDS.contains(&&*text) || is_pattern() && pattern::expand(word.as_os_str()).is_ok();
-        self.named.looks_around |= !self.has_inputs && looks;
+        let matched = is_pattern().then(|| pattern::expand(word.as_os_str()).ok()).flatten();
+        let names_all = LOOKING_WORDS.contains(&&*text);
+        self.named.names_all |= names_all;
+        self.named.looks_around |= !self.has_inputs && (names_all || matched.is_some());
+        self.named.matched.extend(matched.iter().flatten().flatten().filter_map(|path| match self.here.locate(path) {
+            FilePlace::Inside(inner) => Some(inner),
+            FilePlace::Outside(_) => None,
+        }));
     }
 
     /// Notes a word if it is a local path. `is_varying` means that it comes from a chunk's row.
@@ -268,14 +292,19 @@ impl WordSearch<'_> {
                         || self.here.path == Path::new("/") && is_of_system(&self.here.absolute(word)) => {}
                 Some(_) if word.is_relative() && self.is_provided(inner, is_varying) => {}
                 Some(_) if is_varying && self.chunks.sources.contains(&place) => {}
-                Some(_) if inner.exists() => drop(self.named.inside.insert(inner.clone())),
+                Some(_) if self.exists(inner) => drop(self.named.inside.insert(inner.clone())),
                 Some(_) => {
-                    let parent = inner.ancestors().find(|above| above.is_dir());
+                    let parent = inner.ancestors().find(|above| above.is_dir() && self.exists(above));
                     let parent = parent.filter(|parent| !self.is_provided(parent, is_varying));
                     self.named.parents.extend(parent.map(Path::to_owned));
                 }
             },
         }
+    }
+
+    /// True if the folder has this path. A cached job does not see what an earlier run of its command has added.
+    fn exists(&self, inner: &Path) -> bool {
+        inner.exists() && !self.options.is_own_result(&self.here.path.join(inner))
     }
 
     /// Notes the environments of the folder that a wrapper script or the Makefile uses, as in `. .venv/bin/activate`.

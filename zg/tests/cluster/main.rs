@@ -37,6 +37,7 @@ mod requests;
 mod reservations;
 mod results;
 mod scheduling;
+mod secrets;
 mod segments;
 mod servers;
 mod slurm;

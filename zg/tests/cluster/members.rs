@@ -29,6 +29,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
         nodes.into_iter().filter(|node| node["role"] == "master").collect::<Vec<_>>()
     };
     let before = dev.submit(&["--array", "0-9", "--", "true"]);
+    crate::commands::typed(&dev, "echo old | zg secret set KEY").expect_success();
     fs::remove_dir_all(dev.cluster.join("master2/log")).expect("it is removed");
     dev.signal("master2", libc::SIGKILL);
     dev.wait_until("master2 refuses to start", || dev.logs().contains("zg node remove-master"));
@@ -52,6 +53,7 @@ fn every_founder_is_replaced_while_jobs_run_even_one_that_lost_its_log() {
     assert!(masters().iter().all(|node| node["name"].as_str().is_some_and(|name| name.ends_with("-master"))));
     dev.expect_finished(&before);
     assert_eq!(dev.chunks(&before).len(), 10, "the founders' state is preserved");
+    assert_eq!(dev.zg(&["run", "--secret", "KEY", "--", "printenv", "KEY"]).expect_success().text(), "old\n");
     assert!(dev.logs().contains("removed from the group"), "a removed master ends: {}", dev.logs());
     dev.wait_until("it stays down", || dev.logs().contains("master3 was removed from the cluster, so it is not"));
     // Nodes remember the new masters.

@@ -15,6 +15,7 @@ fn on_one_cluster() {
         the_results_of_an_array_are_a_directory,
         results_are_inputs_without_being_copied,
         names_modes_times_and_holes_are_kept,
+        an_empty_or_sparse_file_of_a_job_that_has_not_ended_is_an_input,
         everything_that_a_canceled_chunk_wrote_can_be_read,
         other_files_can_be_read_if_a_declared_output_is_missing,
         an_output_that_is_a_link_resolves_to_its_target,
@@ -118,6 +119,15 @@ fn names_modes_times_and_holes_are_kept(dev: &Dev) {
     let sparse = look(b"sparse");
     assert_eq!(sparse.len(), (1 << 30) + 3);
     assert!(sparse.blocks() < 1000, "{} blocks", sparse.blocks());
+}
+
+fn an_empty_or_sparse_file_of_a_job_that_has_not_ended_is_an_input(dev: &Dev) {
+    let maker = dev.submit(&["--hold", "--shell", "touch empty; truncate -s 3M sparse"]);
+    let [empty, sparse] = ["empty", "sparse"].map(|name| format!("job:{maker}/{name}"));
+    let reader = dev.submit(&["--input", &empty, "--input", &sparse, "--shell", "cat empty sparse | wc -c"]);
+    dev.zg(&["job", "release", &maker]).expect_success();
+    dev.expect_finished(&reader);
+    assert_eq!(dev.zg(&["job", "logs", &reader]).text(), "3145728\n");
 }
 
 fn everything_that_a_canceled_chunk_wrote_can_be_read(dev: &Dev) {

@@ -18,14 +18,16 @@ import traceback
 from pathlib import Path
 from typing import NamedTuple
 
+import cache
 import executors
 import projects
 import tables
+import urls
 from person import Person
 
 NOBODY = 65534
 TWO_WORKERS = ["--workers", "2", "--cpus", "2", "--no-gateway"]
-COMMANDS = [*projects.CASES, *tables.CASES]
+COMMANDS = [*projects.CASES, *tables.CASES, *cache.CASES, *urls.CASES]
 
 
 class Setup(NamedTuple):

@@ -1,13 +1,15 @@
 //! The requests that log entries contain.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wire::change::{AccessChange, JobStep, MasterStep, NodeStep, PinStep, Sharing};
 use wire::graph::GraphBody;
 use wire::job::{JobAdditions, JobBody, JobSpec};
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Seal, StoredFile};
 use wire::run::Run;
-use wire::{BootNonce, ChunkRange, DecodeError, DropFiles, FileId, JobId, Lost, NodeId, StatusState, WallTime};
+use wire::{
+    BootNonce, ChunkRange, ClientKey, DecodeError, DropFiles, FileId, Hash, JobId, Lost, NodeId, StatusState, WallTime,
+};
 
 /// A request in a log entry.
 #[derive(Clone, PartialEq, Debug)]
@@ -37,6 +39,8 @@ pub enum LogRequest<'a> {
     Share(JobShare),
     ChangeJob(JobChange),
     Adopt(Adoption),
+    StoreSecret(Box<EncryptedSecret>),
+    ShareKey(KeyShares),
     /// Imports the keys of the first nodes and operators.
     ImportKeys(&'a [AdmittedKey]),
     /// A signed command for the ledger.
@@ -116,6 +120,8 @@ pub struct ResultBatch {
     /// Proof that the chunks were assigned to the worker. Only the leader checks them.
     pub seals: Vec<Seal>,
     pub files: Vec<StoredFile>,
+    /// Files of earlier jobs, which hold the reused results.
+    pub references: Vec<FileId>,
     pub runs: Vec<Run>,
 }
 
@@ -193,6 +199,41 @@ pub struct Adoption {
     pub job: JobId,
     /// Records of the earlier job. Those of finished chunks are adopted.
     pub earlier: wire::segment::Segment,
+}
+
+/// A secret of the sender's account, as the log has it.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct EncryptedSecret {
+    #[bilrost(1)]
+    pub name: String,
+    #[bilrost(tag(2), encoding(plainbytes))]
+    pub ciphertext: Vec<u8>,
+    /// See `NewSecret::nodes`.
+    #[bilrost(tag(3), encoding(packed))]
+    pub nodes: Vec<NodeId>,
+    /// The key that has encrypted it.
+    #[bilrost(4)]
+    pub key: KeyShares,
+}
+
+/// The key of secrets, for the masters that do not have it yet.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct KeyShares {
+    #[bilrost(1)]
+    pub key_hash: Hash,
+    #[bilrost(2)]
+    pub shares: BTreeMap<NodeId, KeyShare>,
+}
+
+/// The key of secrets, encrypted by one master for another, or for itself.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct KeyShare {
+    #[bilrost(1)]
+    pub sender: ClientKey,
+    #[bilrost(2)]
+    pub receiver: ClientKey,
+    #[bilrost(tag(3), encoding(plainbytes))]
+    pub ciphertext: Vec<u8>,
 }
 
 /// A file that was uploaded or copied.

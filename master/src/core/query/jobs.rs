@@ -68,11 +68,12 @@ impl Core {
             files_lost: parts.iter().map(|job| job.files_lost).sum(),
             owner: graph.owner,
             num_jobs: Some(graph.num_jobs),
+            reused: parts.iter().filter_map(|job| job.reused).reduce(u64::saturating_add),
             ..JobRecord::new(graph.graph, graph.number, counts)
         }
     }
 
-    fn job_record(&self, job: &AcceptedJob) -> JobRecord {
+    pub(super) fn job_record(&self, job: &AcceptedJob) -> JobRecord {
         let counts = self.counts(job);
         let runs = self.presence.runs_of(job, job.range());
         // The log records the start time with the first result. Until then, take it from heartbeats.
@@ -108,6 +109,7 @@ impl Core {
             copies: job.copies.iter().map(|copy| self.state.jobs[copy].number).collect(),
             requirements: job.shape().requirements,
             load: load_of(runs.values()),
+            reused: job.settings.cache.as_ref().map(|_| job.reused),
         }
     }
 

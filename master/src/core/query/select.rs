@@ -2,13 +2,17 @@
 //!
 //! This is the only place that reads a word such as `36`, `last` or `train` as a job, for every verb and every client.
 
-use wire::query::FindJob;
+use std::cmp::Reverse;
+
+use wire::job::EARLIER_JOBS_MAX;
+use wire::query::{FindJob, ListCachedJobs, Page};
+use wire::record::JobRecord;
 use wire::{ErrorCode, JobId, bytes_text};
 
 use super::super::Core;
 use super::super::event::ErrorReply;
 use super::super::state::access::may_see;
-use super::super::state::{AcceptedJob, Caller, JobGraph};
+use super::super::state::{AcceptedJob, Caller, JobGraph, JobSettings};
 
 /// Shortest prefix of a uuid that selects a job.
 const PREFIX_DIGITS_MIN: usize = 4;
@@ -91,13 +95,37 @@ impl Core {
         })
     }
 
-    /// The caller's last submission. If that was a graph, the whole graph.
+    /// The caller's last submission. If that was a graph, the whole graph. Transfers only serve other jobs.
     fn last(&self, by: Caller) -> Option<JobOrGraph<'_>> {
-        let newest = self.submitted(by).next()?;
+        let is_transfer = |found: &JobOrGraph<'_>| matches!(found, JobOrGraph::Job(job) if job.settings.is_transfer());
+        let newest = self.submitted(by).find(|found| !is_transfer(found))?;
         match newest {
             JobOrGraph::Job(job) => Some(self.state.graph_of(job).map_or(newest, JobOrGraph::Graph)),
             JobOrGraph::Graph(_) => Some(newest),
         }
+    }
+
+    pub(super) fn cached_jobs(&self, by: Caller, list: &ListCachedJobs) -> Page<JobRecord> {
+        let command = JobSettings::command_of(&list.arguments);
+        let mut found = Vec::new();
+        for submitted in self.submitted(by) {
+            let JobOrGraph::Job(job) = submitted else { continue };
+            let has_name = !list.name.is_empty() && job.settings.name == list.name;
+            let has_command = job.settings.command == command;
+            let Some(cache) = job.settings.cache.as_ref().filter(|_| has_name || has_command) else { continue };
+            if job.counts().finished > 0 {
+                found.push((Reverse((has_name, has_command)), job));
+            }
+            // Its owner has declared the older results stale, also those that it has failed to replace.
+            if cache.is_refresh() {
+                break;
+            }
+        }
+        found.sort_by_key(|(likeness, _)| *likeness);
+        found.truncate(EARLIER_JOBS_MAX);
+        // A later run may have refreshed a result, so the newest job counts first.
+        found.sort_by_key(|(_, job)| Reverse(job.number));
+        Page { items: found.into_iter().map(|(_, job)| self.job_record(job)).collect(), next: None }
     }
 
     /// The caller's newest job or graph with this name.

@@ -140,13 +140,16 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::ListEvents(_)
         | AnyQuestion::ListAllocators(_)
         | AnyQuestion::GetDemand(_)
+        | AnyQuestion::ListCachedJobs(_)
+        | AnyQuestion::ListSecrets(_)
         | AnyQuestion::GetDefinition(_) => (!is_worker, "clients"),
         AnyQuestion::CheckShown(_) | AnyQuestion::CheckStored(_) => (is_worker || is_operator, "workers"),
         AnyQuestion::CheckReadable(_) => (is_operator, "nodes"),
         // It contains the signed commands of all accounts, with the parameters of their task runs.
         AnyQuestion::ReadJournal(_) => (is_operator, "operators"),
         AnyQuestion::FindTokenOwner(_) => (is_operator || by == Caller::Account(gateway_account()), "gateways"),
-        AnyQuestion::GetGatewayKey(_) => (role == Some(Role::Gateway), "gateways"),
+        AnyQuestion::GetJobSecrets(_) => (role.is_none_or(|role| role == Role::Worker), "workers"),
+        AnyQuestion::GetGatewayKey(_) | AnyQuestion::GetRegistryLogin(_) => (role == Some(Role::Gateway), "gateways"),
         AnyQuestion::GetReceiptKey(_) => {
             (matches!(role, Some(Role::Master | Role::Storage)), "masters and storage nodes")
         }
@@ -219,7 +222,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
             Err(needs_operator(account, "register other names in the ledger"))
         }
         // The ledger checks the signature.
-        LogRequest::Command(_) => Ok(()),
+        LogRequest::Command(_) | LogRequest::StoreSecret(_) => Ok(()),
         LogRequest::ChangeAccess(AccessChange::AddToken(token)) if token.scope == Scope::Admin => {
             let detail = "only operators can have tokens with the scope 'admin': use 'write'";
             Err(RequestOutcome::not_allowed(detail))
@@ -236,7 +239,10 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
                 }
                 AccessChange::Revoke { key, .. } => state.directory.account_of(*key) == Some(account),
                 AccessChange::AddToken(token) => token.account == account,
-                AccessChange::SetAllocator(_) | AccessChange::RemoveAllocator { .. } => true,
+                AccessChange::SetAllocator(_)
+                | AccessChange::RemoveAllocator { .. }
+                | AccessChange::SetSecret(_)
+                | AccessChange::RemoveSecret { .. } => true,
                 // Programs send their tokens to this address.
                 AccessChange::AddGateway { .. } => account == gateway_account(),
                 AccessChange::Join { .. }
@@ -259,6 +265,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         | LogRequest::DropFiles(..)
         | LogRequest::Expire(_)
         | LogRequest::ImportKeys(_)
+        | LogRequest::ShareKey(_)
         | LogRequest::FoundLedger(_)
         | LogRequest::TickLedger { .. } => Err(RequestOutcome::not_allowed("only nodes send this message")),
     }
@@ -391,8 +398,8 @@ fn check_submit(state: &State, account: AccountId, submit: &Submit<'_>) -> Resul
     // the same error.
     let may_use = |job: &JobId| state.jobs.get(job).is_none_or(|known| may_see(Caller::Account(account), known));
     let after = submit.spec.start.after.iter().map(|dependency| &dependency.job);
-    match submit.spec.inputs.uses.iter().chain(after).find(|job| !may_use(job)) {
-        Some(job) => Err(RequestOutcome::UnknownJob { job: *job }),
+    match submit.spec.needed_jobs().chain(after.copied()).find(|job| !may_use(job)) {
+        Some(job) => Err(RequestOutcome::UnknownJob { job }),
         None => Ok(()),
     }
 }

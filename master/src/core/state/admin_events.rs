@@ -104,7 +104,10 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             Some(format!("{verb} node {}", node(&change.node)))
         }
         LogRequest::ChangeAccess(change) => Some(match change {
-            AccessChange::SetAllocator(_) | AccessChange::RemoveAllocator { .. } => return None,
+            AccessChange::SetAllocator(_) | AccessChange::RemoveAllocator { .. } | AccessChange::SetSecret(_) => {
+                return None;
+            }
+            AccessChange::RemoveSecret { name } => format!("remove the secret {name}"),
             AccessChange::Invite(invited) if invited.allocation.is_some() => GUESTS_INVITED.into(),
             AccessChange::Join { is_guest: true, .. } => GUESTS_JOINED.into(),
             AccessChange::Revoke { key, with_joined: false } if state.directory.is_for_allocation(*key) => {
@@ -135,6 +138,7 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
                 format!("set the Unix user of {account} to {name} ({id})")
             }
         }),
+        LogRequest::StoreSecret(secret) => Some(format!("set the secret {}", secret.name)),
         LogRequest::Cancel(cancel) => of_other(&cancel.job).map(|job| format!("cancel {job}")),
         LogRequest::ChangeJob(change) => of_other(&change.job).map(|job| format!("change {job}")),
         LogRequest::Adopt(adoption) => of_other(&adoption.job).map(|job| format!("change {job}")),
@@ -155,6 +159,7 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
         | LogRequest::Pin(..)
         | LogRequest::Expire(_)
         | LogRequest::ImportKeys(_)
+        | LogRequest::ShareKey(_)
         | LogRequest::Command(_)
         | LogRequest::RunTask(..)
         | LogRequest::FoundLedger(_)

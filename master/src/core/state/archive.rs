@@ -110,4 +110,5 @@ const WORKER_LOST: ChunkResult = ChunkResult {
     signal: None,
     cause: Cause::WorkerLost,
     bundle: None,
+    cache: None,
 };

@@ -29,12 +29,13 @@ impl State {
         }
     }
 
-    /// True if the account may read a file: it holds the file, or a job that is shared with it gives access.
+    /// True if the account may read a file: it holds the file, or a shared job or a protocol gives access.
     pub fn may_read(&self, file: FileId, account: AccountId) -> bool {
         let jobs = self.shared_files.get(&file);
         self.files.is_usable(file, account)
             || jobs.is_some_and(|jobs| jobs.iter().any(|job| self.jobs[job].is_shared_with(account)))
             || self.brings_image(account, file)
+            || self.is_in_datadir(account, file)
     }
 
     pub(super) fn record_file(&mut self, recorded: &RecordedFile<'_>, account: AccountId) -> Changed<bool> {

@@ -135,6 +135,9 @@ pub struct AcceptedJob {
     /// The nodes that may run the job; `None` = any worker that serves its owner.
     #[bilrost(31)]
     pub placement: Option<JobPlacement>,
+    /// Number of finished chunks that have taken the result of an earlier job.
+    #[bilrost(32)]
+    pub reused: u64,
 }
 
 /// A worker that no longer holds certain chunks, up to a given attempt.
@@ -289,6 +292,7 @@ impl AcceptedJob {
             is_hidden: false,
             has_differed: false,
             placement: None,
+            reused: 0,
         }
     }
 
@@ -568,6 +572,8 @@ impl AcceptedJob {
         let parts = run.within(range).map(|(part, result)| Alike { count: part.count, result });
         let results: Vec<Alike> = parts.collect();
         self.start_at(earliest_start(results.iter().map(|alike| &alike.result)));
+        let reused = results.iter().filter(|alike| alike.result.is_reused());
+        self.reused += reused.map(|alike| u64::from(alike.count)).sum::<u64>();
         self.results.keep(worker, attempt, range.first, &results);
     }
 
@@ -642,6 +648,7 @@ impl AcceptedJob {
             && counts_hold
             && are_canceled
             && self.killed <= self.ended_counts[2]
+            && self.reused <= self.ended_counts[0]
             && are_failed
             && are_kept
             && Some(self.results.count() + in_segments) == with_result

@@ -1,6 +1,8 @@
 //! The settings that control a job's chunks, extracted from its definition.
 
-use wire::job::{ChunkLimits, Dependency, JobAdditions, JobCopy, JobPayment, JobShape, JobSpec, RetryPolicy};
+use wire::job::{
+    ChunkLimits, Dependency, JobAdditions, JobCache, JobCopy, JobPayment, JobShape, JobSpec, RetryPolicy, TRANSFER_NAME,
+};
 use wire::result::ChunkResult;
 use wire::{ArraySpec, Cause, JobId};
 
@@ -30,8 +32,11 @@ pub struct JobSettings {
     pub(super) shape: JobShape,
     pub(super) retry: RetryPolicy,
     pub payment: Option<JobPayment>,
-    /// Jobs whose results are inputs.
+    /// Jobs whose results are inputs, or may be reused.
     pub uses: Vec<JobId>,
+    pub cache: Option<Box<JobCache>>,
+    /// The names of its secrets.
+    pub secrets: Vec<String>,
     /// True if the job uses files or directories of the worker's host.
     pub uses_machine: bool,
     pub after: Vec<Dependency>,
@@ -51,19 +56,30 @@ impl JobSettings {
         self.retry.wait_ms.saturating_mul(1 << doublings.min(20)).min(wait_max)
     }
 
-    pub fn new(spec: &JobSpec, additions: &JobAdditions, chunk_count: u32) -> Self {
-        let mut command = spec.command.arguments.join(&b' ');
+    /// The value of `command` for these arguments.
+    pub fn command_of(arguments: &[Vec<u8>]) -> Vec<u8> {
+        let mut command = arguments.join(&b' ');
         command.truncate(COMMAND_SIZE_MAX);
+        command
+    }
+
+    pub fn is_transfer(&self) -> bool {
+        self.command.split(|byte| *byte == b' ').next() == Some(TRANSFER_NAME)
+    }
+
+    pub fn new(spec: &JobSpec, additions: &JobAdditions, chunk_count: u32) -> Self {
         Self {
             chunk_count,
             name: spec.name.clone(),
-            command,
+            command: Self::command_of(&spec.command.arguments),
             array: spec.array.clone(),
             limits: spec.limits,
             shape: JobShape::of(spec),
             retry: spec.retry.clone(),
             payment: spec.payment,
-            uses: spec.inputs.uses.clone(),
+            uses: spec.needed_jobs().collect(),
+            cache: spec.cache.clone().map(Box::new),
+            secrets: spec.command.secrets.iter().cloned().collect(),
             uses_machine: spec.uses_machine(),
             after: spec.start.after.clone(),
             redundancy: spec.redundancy,

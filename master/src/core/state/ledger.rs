@@ -115,6 +115,17 @@ impl State {
         account == gateway_account() && self.files.get(file).is_some() && self.ledger.as_ref().is_some_and(is_image)
     }
 
+    /// True if the file is the `datadir` of a protocol that pays for this researcher, or a part of it. The owner of the
+    /// protocol must have stored it.
+    pub(super) fn is_in_datadir(&self, researcher: AccountId, file: FileId) -> bool {
+        let mut datadirs = self.ledger.iter().flat_map(|ledger| ledger.datadirs_for(Name::of(researcher)));
+        datadirs.any(|(owner, datadir)| {
+            let has_it = |tree: FileId| tree == file || self.files.has_part(tree, file);
+            let is_held = |owner| self.files.has_hold(file, owner);
+            datadir.parse().is_ok_and(has_it) && self.directory.of_ledger(owner).is_some_and(is_held)
+        })
+    }
+
     fn apply_command(&mut self, command: &[u8], journal: &mut Vec<u8>) -> RequestOutcome {
         let stamp = self.stamp.0;
         self.change_ledger(journal, |ledger| ledger.apply(command, stamp))
@@ -139,10 +150,19 @@ impl State {
         if !is_run && let Err(refused) = self.payer(&submit.spec) {
             return refused;
         }
+        let is_hidden = |file: &FileId| {
+            let digest = self.files.get(*file).map(|known| known.hash.0);
+            self.ledger.as_ref().zip(digest).is_some_and(|(ledger, digest)| ledger.is_image_private(digest, owner))
+        };
+        if submit.body.inputs.iter().any(is_hidden) {
+            return RequestOutcome::not_allowed(
+                "the image of this task needed a password, so only its owner may run it",
+            );
+        }
         let outcome = self.apply_command(command, &mut applied.journal);
         // The run exists unless the ledger refused the command.
         if self.ledger.as_ref().is_some_and(|ledger| ledger.has_run(submit.job.0)) {
-            // Tasks are public, so the account that runs one may use its image.
+            // The account that may run a task may use its image.
             for file in submit.body.inputs {
                 self.files.hold(*file, owner);
             }

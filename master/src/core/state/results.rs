@@ -280,6 +280,7 @@ mod tests {
             signal: None,
             cause: Cause::None,
             bundle,
+            cache: None,
         }
     }
 

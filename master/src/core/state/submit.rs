@@ -54,6 +54,10 @@ impl State {
             return Err(RequestOutcome::refused("only masters may create job copies and reserved containers"));
         }
         self.check_redundancy(&submit.spec, owner)?;
+        self.check_earlier_jobs(&submit.spec, owner)?;
+        if let Some(name) = submit.spec.command.secrets.iter().find(|name| self.secrets.find(owner, name).is_none()) {
+            return Err(RequestOutcome::refused(format!("{owner} has no secret {name}. Set it: zg secret set {name}")));
+        }
         let exists = |job: &JobId| self.jobs.contains_key(job) || earlier.contains_key(job);
         let after = submit.spec.start.after.iter().map(|dependency| &dependency.job);
         if let Some(missing) = submit.spec.inputs.uses.iter().chain(after).find(|job| !exists(job)) {

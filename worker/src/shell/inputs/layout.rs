@@ -127,7 +127,12 @@ fn stored_inputs(job: &JobDetails) -> impl Iterator<Item = InputFile> {
         let position = Some(*position as u32);
         position != spec.inputs.program && position != spec.inputs.image
     };
-    job.inputs.iter().enumerate().filter(is_other).map(|(position, file)| match spec.inputs.files.get(position) {
+    job.inputs.iter().enumerate().filter(is_other).map(|(position, _)| stored_input(job, position))
+}
+
+pub(super) fn stored_input(job: &JobDetails, position: usize) -> InputFile {
+    let file = &job.inputs[position];
+    match job.spec.inputs.files.get(position) {
         Some(input) => InputFile {
             address: FileAddress { file: *file, piece: input.piece },
             hash: (!input.hash.is_nil()).then_some(input.hash),
@@ -138,10 +143,11 @@ fn stored_inputs(job: &JobDetails) -> impl Iterator<Item = InputFile> {
             modified: input.modified_ns.map(EntryTime::of_nanoseconds),
             is_tree: input.is_tree,
             tree: None,
+            content: None,
         },
         // A request in the original protocol (see doc/by-hand.md) has no file names.
         None => InputFile::new(FileAddress { file: *file, piece: None }, place_of(file.to_string().as_bytes())),
-    })
+    }
 }
 
 /// Makes an input of the file or directory at a position of a tree. `None` for a link.
@@ -161,6 +167,7 @@ fn part_of(tree: &Tree<Vec<u8>>, at: usize, path: Vec<u8>) -> Option<InputFile> 
         hash: Some(hash),
         file_length: Some(file_length),
         mode: entry.mode(),
+        content: Some(entry.hash()),
         modified: Some(entry.modified()),
         ..InputFile::new(FileAddress { file: FileId::of(hash), piece }, path)
     })

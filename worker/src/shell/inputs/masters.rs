@@ -43,7 +43,7 @@ impl MasterQueries {
         Self { questions, last_request: Arc::default() }
     }
 
-    fn ask<Q: Question>(&self, question: Q) -> Result<Q::Answer, String> {
+    pub(super) fn ask<Q: Question>(&self, question: Q) -> Result<Q::Answer, String> {
         let stops = |_| "the worker is stopping".to_owned();
         let (answer, answers) = mpsc::channel();
         let request = self.last_request.fetch_add(1, Ordering::Relaxed) + 1;
@@ -66,10 +66,15 @@ impl MasterQueries {
     /// Returns the segments (archived chunk records) of a job, starting with the one that contains chunk `first`. The
     /// query also makes the masters write any segments that are still missing.
     pub(crate) fn segments(&self, job: JobId, first: u32) -> Result<Vec<SegmentRecord>, String> {
+        self.list_segments(job, first, true)
+    }
+
+    /// See `ListSegments`.
+    pub(super) fn list_segments(&self, job: JobId, first: u32, wants_all: bool) -> Result<Vec<SegmentRecord>, String> {
         let mut segments = Vec::new();
         let mut start = u64::from(first);
         loop {
-            let page = self.ask(ListSegments { job, wants_all: true, page: Paging::starting_at(start) })?;
+            let page = self.ask(ListSegments { job, wants_all, page: Paging::starting_at(start) })?;
             segments.extend(page.items);
             let Some(next) = page.next.filter(|next| *next > start) else { return Ok(segments) };
             start = next;

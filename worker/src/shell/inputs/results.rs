@@ -1,19 +1,22 @@
 //! Inputs that are results of other jobs. Their stored bytes are used in place, without copying.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration as StdDuration;
 
 use content::hash_bytes;
 use wire::array_results::ArrayResults;
 use wire::job::ResultInput;
+use wire::query::{ListChunks, Paging};
 use wire::record::{ChunkRecord, JobRecord};
-use wire::segment::Segment;
-use wire::{ChunkState, EntryKind, FileAddress, FileId, bytes_text};
+use wire::result::Bundle;
+use wire::segment::{Segment, SegmentRecord};
+use wire::{ChunkState, EntryKind, FileAddress, FileId, JobId, bytes_text};
 
 use super::masters::MasterQueries;
 use super::stage::{InputFile, Stager};
 use crate::core::JobDetails;
-use crate::listing::{Placed, StoredReader, compose, outputs_of, restore};
+use crate::listing::{PAGE_CHUNKS, Placed, StoredReader, compose, outputs_of, outputs_of_all, restore};
 use crate::shell::directory::place_of;
 use crate::supply::InputError;
 
@@ -25,7 +28,7 @@ impl Stager {
     pub(crate) fn result_files(&self, job: &JobDetails, chunk: Option<u32>) -> Result<Vec<InputFile>, InputError> {
         let number = chunk.map(|chunk| job.spec.array.number(chunk));
         let file = |wanted: &ResultInput| {
-            let masters = self.context.masters.as_ref().ok_or("this worker has no masters configured")?;
+            let masters = self.masters()?;
             let other = masters.job(wanted.job)?;
             self.result_file(masters, &other, wanted, number)
                 .map_err(|error| error.about(format_args!("{} of job {}", bytes_text(&wanted.to), other.number)))
@@ -40,6 +43,9 @@ impl Stager {
         wanted: &ResultInput,
         number: Option<u64>,
     ) -> Result<InputFile, InputError> {
+        if wanted.is_merged {
+            return self.merged_results(job, &wanted.to);
+        }
         let is_array = job.array.directory(0).is_some();
         let (number, path) = match number.filter(|_| wanted.is_same_chunk) {
             Some(number) => (number, &wanted.path[..]),
@@ -68,15 +74,20 @@ impl Stager {
         if !path.is_empty() {
             let found = outputs.iter().find(|(name, ..)| name == path);
             if let Some((_, entry, place)) = found.filter(|(_, entry, _)| entry.kind == EntryKind::File) {
-                let mut address = *place;
-                if place.is_none() || !entry.holes.is_empty() {
-                    self.context.cache.keep_for(self.job, FileId::of(entry.hash));
-                    restore(entry, *place, &reader)?;
-                    address = Some(FileAddress { file: FileId::of(entry.hash), piece: None });
-                }
-                let address = address.expect("it was set above");
+                let to = place_of(&wanted.to);
+                let file = match place.filter(|_| entry.holes.is_empty()) {
+                    Some(address) => InputFile::new(address, to),
+                    None => {
+                        let file = FileId::of(entry.hash);
+                        self.context.cache.keep_for(self.job, file);
+                        restore(entry, *place, &reader)?;
+                        // Only the cache has this file, and serves it only to those who know its hash.
+                        let whole = InputFile::new(FileAddress { file, piece: None }, to);
+                        InputFile { hash: Some(entry.hash), file_length: Some(entry.length), ..whole }
+                    }
+                };
                 let (mode, modified) = (entry.mode & 0o777, Some(entry.modified()));
-                return Ok(InputFile { mode, modified, ..InputFile::new(address, place_of(&wanted.to)) });
+                return Ok(InputFile { mode, modified, content: Some(entry.hash), ..file });
             }
             let below = [path, b"/"].concat();
             let is_directory = found.is_some_and(|(_, entry, _)| entry.kind == EntryKind::Directory)
@@ -88,11 +99,67 @@ impl Stager {
             let inner = |(name, entry, place): Placed| Some((name.strip_prefix(&below[..])?.to_vec(), entry, place));
             outputs = outputs.into_iter().filter_map(inner).collect();
         }
+        self.tree_of(&outputs, &wanted.to)
+    }
+
+    fn tree_of(&self, outputs: &[Placed], to: &[u8]) -> Result<InputFile, InputError> {
+        let reader = self.reader();
         for (_, entry, place) in outputs.iter().filter(|(_, entry, _)| !entry.holes.is_empty()) {
             self.context.cache.keep_for(self.job, FileId::of(entry.hash));
             restore(entry, *place, &reader)?;
         }
-        Ok(InputFile::of_tree(compose(&outputs, &reader)?, place_of(&wanted.to)))
+        Ok(InputFile::of_tree(compose(outputs, &reader)?, place_of(to)))
+    }
+
+    /// Returns one directory with the files of all finished chunks. Fails if two chunks differ at the same path.
+    fn merged_results(&self, job: &JobRecord, to: &[u8]) -> Result<InputFile, InputError> {
+        let mut bundles = BTreeMap::new();
+        self.for_each_record(job.job, |record| {
+            let bundle = record.result.and_then(|result| result.bundle).filter(Bundle::has_outputs);
+            bundles.extend(bundle.filter(|_| record.state == ChunkState::Finished).map(|it| (record.chunk, it)));
+        })?;
+        let bundles: Vec<Bundle> = bundles.into_values().collect();
+        let mut merged: BTreeMap<Vec<u8>, Placed> = BTreeMap::new();
+        let conflict = |name: &[u8]| format!("cannot merge the results: two chunks differ at '{}'", bytes_text(name));
+        for page in bundles.chunks(PAGE_CHUNKS as usize) {
+            for output in outputs_of_all(page, &self.reader())? {
+                let content = |(_, entry, _): &Placed| (entry.kind, entry.hash, entry.target.clone());
+                match merged.get(&output.0) {
+                    Some(known) if content(known) != content(&output) => return Err(conflict(&output.0).into()),
+                    Some(_) => {}
+                    None => drop(merged.insert(output.0.clone(), output)),
+                }
+            }
+        }
+        for name in merged.keys() {
+            let mut above = (0..name.len()).filter(|at| name[*at] == b'/').filter_map(|at| merged.get(&name[..at]));
+            if let Some((file, ..)) = above.find(|(_, entry, _)| entry.kind != EntryKind::Directory) {
+                return Err(conflict(file).into());
+            }
+        }
+        self.tree_of(&merged.into_values().collect::<Vec<Placed>>(), to)
+    }
+
+    /// Calls `visit` with the record of each chunk of a job, in any order. One that is just being archived comes twice.
+    pub(super) fn for_each_record(&self, job: JobId, mut visit: impl FnMut(ChunkRecord)) -> Result<(), InputError> {
+        let masters = self.masters()?;
+        // Records move from the masters to segments, so none is missed in this order.
+        let mut start = Some(0);
+        while let Some(first) = start {
+            let page = masters.ask(ListChunks { job, page: Paging::starting_at(first) })?;
+            start = page.next.filter(|next| *next > first);
+            page.items.into_iter().for_each(&mut visit);
+        }
+        for segment in masters.list_segments(job, 0, false)? {
+            self.read_segment(&segment)?.records.into_iter().for_each(&mut visit);
+        }
+        Ok(())
+    }
+
+    fn read_segment(&self, segment: &SegmentRecord) -> Result<Segment, InputError> {
+        let address = FileAddress { file: segment.file, piece: Some((0, segment.length)) };
+        let bytes = self.reader().read_all(&[address])?.pop().unwrap_or_default();
+        Ok(Segment::decode(&bytes).map_err(|error| error.to_string())?)
     }
 
     /// Reads the record of an archived chunk from its segment on storage.
@@ -100,10 +167,7 @@ impl Stager {
         let segments = masters.segments(job.job, chunk)?;
         let segment = segments.into_iter().find(|segment| segment.range.contains(chunk));
         let segment = segment.ok_or_else(|| InputError::temporary("its record is being moved to storage"))?;
-        let address = FileAddress { file: segment.file, piece: Some((0, segment.length)) };
-        let bytes = self.reader().read_all(&[address])?.pop().unwrap_or_default();
-        let segment = Segment::decode(&bytes).map_err(|error| error.to_string())?;
-        let record = segment.records.into_iter().find(|record| record.chunk == chunk);
+        let record = self.read_segment(&segment)?.records.into_iter().find(|record| record.chunk == chunk);
         record.ok_or_else(|| format!("the record of chunk {chunk} is missing").into())
     }
 
@@ -136,7 +200,7 @@ impl InputFile {
     /// A file of which only the address is known.
     pub(crate) fn new(address: FileAddress, path: Vec<u8>) -> Self {
         let (hash, file_length, tree) = (None, None, None);
-        Self { address, hash, file_length, path, mode: 0o644, modified: None, is_tree: false, tree }
+        Self { address, hash, file_length, path, mode: 0o644, modified: None, is_tree: false, tree, content: None }
     }
 
     /// A tree that exists only in memory.

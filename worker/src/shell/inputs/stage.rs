@@ -16,17 +16,20 @@ use node::disk::free_bytes;
 use node::remove::remove_tree;
 use wire::array_results::ArrayResults;
 use wire::event::USER_ID_FIRST;
+use wire::job::CacheMark;
 use wire::limit::{BLOCK_SIZE, MIB};
 use wire::tree::{EntryTime, SIZE_MAX, Tree, TreeFile};
 use wire::{Duration, FileAddress, FileId, Hash, JobId, SandboxLevel};
 
 use super::cache::Cache;
+use super::keys::JobKeys;
 use super::layout::InputLayout;
 use super::machine;
 use super::masters::MasterQueries;
+use super::secrets::RecentSecrets;
 use super::volumes;
 use super::written::WrittenSoftware;
-use crate::core::{Disturbance, JobDetails};
+use crate::core::{Disturbance, JobDetails, KeyedRun};
 use crate::listing::Listing;
 use crate::mount::{AWAITED_SIZE_MAX, Content, InputKind, InputTree, Mount, PublishedInput, TreeBytes};
 use crate::shell::directory::{Directory, held_by_tree};
@@ -55,7 +58,7 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) enum StageOrder {
     /// Prepare the files that all runs of a job share. They run at this sandbox level.
     Job(Arc<JobDetails>, SandboxLevel),
-    /// Prepare the files of a run: its row, its own inputs, and the files left by earlier attempts.
+    /// Prepare the files of a run: its row, its own inputs, the files left by earlier attempts, and its secrets.
     Run(Box<ChunkRun>),
 }
 
@@ -71,9 +74,9 @@ pub(crate) struct StagingResult {
 
 #[derive(Debug)]
 pub(crate) enum StagedFiles {
-    Job(StagedJob),
+    Job(Arc<StagedJob>),
     /// The run, with what was found out about it.
-    Run(ChunkRun),
+    Run(Box<ChunkRun>),
 }
 
 /// What the runs of a job need to know about its files.
@@ -84,7 +87,9 @@ pub(crate) struct StagedJob {
     /// The files of single chunks.
     pub(super) chunk_files: Option<Tree<Vec<u8>>>,
     /// The modification time of inputs that have none of their own.
-    pub(super) modified: EntryTime,
+    pub(crate) modified: EntryTime,
+    /// Set if the job is cached.
+    pub(super) keys: Option<JobKeys>,
     /// Why this machine cannot run the job's software.
     pub(crate) unfit: Option<String>,
     /// A message for the standard error of each run.
@@ -98,6 +103,7 @@ pub(crate) struct StagingContext {
     pub(crate) cache: Arc<Cache>,
     pub(crate) images: Arc<Images>,
     pub(crate) software: Arc<WrittenSoftware>,
+    pub(crate) secrets: Arc<RecentSecrets>,
     pub(crate) supplier: Supplier,
     /// `None` if inputs are copied to the job's directory instead.
     pub(crate) mount: Option<Arc<Mount>>,
@@ -126,11 +132,14 @@ impl StagingContext {
                 while let Ok(order) = waiting.recv() {
                     let (job, inputs, run, result) = match order {
                         StageOrder::Job(job, level) => {
-                            (job.id, job.id, None, stager.run(&job, level).map(StagedFiles::Job))
+                            (job.id, job.id, None, stager.run(&job, level).map(Arc::new).map(StagedFiles::Job))
                         }
-                        StageOrder::Run(run) => {
-                            (run.job.id, run.inputs, Some(run.id), stager.prepare(*run).map(StagedFiles::Run))
-                        }
+                        StageOrder::Run(run) => (
+                            run.job.id,
+                            run.inputs,
+                            Some(run.id),
+                            stager.prepare(*run).map(Box::new).map(StagedFiles::Run),
+                        ),
                     };
                     if result.as_ref().is_err_and(|error| error.kind == Disturbance::Temporary) {
                         thread::sleep(FAILURE_PAUSE);
@@ -168,6 +177,8 @@ pub(crate) struct InputFile {
     pub(crate) is_tree: bool,
     /// The encoded tree, if it exists only in memory.
     pub(crate) tree: Option<Vec<u8>>,
+    /// Hash of the bytes that the program sees, if a tree or a result has it.
+    pub(crate) content: Option<Hash>,
 }
 
 impl Stager {
@@ -184,7 +195,8 @@ impl Stager {
         };
         // Submitting the job may have stored a damaged input again.
         self.context.supplier.retry_damaged();
-        let (layout, staged) = self.job_layout(job, level)?;
+        let (layout, mut staged) = self.job_layout(job, level)?;
+        staged.keys = job.spec.cache.as_ref().map(|cache| self.job_keys(job, cache, &layout)).transpose()?;
         self.show(job, layout, &staged, None)?;
         self.write_program(job).map_err(|error| error.about("the program"))?;
         self.unpack_image(job).map_err(|error| error.about("the image"))?;
@@ -195,8 +207,19 @@ impl Stager {
     fn prepare(&mut self, mut run: ChunkRun) -> Result<ChunkRun, InputError> {
         self.job = run.inputs;
         run.row = self.row(&run).map_err(|error| error.about("the table"))?;
-        if run.job.has_inputs_for_each() {
-            let layout = self.chunk_layout(&run)?;
+        let layout = run.job.has_inputs_for_each().then(|| self.chunk_layout(&run)).transpose()?;
+        if let Some(keys) = &run.staged.keys {
+            let key = self.chunk_key(&run, keys, layout.as_ref())?;
+            let earlier = keys.earlier.get(&key);
+            run.keyed = Some(KeyedRun {
+                mark: CacheMark { key, is_reused: earlier.is_some() },
+                bundle: earlier.copied().flatten(),
+            });
+            if earlier.is_some() {
+                return Ok(run);
+            }
+        }
+        if let Some(layout) = layout {
             run.own_names = layout.names();
             self.show(&run.job, layout, &run.staged, Some(run.job.id))?;
         }
@@ -213,6 +236,9 @@ impl Stager {
             Err(error) => {
                 tracing::warn!(run = run.id, %error, "the files of earlier attempts are gone: the program starts without them");
             }
+        }
+        if !run.job.spec.command.secrets.is_empty() {
+            run.secrets = self.secrets(&run).map_err(|error| error.about("the secrets"))?;
         }
         Ok(run)
     }
@@ -256,6 +282,10 @@ impl Stager {
         let tree = Tree::decode(bytes).map_err(|error| error.to_string())?;
         let files: Vec<FileId> = tree.files().iter().map(TreeFile::file).collect();
         Ok(masters.check_shown(job.id, &files)?)
+    }
+
+    pub(super) fn masters(&self) -> Result<&MasterQueries, InputError> {
+        Ok(self.context.masters.as_ref().ok_or("this worker has no masters configured")?)
     }
 
     /// The user that owns the inputs.

@@ -189,6 +189,8 @@ pub(crate) fn pack_order(
         inputs: inputs.map(|files| path(&files.join("zg/work"))).transpose()?,
         folders: current.run.job.spec.project.folder_paths().map(path).collect::<Result<_, _>>()?,
         input_links: input_links.collect::<Result<_, _>>()?,
+        objects: current.run.object_paths().map(c_string).collect::<Result<_, _>>()?,
+        objects_time_ns: current.run.objects_time_ns(),
         size_max: limits.size_max.saturating_sub(stdout + stderr),
         free_bytes_min: limits.free_bytes_min,
     })

@@ -561,6 +561,16 @@ pub(crate) fn program_end(slot: &Path, code: u8, used: Option<&engine::Container
     Ok(if is_out_of_memory { RunEnd::OutOfMemory } else { RunEnd::Code(code) })
 }
 
+/// Deletes the settings of the slot's container, which contain its variables.
+pub(crate) fn remove_settings(slot: &Path) {
+    let files = fs::read_dir(slot.join(CONTAINER)).into_iter().flatten().flatten().map(|entry| entry.path());
+    for path in files.filter(|path| path.extension().is_some_and(|end| end == "json")) {
+        if let Err(error) = fs::remove_file(&path) {
+            tracing::warn!(path = %path.display(), %error, "cannot delete the settings of a container");
+        }
+    }
+}
+
 /// Resource usage reported by a Docker Engine. With crun, the slot process measures it.
 pub(crate) fn usage(slot: &Path) -> Option<engine::ContainerUsage> {
     serde_json::from_slice(&fs::read(slot.join(CONTAINER).join(engine::USAGE)).ok()?).ok()

@@ -59,7 +59,13 @@ impl Shell {
         let directory = working_directory(&run, &zg, image.as_deref()).unwrap_or_else(|_| zg.join("work"));
         let is_own = directory == zg.join("work") || run.folder(&zg, image.as_deref()).is_some();
         let foreign_directory = (!is_own).then_some(directory);
-        let needs_files = has_stored_row || run.job.has_inputs_for_each() || run.job.additions.service.is_some();
+        let has_secrets = !run.job.spec.command.secrets.is_empty();
+        run.proof = has_secrets.then(|| self.core.proof_for(index)).flatten();
+        let needs_files = has_stored_row
+            || run.job.has_inputs_for_each()
+            || run.job.additions.service.is_some()
+            || run.job.spec.cache.is_some()
+            || has_secrets;
         let may_have_previous = run.attempt > 1 && self.inputs.has_masters;
         let order = (needs_files || may_have_previous).then(|| StageOrder::Run(Box::new(run.clone())));
         let is_staging = order.is_some();
@@ -89,8 +95,13 @@ impl Shell {
         self.runs.slots.current(slot).is_staging = false;
         match result {
             Ok(run) => {
+                self.pending.extend(run.keyed.map(|keyed| Pending::Event(Event::Keyed { run: run.id, keyed })));
+                let is_reused = run.keyed.is_some_and(|keyed| keyed.mark.is_reused);
                 self.runs.slots.current(slot).run = run;
-                self.try_start(slot);
+                match is_reused {
+                    true => self.end_unstarted(slot, RunEnd::Code(0), NOT_STARTED.to_owned()),
+                    false => self.try_start(slot),
+                }
             }
             Err(InputError { why, kind }) => {
                 self.discard(&self.directory.previous(run));
@@ -219,6 +230,7 @@ impl Shell {
                 let current = self.runs.slots.at(slot).current.as_mut();
                 if let Some(current) = current.filter(|current| current.run.id == run) {
                     current.has_started = true;
+                    current.run.secrets.clear();
                 }
                 Ok(())
             }
@@ -370,6 +382,9 @@ impl Shell {
         {
             tracing::warn!(%error, "cannot record the run of a slot");
             slot.record = None;
+        }
+        if current.image.is_some() && !run.job.spec.command.secrets.is_empty() {
+            container::remove_settings(&slot.path);
         }
         if run.has_previous {
             self.discard(&self.directory.previous(run.id));

@@ -11,20 +11,21 @@ use std::sync::Arc;
 use content::PathPattern;
 use wire::job::{
     ChunkValues, JobMount, JobSpec, LINE_COLUMN, MountKind, PlaceholderValues, RESERVED_PATH, ROOT_PATH, STDIN_PATH,
-    TableRow, WORK_DIRECTORY, as_path, column_variable,
+    TableRow, WORK_DIRECTORY, as_path, column_variable, object_columns,
 };
 use wire::limit::NAME_SIZE_MAX;
 use wire::resources::thousandths_text;
+use wire::secret::{AssignmentProof, SecretValues};
 use wire::{Hash, JobId, NodeId, SessionCommand};
 
 use super::container::UnpackedImage;
 use super::gpus::Gpus;
 use super::gpus::VISIBLE_DEVICES;
 use super::user::{UnixUser, own_name};
-use crate::core::JobDetails;
+use crate::core::{JobDetails, KeyedRun};
 use crate::shell::directory::{Directory, place_of};
 use crate::shell::inputs::stage::StagedJob;
-use crate::slot::{CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, c_string};
+use crate::slot::{CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_EXECUTABLE, WORKER_NAME, c_string};
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
 const INHERITED: &[(&str, &str)] = &[("PATH", "/usr/local/bin:/usr/bin:/bin"), ("HOME", "/"), ("LANG", "C.UTF-8")];
@@ -74,6 +75,12 @@ pub(crate) struct ChunkRun {
     pub(crate) staged: Arc<StagedJob>,
     /// The names in the working directory of the inputs that only this chunk has.
     pub(crate) own_names: BTreeSet<Vec<u8>>,
+    /// Set if its job is cached.
+    pub(crate) keyed: Option<KeyedRun>,
+    /// Set if its job has secrets.
+    pub(crate) proof: Option<AssignmentProof>,
+    /// Empty once its program has started.
+    pub(crate) secrets: SecretValues,
 }
 
 impl ChunkRun {
@@ -95,6 +102,9 @@ impl ChunkRun {
             row: TableRow::default(),
             staged: Arc::default(),
             own_names: BTreeSet::new(),
+            keyed: None,
+            proof: None,
+            secrets: SecretValues::new(),
         }
     }
 
@@ -165,6 +175,18 @@ impl ChunkRun {
         let (job, chunk, attempt) = (self.job.number, self.chunk_number(), self.attempt);
         let placeholders = PlaceholderValues { job, chunk, attempt, node: &self.node };
         ChunkValues { row: &self.row, replace: self.job.spec.command.replace.as_deref(), placeholders }
+    }
+
+    /// The paths in the working directory of the objects that are fetched for this run.
+    pub(crate) fn object_paths(&self) -> impl Iterator<Item = &[u8]> {
+        let cells = self.job.spec.project.object_columns.iter().filter_map(|column| self.row.cell(column));
+        cells.map(|path| path.strip_prefix(b"./").unwrap_or(path))
+    }
+
+    /// The modification time that its objects get, in nanoseconds since 1970. Those that keep it are no results.
+    pub(crate) fn objects_time_ns(&self) -> u64 {
+        // Whole seconds, which every file system can store.
+        (self.staged.modified.s.max(0) as u64).saturating_add(1).saturating_mul(1_000_000_000)
     }
 
     /// The patterns of `--output`. A value in them matches only itself.
@@ -310,7 +332,7 @@ impl BaseEnvironment {
         if start.program.is_empty() {
             start.program = start.arguments[0].clone();
         }
-        Ok(start)
+        with_transfer(start, run)
     }
 
     /// Returns the start command for a session (`zg job shell`), with the same files, variables and rights as the run's
@@ -372,6 +394,7 @@ impl BaseEnvironment {
         variables.set(b"TMPDIR", tmp.as_os_str().as_bytes());
         // A job can override the variables above, but not those below.
         spec.command.environment.iter().for_each(|(name, value)| variables.set(name, value));
+        run.secrets.iter().for_each(|(name, value)| variables.set(name.as_bytes(), &value.0));
         for prefix in spec.project.mounts.iter().rev().filter(|mount| mount.kind == MountKind::Prefix) {
             variables.search_first(&[&prefix.path[..], b"/bin"].concat());
         }
@@ -400,6 +423,9 @@ impl BaseEnvironment {
         for (name, value) in own {
             variables.set(name.as_bytes(), &value);
         }
+        if !spec.shows_chunk_numbers() {
+            variables.0.retain(|(name, _)| name != b"ZG_CHUNK" && name != b"ZG_CHUNK_COUNT");
+        }
         for (name, pattern) in &spec.command.chunk_environment {
             variables.set(name, &run.expand(pattern)?);
         }
@@ -418,6 +444,24 @@ impl BaseEnvironment {
         }
         variables.0.into_iter().map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat())).collect()
     }
+}
+
+/// Makes this worker's executable the program of a transfer, or puts it before a program that needs objects.
+fn with_transfer(mut start: StartProgram, run: &ChunkRun) -> Result<StartProgram, String> {
+    let columns = &run.job.spec.project.object_columns;
+    let mut words: Vec<Vec<u8>> = vec![WORKER_NAME.into(), b"transfer".into()];
+    if run.job.spec.is_transfer() {
+        start.arguments.remove(0);
+    } else if columns.is_empty() {
+        return Ok(start);
+    } else {
+        words.extend([b"with".into(), run.objects_time_ns().to_string().into(), columns.len().to_string().into()]);
+        let cell = |column: String| run.row.cell(&column).unwrap_or_default().to_vec();
+        words.extend(columns.iter().flat_map(|column| object_columns(column)).map(cell));
+        words.push(start.program.into_bytes());
+    }
+    let words = words.into_iter().map(c_string).collect::<Result<Vec<_>, _>>()?;
+    Ok(StartProgram { program: c_string(WORKER_EXECUTABLE)?, arguments: [words, start.arguments].concat(), ..start })
 }
 
 /// True if the inputs are linked into the working directory. Without a sandbox there is no overlay, and a Docker Engine

@@ -141,7 +141,13 @@ fn find<'a>(
 ) -> (Vec<FoundOutput<'a>>, Vec<FoundOutput<'a>>) {
     let is_live = order.scope == PackScope::Save;
     let keeps_caches = order.patterns.iter().any(|pattern| pattern.to_string_lossy().contains(PYTHON_CACHE));
-    let leftovers = Leftovers { work, inputs, keeps_caches };
+    let leftovers = Leftovers {
+        work,
+        inputs,
+        keeps_caches,
+        objects: order.objects.clone(),
+        objects_time_ns: order.objects_time_ns,
+    };
     let mut finder =
         Finder { found: BTreeMap::new(), shadowed: Vec::new(), leftovers, manifest, is_live, is_full: false };
     if let Some(out) = out {

@@ -1,6 +1,6 @@
 //! The `submit_job` message of a job. The masters keep it as it came, until the job has ended and shrinks to a summary.
 
-use wire::job::{Input, JobAdditions, JobBody, JobSpec};
+use wire::job::{Input, JobAdditions, JobBody, JobCache, JobSpec};
 use wire::{DecodeError, FileId, FixedPart, JobId, Record, SubmitJob, ToMaster};
 
 use super::super::super::entry::Submit;
@@ -80,6 +80,7 @@ impl AcceptedJob {
             start: spec.start,
             payment: spec.payment,
             redundancy: spec.redundancy,
+            cache: spec.cache.map(|cache| JobCache { earlier: Vec::new(), is_chosen: cache.is_refresh() }),
             ..JobSpec::of_command([self.settings.command.clone()])
         };
         summary.inputs.files = spec.inputs.files.into_iter().take(INPUTS_KEPT_MAX).collect();

@@ -93,7 +93,10 @@ impl AcceptedJob {
 
     fn is_remains(&self, chunk: u32, attempt: u32, is_success: bool, result: &ChunkResult) -> bool {
         let known = self.remains.get(chunk, attempt);
-        !self.has_result(chunk, is_success, result) && known.is_none_or(|known| replaces(result, &known))
+        // The file of a reused result belongs to another job.
+        !result.is_reused()
+            && !self.has_result(chunk, is_success, result)
+            && known.is_none_or(|known| replaces(result, &known))
     }
 
     /// True if `keep_remains` would keep the output of any of these runs.

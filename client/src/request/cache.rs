@@ -1,0 +1,149 @@
+//! The value of `--cache`, and what a cached job takes from the job before it.
+
+use std::borrow::Cow;
+use std::str::FromStr;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::Value;
+use wire::job::{JobCache, TABLE_PATH};
+use wire::{ArraySpec, DependencyKind, JobId};
+
+use super::{After, Array, FutureResults, JobRequest, Referents, StoredSource, TableSources, Text};
+use crate::{ClientError, JobDraft, directory_name};
+
+/// The earlier jobs whose results a job reuses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CacheChoice {
+    /// The job is not cached.
+    Off,
+    /// The newest cached jobs with its name or command.
+    Recent,
+    /// None, but later jobs can reuse its own.
+    Refresh,
+    /// The jobs that these words select.
+    Jobs(Vec<String>),
+}
+
+impl FromStr for CacheChoice {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "true" => Ok(Self::Recent),
+            "false" => Ok(Self::Off),
+            "refresh" => Ok(Self::Refresh),
+            _ if text.split(',').any(str::is_empty) => Err(format!("'{text}' is neither refresh nor a list of jobs")),
+            _ => Ok(Self::Jobs(text.split(',').map(str::to_owned).collect())),
+        }
+    }
+}
+
+impl Serialize for CacheChoice {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::Off | Self::Recent => (*self == Self::Recent).serialize(to),
+            Self::Refresh => "refresh".serialize(to),
+            Self::Jobs(words) => words.join(",").serialize(to),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for CacheChoice {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let text = match Value::deserialize(from)? {
+            Value::Bool(is_on) => Ok(is_on.to_string()),
+            other => super::value::scalar(other),
+        };
+        text.and_then(|text| text.parse()).map_err(D::Error::custom)
+    }
+}
+
+impl JsonSchema for CacheChoice {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "CacheChoice".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "type": ["boolean", "string"] })
+    }
+}
+
+impl CacheChoice {
+    /// `name` is the name of the job. It selects one job of a graph.
+    pub(super) fn to_cache(&self, name: Option<&Text>, referents: &Referents) -> Result<Option<JobCache>, ClientError> {
+        let directory = name.and_then(|name| directory_name(&name.0));
+        let find = |word: &String| {
+            let namesake =
+                referents.selected("cache", word)?.iter().find(|it| Some(&it.directory) == directory.as_ref());
+            Ok::<_, ClientError>(namesake.map_or_else(|| referents.job("cache", word), Ok)?.job)
+        };
+        Ok(match self {
+            Self::Off => None,
+            // `Connection::draft` looks them up, because that needs the arguments.
+            Self::Recent => Some(JobCache::default()),
+            Self::Refresh => Some(JobCache { earlier: Vec::new(), is_chosen: true }),
+            Self::Jobs(words) => {
+                Some(JobCache { earlier: words.iter().map(find).collect::<Result<_, _>>()?, is_chosen: true })
+            }
+        })
+    }
+
+    pub(super) fn of(cache: JobCache, word_of: impl Fn(JobId) -> String) -> Self {
+        match cache {
+            JobCache { is_chosen: false, .. } => Self::Recent,
+            JobCache { earlier, .. } if earlier.is_empty() => Self::Refresh,
+            JobCache { earlier, .. } => Self::Jobs(earlier.into_iter().map(word_of).collect()),
+        }
+    }
+}
+
+/// The rows of a job, as the options that give them to another one.
+#[derive(Debug, Clone)]
+pub struct ParentRows {
+    table: TableSources,
+    /// The inputs with its stored factors.
+    inputs: Vec<Text>,
+    array: ArraySpec,
+}
+
+impl ParentRows {
+    /// `None` if the job has no table.
+    pub(super) fn of(draft: &JobDraft) -> Option<Self> {
+        if draft.spec.table.is_empty() {
+            return None;
+        }
+        let JobRequest { table, mut input, .. } = JobRequest::of(draft, |job| job.to_string());
+        input.retain(|word| StoredSource::parse(word).is_some_and(|source| source.path.starts_with(TABLE_PATH)));
+        Some(Self { table, inputs: input, array: ArraySpec { running_max: None, ..draft.spec.array.clone() } })
+    }
+
+    pub(super) fn give_to(self, request: &mut JobRequest) {
+        request.table = self.table;
+        request.input.extend(self.inputs);
+        request.array.get_or_insert(Array(self.array));
+    }
+}
+
+impl JobRequest {
+    pub fn is_cached(&self) -> bool {
+        self.cache.as_ref().is_some_and(|choice| *choice != CacheChoice::Off)
+    }
+
+    /// The words for the jobs that this one follows chunk by chunk.
+    pub fn each_parents(&self) -> Vec<String> {
+        let inputs = self.input.iter().filter_map(FutureResults::parse).filter(|results| results.is_same_chunk);
+        let mut words: Vec<String> = inputs.map(|results| results.job.to_owned()).collect();
+        for condition in &self.after {
+            if let After::Job { kind: DependencyKind::Each, job } = condition {
+                words.push(job.clone());
+            }
+        }
+        words
+    }
+}

@@ -1,0 +1,141 @@
+//! Tells an outage, which a transfer waits out, from an error that lasts.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+const TIMEOUT_VARIABLE: &str = "ZG_TRANSFER_TIMEOUT";
+
+/// Its default.
+const PATIENCE: Duration = Duration::from_secs(300);
+
+/// Time after which a request without progress is given up and sent again.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// Parts of the messages of errors that last. The libraries have no type for them.
+const LASTING: [&str; 11] = [
+    "status code: 400",
+    "status code: 404",
+    "status code: 405",
+    "status code: 410",
+    "status code: 451",
+    "last modified",
+    "redirect",
+    "certificate",
+    "FileNotFound",
+    "NotDirectoryException",
+    "Invalid argument",
+];
+const DENIED: [&str; 3] = ["status code: 401", "status code: 403", "AccessControlException"];
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TransferError {
+    /// The store did not answer, or reported trouble of its own.
+    #[error("{0}")]
+    Outage(String),
+    #[error("{0} does not exist")]
+    Missing(String),
+    #[error("{0} has changed since it was listed. Submit the job again")]
+    Changed(String),
+    #[error("{0}")]
+    Lasting(String),
+}
+
+impl TransferError {
+    pub(crate) fn usage() -> Self {
+        Self::Lasting("the arguments of this transfer are wrong. Use --input, --each-file or --put with a URL".into())
+    }
+
+    pub(crate) fn local(path: &Path, error: std::io::Error) -> Self {
+        Self::Lasting(format!("{}: {error}", path.display()))
+    }
+
+    pub(crate) fn of_store(url: &str, error: object_store::Error) -> Self {
+        use object_store::Error::{Generic, NotFound, PermissionDenied, Precondition, Unauthenticated};
+        let mut why = error.to_string();
+        for source in std::iter::successors(std::error::Error::source(&error), |source| source.source()) {
+            let text = source.to_string();
+            if !why.contains(&text) {
+                why = format!("{why}: {text}");
+            }
+        }
+        let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
+        let has = |parts: &[&str]| parts.iter().any(|part| why.contains(part));
+        match error {
+            NotFound { .. } => Self::Missing(url.into()),
+            Precondition { .. } => Self::Changed(url.into()),
+            _ if matches!(error, PermissionDenied { .. } | Unauthenticated { .. }) || has(&DENIED) => {
+                let hint = match url.starts_with("s3:") {
+                    true => ". Pass keys with --secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY",
+                    false => "",
+                };
+                Self::Lasting(format!("access to {url} is denied ({why}){hint}"))
+            }
+            _ if why.contains("Content-Length") => Self::Lasting(format!(
+                "{url} has no Content-Length, so a broken transfer would not be noticed. Fetch it in your program"
+            )),
+            Generic { .. } if !has(&LASTING) => Self::Outage(format!("cannot reach {url}: {why}")),
+            _ => Self::Lasting(format!("{url}: {why}")),
+        }
+    }
+}
+
+/// Refuses variables that would be ignored, or for which the libraries have no clear error.
+pub(crate) fn check_variables() -> Result<(), TransferError> {
+    for (name, value) in std::env::vars_os() {
+        let (name, text) = (name.to_string_lossy(), value.to_string_lossy());
+        let why = match &*name {
+            TIMEOUT_VARIABLE if text.parse::<u64>().is_err() => format!("must be a number of seconds, not '{text}'"),
+            "SSL_CERT_FILE" | "SSL_CERT_DIR" if !Path::new(&value).exists() => {
+                format!("names {text}, which this worker lacks. Transfers do not get your folder")
+            }
+            _ if name.starts_with("AWS_") && text.contains(char::is_control) => "contains a control character".into(),
+            _ => continue,
+        };
+        return Err(TransferError::Lasting(format!("{name} {why}")));
+    }
+    Ok(())
+}
+
+fn patience() -> Duration {
+    let seconds = std::env::var(TIMEOUT_VARIABLE).ok().and_then(|text| text.parse().ok());
+    seconds.map_or(PATIENCE, Duration::from_secs)
+}
+
+/// Waits for one step of a request.
+pub(crate) async fn answer<T>(
+    url: &str,
+    step: impl Future<Output = object_store::Result<T>>,
+) -> Result<T, TransferError> {
+    let limit = SILENCE_MAX.min(patience()).max(Duration::from_secs(1));
+    match timeout(limit, step).await {
+        Ok(answer) => answer.map_err(|error| TransferError::of_store(url, error)),
+        Err(_) => Err(TransferError::Outage(format!("{url} has not answered for {} s", limit.as_secs()))),
+    }
+}
+
+/// Repeats `attempt` through outages. Gives up `ZG_TRANSFER_TIMEOUT` after the first one.
+pub(crate) async fn patiently<T>(
+    mut attempt: impl AsyncFnMut() -> Result<T, TransferError>,
+) -> Result<T, TransferError> {
+    let (mut since, mut pause, patience) = (None, PAUSE_MIN, patience());
+    loop {
+        let why = match attempt().await {
+            Err(TransferError::Outage(why)) => why,
+            done => return done,
+        };
+        let since = since.get_or_insert_with(|| {
+            eprintln!("zg: {why}; trying again for {} s", patience.as_secs());
+            tokio::time::Instant::now()
+        });
+        if since.elapsed() >= patience {
+            return Err(TransferError::Outage(why));
+        }
+        sleep(pause).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}

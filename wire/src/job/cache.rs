@@ -1,0 +1,79 @@
+//! `--cache`: a chunk whose work was done before takes the earlier result.
+//!
+//! There is no global index. A job names a few earlier jobs, and each result of a cached job has the key of its work.
+//! See `doc/decisions/0023-reusing-results.md`.
+
+use super::JobSpec;
+use crate::{Hash, JobId};
+
+/// Maximum number of earlier jobs whose results a job may reuse.
+pub const EARLIER_JOBS_MAX: usize = 3;
+
+/// The settings of a job that reuses results, and whose results can be reused.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct JobCache {
+    /// Cached jobs of the same owner. If several have a key, the first one counts. They cannot be deleted before this
+    /// job has ended.
+    #[bilrost(tag(1), encoding(packed))]
+    pub earlier: Vec<JobId>,
+    /// True if the owner has chosen `earlier`, and false if they are the newest jobs with the same name or command.
+    #[bilrost(2)]
+    pub is_chosen: bool,
+}
+
+impl JobCache {
+    /// True for `--cache=refresh`.
+    pub fn is_refresh(&self) -> bool {
+        self.is_chosen && self.earlier.is_empty()
+    }
+}
+
+/// The part of a result that only cached jobs have.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct CacheMark {
+    /// Hash of the chunk's command, variables and inputs.
+    #[bilrost(1)]
+    pub key: Hash,
+    /// True if no program ran: the outputs are those of an earlier job's chunk with the same key.
+    #[bilrost(2)]
+    pub is_reused: bool,
+}
+
+impl JobSpec {
+    /// False if programs do not learn the number of their chunk, so that a row keeps its key when other rows are added.
+    pub fn shows_chunk_numbers(&self) -> bool {
+        self.cache.is_none() || self.table.is_empty()
+    }
+
+    /// The jobs whose results this one needs until it has ended.
+    pub fn needed_jobs(&self) -> impl Iterator<Item = JobId> {
+        self.inputs.uses.iter().chain(self.cache.iter().flat_map(|cache| &cache.earlier)).copied()
+    }
+
+    /// Returns the rule of `--cache` that the job breaks, if any.
+    pub(super) fn check_cache(&self) -> Result<(), String> {
+        let Some(cache) = &self.cache else { return Ok(()) };
+        let obstacles = [
+            (self.host.cwd.is_some(), "--cwd", "the files in that directory are not in the key"),
+            (self.host.stdout.is_some(), "--stdout", "a reused chunk would write nothing there"),
+            (self.host.stderr.is_some(), "--stderr", "a reused chunk would write nothing there"),
+            (self.redundancy.is_some(), "--redundancy", "each copy has to do the work itself"),
+            (self.payment.is_some(), "a paid job", "only work that is done can be paid for"),
+        ];
+        if let Some((_, option, why)) = obstacles.iter().find(|(applies, ..)| *applies) {
+            return Err(format!("--cache cannot be used with {option}: {why}. Remove one of them"));
+        }
+        let has_variable = |word: &Vec<u8>| {
+            word.windows(9).any(|part| part == b"$ZG_CHUNK") || word.windows(10).any(|part| part == b"${ZG_CHUNK")
+        };
+        if !self.shows_chunk_numbers() && self.command.arguments.iter().any(has_variable) {
+            return Err("with --cache and a table, $ZG_CHUNK is not set. Use a column instead".into());
+        }
+        match cache.earlier.len() {
+            count if count > EARLIER_JOBS_MAX => {
+                Err(format!("--cache names {count} jobs, but the limit is {EARLIER_JOBS_MAX}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

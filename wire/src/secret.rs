@@ -1,0 +1,138 @@
+//! Secrets: named values of an account that jobs get as variables, and that no listing shows.
+//!
+//! See `doc/decisions/0024-urls-and-secrets.md`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use crate::limit::{KIB, NAME_SIZE_MAX};
+use crate::{ChunkRange, NodeId, WallTime, choice_record};
+
+/// Maximum size of a value, in bytes.
+pub const VALUE_SIZE_MAX: usize = 32 * KIB;
+
+/// Maximum number of the secrets of a job, and of the nodes that a secret names.
+pub const NAMED_MAX: usize = 32;
+
+/// The secret with this prefix and the name of a registry has `USER:PASSWORD` for that registry.
+pub const REGISTRY_PREFIX: &str = "registry:";
+
+/// The value of a secret. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq, Default, bilrost::Message)]
+pub struct SecretValue(#[bilrost(tag(1), encoding(plainbytes))] pub Vec<u8>);
+
+impl fmt::Debug for SecretValue {
+    fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
+        to.write_str("(secret)")
+    }
+}
+
+/// The secrets of a job, by name.
+pub type SecretValues = BTreeMap<String, SecretValue>;
+
+/// A secret to set. The leader encrypts the value before it enters the log.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct NewSecret {
+    #[bilrost(1)]
+    pub name: String,
+    #[bilrost(2)]
+    pub value: SecretValue,
+    /// Workers of other accounts that may get the value.
+    #[bilrost(tag(3), encoding(packed))]
+    pub nodes: Vec<NodeId>,
+}
+
+/// A secret in a listing.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct SecretRecord {
+    #[bilrost(1)]
+    pub name: String,
+    #[bilrost(2)]
+    pub set_at: WallTime,
+    /// See `NewSecret::nodes`.
+    #[bilrost(tag(3), encoding(packed))]
+    pub nodes: Vec<NodeId>,
+}
+
+/// Proves that a chunk was assigned to a worker.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct AssignmentProof {
+    /// Index of the chunk.
+    #[bilrost(1)]
+    pub chunk: u32,
+    #[bilrost(2)]
+    pub attempt: u32,
+    #[bilrost(3)]
+    pub epoch: u64,
+    /// The assigned range, and its seal.
+    #[bilrost(4)]
+    pub range: ChunkRange,
+    #[bilrost(tag(5), encoding(plainbytes))]
+    pub mac: [u8; 16],
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+pub enum SecretsAnswer {
+    #[bilrost(tag(1), message)]
+    Values { values: SecretValues },
+    /// The worker does not hold the current attempt of this chunk.
+    #[bilrost(tag(2), message)]
+    NotHeld,
+    /// A secret is missing, or is not for this worker.
+    #[bilrost(tag(3), message)]
+    Refused { why: String },
+}
+
+choice_record!(SecretsAnswer, 1 - 3);
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct RegistryLogin {
+    /// `USER:PASSWORD`; `None` = the owner of the task has no secret for this registry.
+    #[bilrost(1)]
+    pub login: Option<SecretValue>,
+}
+
+/// Checks the name of a secret that a job gets as a variable.
+pub fn check_variable_name(name: &str) -> Result<(), String> {
+    // What follows may be the value, so it is not repeated.
+    if let Some((name, _)) = name.split_once('=') {
+        return Err(format!("a secret is named without its value. Set it first: zg secret set {name}"));
+    }
+    let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    let has_valid_start = name.starts_with(|first: char| !first.is_ascii_digit()) && !name.starts_with("ZG_");
+    if is_plain && has_valid_start && name.len() <= NAME_SIZE_MAX {
+        return Ok(());
+    }
+    Err(format!("'{name}' cannot be the variable of a secret: use letters, digits and '_', and do not begin with ZG_"))
+}
+
+/// Checks the name of any secret.
+pub fn check_secret_name(name: &str) -> Result<(), String> {
+    let Some(host) = name.strip_prefix(REGISTRY_PREFIX) else { return check_variable_name(name) };
+    let is_plain = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:".contains(&byte));
+    if is_plain && !host.is_empty() && name.len() <= NAME_SIZE_MAX {
+        return Ok(());
+    }
+    Err(format!("the name of a registry's secret has only its host and port, as in {REGISTRY_PREFIX}ghcr.io"))
+}
+
+impl NewSecret {
+    /// Returns the rule that the secret breaks, if any.
+    pub fn check(&self) -> Result<(), String> {
+        let Self { name, value: SecretValue(value), nodes } = self;
+        check_secret_name(name)?;
+        if value.is_empty() || value.len() > VALUE_SIZE_MAX {
+            return Err(format!("the value of {name} has {} bytes, but must have 1 to {VALUE_SIZE_MAX}", value.len()));
+        }
+        if value.contains(&0) {
+            return Err(format!("the value of {name} contains a NUL byte. Encode it, for example with base64"));
+        }
+        if name.starts_with(REGISTRY_PREFIX) && !value.contains(&b':') {
+            return Err(format!("the value of {name} must have the form USER:PASSWORD"));
+        }
+        if nodes.len() > NAMED_MAX {
+            return Err(format!("{name} names {} nodes, but the limit is {NAMED_MAX}", nodes.len()));
+        }
+        Ok(())
+    }
+}
