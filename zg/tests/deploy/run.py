@@ -2,8 +2,8 @@
 
 usage: run.py PACKAGES TOOLS [PART...]
 
-PACKAGES is the directory of `cargo xtask dist`, and TOOLS contains `uv`. Needs root, and `micromamba` for an old glibc
-and Kubernetes. Each part runs in namespaces of its own, so it reaches no other machine and leaves no process behind.
+PACKAGES is the directory of `cargo xtask dist`, and TOOLS contains `uv`. Needs root, and `micromamba` for an old glibc,
+Kubernetes and the stores. Each part runs in namespaces of its own, so it reaches no other machine and leaves no process.
 """
 
 import importlib
@@ -16,7 +16,7 @@ from pathlib import Path
 
 from site_of_test import Site
 
-PARTS = ["old_system", "readme", "machines", "services", "slurm", "kubernetes", "compose"]
+PARTS = ["old_system", "readme", "machines", "services", "slurm", "kubernetes", "compose", "stores", "registry"]
 # The shell is the first process of the namespace, and reaps orphans.
 ISOLATED = ["unshare", "--net", "--mount", "--uts", "--pid", "--fork", "--mount-proc", "--kill-child",
             "sh", "-c", 'ip link set lo up; "$@"; exit $?', "sh"]

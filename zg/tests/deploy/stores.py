@@ -1,0 +1,196 @@
+"""URLs against real servers: SeaweedFS for S3, and HDFS. Their own clients write and read the objects."""
+
+import hashlib
+import json
+import os
+import signal
+import sys
+import time
+
+from site_of_test import run, until
+
+S3 = "http://127.0.0.1:8333"
+KEY, SECRET = "ann", "the-secret-of-ann"
+HDFS = "hdfs://127.0.0.1:19000"
+OBJECTS = 60
+# So many that their import takes some seconds.
+SMALL_OBJECTS = 600
+# This release of pyspark is the last whose jars have the servers of HDFS.
+SPARK = "pyspark-2.4.8"
+OPENED = ["java.base/java.lang", "java.base/java.net", "java.security.jgss/sun.security.krb5"]
+
+
+def prepare(site):
+    site.conda("stores", "seaweedfs", "rclone", "openjdk=17")
+    if not (site.cache / SPARK).exists():
+        (site.folder / "constraints").write_text("pypandoc<1.8\n")
+        run(sys.executable, "-m", "venv", site.folder / "venv")
+        variables = {**os.environ, "PIP_CONSTRAINT": str(site.folder / "constraints")}
+        run(site.folder / "venv/bin/pip", "download", "--no-deps", SPARK.replace("-", "=="), cwd=site.folder, env=variables)
+        run("tar", "xzf", site.folder / f"{SPARK}.tar.gz", "--wildcards", "*/deps/jars/*", cwd=site.cache)
+
+
+class SeaweedFS:
+    url = "s3://bucket"
+    options = "--secret AWS_ACCESS_KEY_ID --secret AWS_SECRET_ACCESS_KEY"
+
+    def __init__(self, site):
+        remote = {"TYPE": "s3", "PROVIDER": "SeaweedFS", "ENDPOINT": S3, "ACCESS_KEY_ID": KEY, "SECRET_ACCESS_KEY": SECRET}
+        variables = {f"RCLONE_CONFIG_S3_{name}": value for name, value in remote.items()}
+        self.shell = site.shell("s3", **variables, PATH=f"{site.cache}/stores/bin:/usr/bin:/bin")
+        identity = {"name": "ann", "credentials": [{"accessKey": KEY, "secretKey": SECRET}], "actions": ["Admin", "Read", "Write", "List"]}
+        (self.shell.home / "users.json").write_text(json.dumps({"identities": [identity]}))
+        self.start()
+
+    def start(self):
+        self.servers = [self.shell.start("weed", "weed server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -volume.max=100 -master.volumeSizeLimitMB=100 -s3 -s3.config=users.json")]
+        probe = "rclone -q --retries 1 --low-level-retries 1 mkdir s3:bucket && echo x | rclone -q rcat s3:bucket/probe"
+        until("S3 answers", lambda: self.shell.attempt(probe)[0] == 0)
+
+    def upload(self, directory, prefix):
+        self.shell.ok(f"rclone -q copy --checksum {directory} s3:bucket/{prefix}")
+
+    def download(self, prefix, directory):
+        self.shell.ok(f"rclone -q copy s3:bucket/{prefix} {directory}")
+
+
+class Hdfs:
+    url = HDFS
+    options = ""
+
+    def __init__(self, site):
+        self.shell = site.shell("hdfs", PATH=f"{site.cache}/stores/bin:/usr/bin:/bin", LANG="C.UTF-8")
+        home = self.shell.home
+        for server in ["hdfs", "datanode"]:
+            (home / f"conf/webapps/{server}/WEB-INF").mkdir(parents=True)
+            (home / f"conf/webapps/{server}/WEB-INF/web.xml").write_text('<web-app version="2.4" xmlns="http://java.sun.com/xml/ns/j2ee"/>')
+        settings = {"fs.defaultFS": HDFS, "hadoop.tmp.dir": home / "data", "dfs.replication": 1, "dfs.webhdfs.enabled": "false",
+                    "dfs.permissions.enabled": "false", "dfs.namenode.safemode.extension": 0, "dfs.heartbeat.interval": 1}
+        properties = "".join(f"<property><name>{name}</name><value>{value}</value></property>" for name, value in settings.items())
+        for name in ["core-site.xml", "hdfs-site.xml"]:
+            (home / "conf" / name).write_text(f"<configuration>{properties}</configuration>")
+        opens = " ".join(f"--add-opens {package}=ALL-UNNAMED" for package in OPENED)
+        self.java = f"java -Xmx256m {opens} -cp '{home}/conf:{site.cache}/{SPARK}/deps/jars/*' org.apache.hadoop"
+        self.shell.ok(f"{self.java}.hdfs.server.namenode.NameNode -format -nonInteractive")
+        self.start()
+
+    def start(self):
+        self.servers = [self.shell.start(name, f"{self.java}.hdfs.server.{name}") for name in ["namenode.NameNode", "datanode.DataNode"]]
+        until("HDFS answers", lambda: self.shell.attempt(f"{self.java}.fs.FsShell -put -f conf/core-site.xml /probe")[0] == 0)
+
+    def upload(self, directory, prefix):
+        self.shell.ok(f"{self.java}.fs.FsShell -mkdir -p /{prefix}; {self.java}.fs.FsShell -put -f {directory}/* /{prefix}")
+
+    def download(self, prefix, directory):
+        self.shell.ok(f"{self.java}.fs.FsShell -get /{prefix} {directory}")
+
+
+def check(site):
+    site.replace_file("/etc/hosts", f"127.0.0.1 localhost {os.uname().nodename}\n")
+    ann = site.shell("ann", XDG_RUNTIME_DIR=str(site.folder), ZG_CLUSTER=str(site.folder / "cluster"), AWS_ENDPOINT_URL=S3, LANG="C.UTF-8")
+    ann.start("../dev", "zg dev --dir $ZG_CLUSTER --workers 3 --cpus 2 --no-gateway --no-borrow")
+    until("the cluster is ready", lambda: len(ann.nodes("worker")) == 3)
+    ann.ok(f"echo {KEY} | zg secret set AWS_ACCESS_KEY_ID; echo {SECRET} | zg secret set AWS_SECRET_ACCESS_KEY")
+    for kind in [SeaweedFS, Hdfs]:
+        store, local = kind(site), site.folder / f"local-{kind.__name__}"
+        (local / "raw/deep/er").mkdir(parents=True)
+        for number in range(OBJECTS):
+            (local / f"raw/{number}.csv").write_bytes(os.urandom(200_000))
+        for name, size in [("deep/er/large.bin", 30 << 20), ("deep/empty", 0), ("deep/ä+b=c.txt", 9)]:
+            (local / "raw" / name).write_bytes(os.urandom(size))
+        store.upload(local / "raw", "raw")
+        for part in [imports, objects_of_chunks, puts, outages, refusals]:
+            part(ann, store, local)
+            print(f"  {kind.__name__}: {part.__name__}", flush=True)
+        stop(store)
+    assert SECRET not in ann.ok("zg job list --all; zg job info last; zg secret list; zg events")
+    ann.fails(f"grep -rqs {SECRET} $ZG_CLUSTER --devices=skip")
+
+
+def stop(store):
+    for server in store.servers:
+        server.kill()
+        server.wait()
+
+
+SUMS = "find raw/ -type f -exec md5sum {} + | sort"
+
+
+def newest_import(ann):
+    return max((job for job in ann.json("job list --all", "jobs") if job["name"].startswith("import")), key=lambda job: job["number"])
+
+
+def imports(ann, store, local):
+    def expect_fetched(count):
+        assert ann.ok(f"zg run {store.options} --input {store.url}/raw --shell '{SUMS}'") == ann.ok(f"cd {local}; {SUMS}")
+        job = newest_import(ann)
+        assert job["chunks"]["finished"] - job["reused"] == count, job
+
+    expect_fetched(OBJECTS + 3)
+    expect_fetched(0)
+    (local / "new").mkdir()
+    ann.ok(f"cd {local}; head -c 200000 /dev/urandom | tee raw/7.csv > new/7.csv")
+    store.upload(local / "new", "raw")
+    expect_fetched(1)
+    ann.ok(f"zg run {store.options} --input {store.url}/raw/7.csv:x -- cat x | cmp - {local}/raw/7.csv")
+
+
+def objects_of_chunks(ann, store, local):
+    stored = lambda: sum(file["length"] for file in ann.json("file ls --all", "files"))
+    before = stored()
+    printed = ann.ok(f"zg run {store.options} --each-file '{store.url}/raw/*.csv' -- md5sum {{file}} | sort")
+    assert printed == ann.ok(f"cd {local}; md5sum raw/*.csv | sort")
+    assert stored() - before < 200_000, "the objects have entered the storage"
+
+
+def expect_objects(ann, store, local, prefix):
+    store.download(prefix, local / prefix)
+    ann.ok(f"zg job get last {local}/got-{prefix} {'--merge' if prefix == 'merged' else ''}; diff -r {local}/{prefix} {local}/got-{prefix}")
+
+
+def puts(ann, store, local):
+    # Each first attempt fails, after it has written a file.
+    script = "mkdir d; echo $ZG_CHUNK > 'd/a b'; head -c $((ZG_CHUNK * 2))M /dev/urandom > r; [ $ZG_ATTEMPT = 2 ] || { touch lost; exit 1; }"
+    ann.ok(f'''zg run {store.options} --array 1-10 --retries 1 --put {store.url}/out --shell "$(cat <<'E'\n{script}\nE\n)"''')
+    expect_objects(ann, store, local, "out")
+    assert len(list((local / "out").rglob("*"))) == 10 * 4
+    ann.ok(f"zg run {store.options} --param n=1-5 --put {store.url}/merged --merge --shell 'echo {{n}} > {{n}}.txt'")
+    expect_objects(ann, store, local, "merged")
+
+
+def outages(ann, store, local):
+    """Stops the store, and kills a worker, while an import, a job with objects and a put are under way."""
+    (local / "second").mkdir()
+    for number in range(SMALL_OBJECTS):
+        (local / f"second/{number}").write_text(f"{number}\n")
+    store.upload(local / "second", "second")
+    options = f"{store.options} --input {store.url}/second --each-file '{store.url}/raw/*.csv' --put {store.url}/copies"
+    client = ann.start("../client", f"zg run --hold {options} --shell 'sleep 1; cat {{file}} second/* | md5sum > {{file.stem}}.sum'")
+
+    def disturb(find):
+        until("it has begun", lambda: find()["chunks"]["finished"] > 10)
+        stop(store)
+        os.kill(ann.nodes("worker")[0]["pid"], signal.SIGKILL)
+        time.sleep(10)
+        assert find()["state"] == "running", ann.log("../client")
+        store.start()
+
+    until("the import is submitted", lambda: newest_import(ann)["name"].endswith("second"))
+    disturb(lambda: newest_import(ann))
+    ann.ok(f"zg job wait {newest_import(ann)['number']}; zg job release last")
+    disturb(lambda: ann.json("job info last", "job"))
+    assert client.wait(timeout=600) == 0, ann.log("../client")
+    expect_objects(ann, store, local, "copies")
+    small = b"".join(path.read_bytes() for path in sorted((local / "second").iterdir()))
+    sums = {path.stem: path.read_text().split()[0] for path in (local / "copies").rglob("*.sum")}
+    assert sums == {path.stem: hashlib.md5(path.read_bytes() + small).hexdigest() for path in (local / "raw").glob("*.csv")}
+
+
+def refusals(ann, store, local):
+    ann.fails(f"zg run {store.options} --input {store.url}/none -- true", "/none")
+    if store.options:
+        ann.fails(f"zg run --input {store.url}/raw -- true", "denied", "--secret AWS_ACCESS_KEY_ID")
+        ann.fails(f"zg run --put {store.url}/denied -- touch o", "denied")
+    stop(store)
+    ann.fails(f"ZG_TRANSFER_TIMEOUT=2 zg run {store.options} --input {store.url}/raw -- true", "cannot list")
+    ann.fails(f"ZG_TRANSFER_TIMEOUT=2 zg run {store.options} --put {store.url}/late -- touch o", "has failed")
