@@ -143,7 +143,7 @@ fn main() {
         if done.is_multiple_of(16) {
             let parsed = SignedCommand::decode(&command).expect("it is a valid command");
             let key =
-                ledger.account(parsed.account).and_then(|account| account.pubkey).expect("every account has a key");
+                ledger.account(parsed.account).and_then(|account| account.pubkey()).expect("every account has a key");
             let begun = Instant::now();
             assert!(parsed.is_signed_by(&key));
             verifying += begun.elapsed() * 16;

@@ -1,7 +1,7 @@
 //! The secret keys of ledger accounts: `accounts/NAME.key` in the cluster directory, 64 hex digits.
 //!
-//! A lost key cannot be replaced, and anyone who can read it can use the account. So a key is written to disk before it
-//! is registered, and a key file that other users can read is refused.
+//! Anyone who can read a key can use its account, and only that of a login can be replaced. So a key is written to disk
+//! before it is registered, and a key file that other users can read is refused.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};

@@ -629,7 +629,14 @@ pub fn master_opening() -> Vec<Vec<u8>> {
 /// Makes a load balancer the primary. One worker is full of chunks, and then gets a reserved container; the other has a
 /// job that was placed on it, as copies are.
 pub fn balancer_opening() -> Vec<Vec<u8>> {
-    let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(u64::MAX), volumes: Vec::new() };
+    let service = Service {
+        reservation: 1,
+        workload: 1,
+        port: 31_000,
+        until: WallTime(u64::MAX),
+        volumes: Vec::new(),
+        secrets: [].into(),
+    };
     let reserved = JobSpec { start: StartRules { priority: i32::MAX, ..a_spec(1).start }, ..a_spec(1) };
     let reserved = submit_with_additions(RESERVED, &reserved, &JobAdditions { service: Some(service), copy: None });
     let submits = [submit(1, JOBS[0], &plain_spec()), submit(2, JOBS[1], &plain_spec()), reserved];

@@ -27,7 +27,7 @@ impl Ledger {
     /// Checks whether a command may enter the log. Changes nothing.
     pub fn admit(&self, bytes: &[u8]) -> Admission {
         let checked = SignedCommand::decode(bytes).and_then(|command| {
-            let answered = self.check_command(&command)?;
+            let (_, answered) = self.check_command(&command)?;
             // A task's run is logged together with its job. An invalid run has no job, so it must be refused here.
             if answered.is_none() && command.kind == Kind::RunTask as u16 {
                 self.check_run(command.account, &command.digest(), command.body)?;
@@ -41,12 +41,13 @@ impl Ledger {
         }
     }
 
-    /// Checks cluster, sender, signature and nonce. Returns the earlier reply if this very command was answered before.
-    fn check_command(&self, command: &SignedCommand<'_>) -> Result<Option<Reply>> {
+    /// Checks cluster, sender, signature and nonce. Returns the key that has signed, and the earlier reply if this very
+    /// command was answered before.
+    fn check_command(&self, command: &SignedCommand<'_>) -> Result<(PublicKey, Option<Reply>)> {
         let SignedCommand { account: sender, nonce, .. } = *command;
         ensure!(command.cluster == self.cluster, "cluster_mismatch", "the command was signed for another cluster");
         let Some(account) = self.accounts.by_name.get(&sender) else {
-            let key = require!(registered_key(command), "sender_unknown", "unknown account '{sender}'");
+            let key = require!(command.registered_key(), "sender_unknown", "unknown account '{sender}'");
             ensure!(
                 command.is_signed_by(&key),
                 "signature_invalid",
@@ -54,35 +55,39 @@ impl Ledger {
             );
             ensure!(nonce > 0, "nonce_replayed", "nonces start at 1");
             // Without an account there is no nonce to use up, so a registration that would fail stays out of the log.
-            return self.check_registration(sender, command.body).map(|_| None);
+            return self.check_registration(sender, command.body).map(|_| (key, None));
         };
-        let is_signed = account.pubkey.is_some_and(|key| command.is_signed_by(&key));
-        ensure!(is_signed, "signature_invalid", "not signed by the key of '{sender}'");
+        let signer =
+            require!(command.signer_in(account), "signature_invalid", "not signed by a valid key of '{sender}'");
         let digest = command.digest();
         let is_same = |answered: &&AnsweredCommand| (answered.nonce, answered.digest) == (nonce, digest);
         if let Some(answered) = account.replies.iter().find(is_same) {
-            return Ok(Some(Reply { is_replayed: true, ..answered.reply.clone() }));
+            return Ok((signer.pubkey, Some(Reply { is_replayed: true, ..answered.reply.clone() })));
         }
-        let last = account.last_nonce;
+        let last = signer.last_nonce;
         ensure!(nonce > last, "nonce_replayed", "nonce {nonce} of '{sender}' must be above {last}, the last one used");
-        Ok(None)
+        Ok((signer.pubkey, None))
     }
 
     /// Applies a command from the log. A command that `admit` would now refuse changes nothing.
     pub fn apply(&mut self, bytes: &[u8], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         let checked = SignedCommand::decode(bytes).and_then(|command| Ok((command, self.check_command(&command)?)));
-        let command = match checked {
-            Ok((command, None)) => command,
-            Ok((_, Some(reply))) => return Applied { reply, events: Vec::new(), record: Vec::new() },
+        let (command, key) = match checked {
+            Ok((command, (key, None))) => (command, key),
+            Ok((_, (_, Some(reply)))) => return Applied { reply, events: Vec::new(), record: Vec::new() },
             Err(rejection) => return self.unchanged(Err(rejection)),
         };
         let digest = command.digest();
         self.logged.push(digest);
-        let outcome = self.perform(&command);
+        let outcome = self.perform(&command, key);
         let reply = self.reply(outcome);
         if let Some(account) = self.accounts.by_name.get_mut(&command.account) {
-            account.last_nonce = command.nonce;
+            account
+                .keys
+                .iter_mut()
+                .filter(|known| known.pubkey == key)
+                .for_each(|known| known.last_nonce = command.nonce);
             account.replies.push_back(AnsweredCommand { nonce: command.nonce, digest, reply: reply.clone() });
             if account.replies.len() > REPLIES_MAX {
                 account.replies.pop_front();
@@ -104,7 +109,7 @@ impl Ledger {
     }
 
     /// Performs an action and returns its packed result. Every action checks everything before it changes anything.
-    fn perform(&mut self, command: &SignedCommand<'_>) -> Result<Vec<u8>> {
+    fn perform(&mut self, command: &SignedCommand<'_>, key: PublicKey) -> Result<Vec<u8>> {
         let SignedCommand { account: sender, body, kind, .. } = *command;
         match require!(Kind::from_number(kind), "kind_unknown", "no command has kind {kind:#06x}") {
             Kind::RegisterAccount => return Ok(pack(&self.register_account(sender, body)?)),
@@ -132,10 +137,10 @@ impl Ledger {
             Kind::Claim => return Ok(pack(&self.claim(sender, body)?)),
             Kind::PushCold => self.push_cold(sender, body)?,
             Kind::LoadCold => self.load_cold(sender, body)?,
-            Kind::RegisterMarketWorker => return Ok(pack(&self.register_market_worker(sender, body)?)),
+            Kind::RegisterMarketWorker => return Ok(pack(&self.register_market_worker(sender, key, body)?)),
             Kind::ChangePrice => self.change_price(sender, body)?,
             Kind::UnregisterMarketWorker => self.unregister_market_worker(sender, body)?,
-            Kind::BuyContract => return Ok(pack(&self.buy_contract(sender, command.nonce, body)?)),
+            Kind::BuyContract => return Ok(pack(&self.buy_contract(sender, key, command.nonce, body)?)),
             Kind::Acknowledge => self.acknowledge(sender, body)?,
             Kind::SetPorts => self.set_ports(sender, body)?,
             Kind::AttachJob => self.attach_job(sender, body)?,
@@ -157,11 +162,4 @@ impl Ledger {
         }
         Ok(Vec::new())
     }
-}
-
-/// The key in a self-registration. The account does not exist yet, so the command is verified with this key.
-fn registered_key(command: &SignedCommand<'_>) -> Option<PublicKey> {
-    let (name, rest) = command.body.split_first_chunk::<8>()?;
-    let is_own = command.kind == Kind::RegisterAccount as u16 && u64::from_le_bytes(*name) == command.account.0;
-    rest.first_chunk().copied().filter(|_| is_own)
 }

@@ -3,7 +3,7 @@
 use crate::crypto::{SignatureBytes, is_signed_by, sha256, signature};
 use crate::packed::{halves_of, pack};
 use crate::reply::ensure;
-use crate::{Digest, Kind, Name, PublicKey, Rejection, Result};
+use crate::{Account, AccountKey, Digest, Kind, Name, PublicKey, Rejection, Result};
 
 const MAGIC: [u8; 4] = *b"ZGC1";
 const HEAD_SIZE: usize = 42;
@@ -46,7 +46,19 @@ impl<'a> SignedCommand<'a> {
     }
 
     pub fn is_signed_by(&self, key: &PublicKey) -> bool {
-        is_signed_by(Some(*key), self.message, &self.signature)
+        is_signed_by(key, self.message, &self.signature)
+    }
+
+    /// The key of this account that has signed it.
+    pub(crate) fn signer_in<'b>(&self, account: &'b Account) -> Option<&'b AccountKey> {
+        account.signer_of(self.message, &self.signature)
+    }
+
+    /// The key in a self-registration. The account may not have it yet, so the command is verified with this key.
+    pub(crate) fn registered_key(&self) -> Option<PublicKey> {
+        let (name, rest) = self.body.split_first_chunk::<8>()?;
+        let is_own = self.kind == Kind::RegisterAccount as u16 && u64::from_le_bytes(*name) == self.account.0;
+        rest.first_chunk().copied().filter(|_| is_own)
     }
 }
 

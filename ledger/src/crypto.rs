@@ -25,9 +25,8 @@ pub(crate) fn sha256(parts: &[&[u8]]) -> Digest {
 
 /// Verifies a signature strictly (RFC 8032 without cofactor), so that nobody can alter a valid signature into a second
 /// valid one.
-pub(crate) fn is_signed_by(key: Option<PublicKey>, message: &[u8], signature: &SignatureBytes) -> bool {
-    let key = key.and_then(|key| VerifyingKey::from_bytes(&key).ok());
-    key.is_some_and(|key| key.verify_strict(message, &Signature::from_bytes(signature)).is_ok())
+pub(crate) fn is_signed_by(key: &PublicKey, message: &[u8], signature: &SignatureBytes) -> bool {
+    VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(message, &Signature::from_bytes(signature)).is_ok())
 }
 
 /// True if the key is a curve point that is not of small order. Signatures for small-order keys can be forged.

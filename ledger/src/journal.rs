@@ -54,6 +54,9 @@ impl Replay {
             (Some(ledger), LedgerInput::WorkloadReported(at, state, message, data)) => {
                 drop(ledger.report_workload(at, state, &message, &data, epoch_us));
             }
+            (Some(ledger), LedgerInput::KeyAdded(name, key, login)) => drop(ledger.add_key(name, key, login, epoch_us)),
+            (Some(ledger), LedgerInput::LoginsEnded(logins)) => drop(ledger.end_logins(&logins, epoch_us)),
+            (Some(ledger), LedgerInput::AccountClosed(name, heir)) => drop(ledger.close_account(name, heir, epoch_us)),
             (Some(ledger), LedgerInput::Work(work)) => drop(ledger.meter(&work, epoch_us)),
             (Some(ledger), LedgerInput::WorkEnded(job)) => drop(ledger.settle_work(job, epoch_us)),
             (Some(ledger), LedgerInput::RunEnded(job, end)) => drop(ledger.end_run(job, end, epoch_us)),

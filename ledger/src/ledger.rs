@@ -104,7 +104,7 @@ impl Ledger {
         ledger.accounts.grants.insert((registry_contract.0, registry_contract.0));
         let created = ledger.epoch();
         let mut open = |name, pubkey, roles| {
-            ledger.accounts.open(name, Account { pubkey, roles, created, ..Account::default() });
+            ledger.accounts.open(name, Account { roles, created, ..Account::with_key(pubkey) });
         };
         genesis.operators.iter().for_each(|(name, key)| open(*name, Some(*key), OPERATOR));
         genesis.gateways.iter().for_each(|(name, key)| open(*name, Some(*key), GATEWAY));

@@ -68,7 +68,7 @@ pub use rate::Rate;
 pub use record::WorkloadId;
 use reply::Result;
 pub use reply::{Rejection, Reply};
-pub use table::accounts::{Account, OPERATOR};
+pub use table::accounts::{Account, AccountKey, Login, OPERATOR};
 pub use table::agreement::{Address, Agreement, AgreementState, AgreementWorker, ComparedChunks, Tester, majority};
 pub use table::jobs::{Contribution, ContributorRole, MeteredWork};
 pub use table::market::{MarketRules, MarketWorker, Reputation};

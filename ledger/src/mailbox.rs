@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use ed25519_dalek::{SigningKey, VerifyingKey};
 
 use crate::arguments::unpack;
-use crate::crypto::{SignatureBytes, is_signed_by, sha256, signature};
+use crate::crypto::{SignatureBytes, sha256, signature};
 use crate::ledger::Ledger;
 use crate::packed::{halves_of, pack};
 use crate::reply::{ensure, require};
@@ -77,8 +77,8 @@ impl Mailbox {
         let size = payload.len();
         ensure!(size <= PAYLOAD_MAX, "field_too_long", "payload has {size} bytes, limit is {PAYLOAD_MAX}");
         let signed = signed_bytes(head, payload);
-        let is_signed = is_signed_by(sender.pubkey, &signed, signature);
-        ensure!(is_signed, "signature_invalid", "not signed by the key of '{from}'");
+        let is_signed = sender.signer_of(&signed, signature).is_some();
+        ensure!(is_signed, "signature_invalid", "not signed by a valid key of '{from}'");
 
         self.clear(ledger.height());
         let id = sha256(&[&signed]);

@@ -5,7 +5,9 @@ use std::borrow::Cow;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::packed::pack;
-use crate::{Address, ComparedChunks, Digest, Genesis, MeteredWork, Name, ResultState, StoredShard, TaskRunEnd};
+use crate::{
+    Address, ComparedChunks, Digest, Genesis, Login, MeteredWork, Name, PublicKey, ResultState, StoredShard, TaskRunEnd,
+};
 
 /// A reservation and the number of its workload.
 pub type WorkloadId = (u32, u32);
@@ -38,6 +40,12 @@ pub enum LedgerInput<'a> {
     ContainerHeartbeats(Vec<WorkloadId>),
     /// The result of a reserved workload: its state, a message, and data in JSON.
     WorkloadReported(WorkloadId, ResultState, Cow<'a, str>, Cow<'a, str>),
+    /// A login of the account has authorized this key.
+    KeyAdded(Name, PublicKey, Login),
+    /// These logins have ended, and so have their keys.
+    LoginsEnded(Vec<(Name, Login)>),
+    /// The account was removed from the cluster. Its money goes to the other one, if there is one.
+    AccountClosed(Name, Option<Name>),
 }
 
 /// An input with the hash of the ledger after it.

@@ -38,13 +38,13 @@ fn e10_e11_a_resent_command_has_one_effect_and_the_same_reply() {
 
     let other = command(1, "clusterjobs", 1, Kind::NewJob, &job(300));
     assert_eq!(refused(&world, &other), "nonce_replayed");
-    assert_eq!(world.ledger.account(name("clusterjobs")).unwrap().last_nonce, 1);
+    assert_eq!(world.ledger.account(name("clusterjobs")).unwrap().last_nonce(), 1);
 }
 
 #[test]
 fn e12_e14_e16_a_changed_command_is_refused() {
     let mut world = a_world();
-    let last_nonce = |world: &World| world.ledger.account(name("clusterjobs")).unwrap().last_nonce;
+    let last_nonce = |world: &World| world.ledger.account(name("clusterjobs")).unwrap().last_nonce();
     let by_another = signed(2, hex(C1));
     assert_eq!(refused(&world, &by_another), "signature_invalid");
     assert_eq!(world.apply(&by_another).reply.outcome.unwrap_err().code, "signature_invalid");
@@ -76,7 +76,7 @@ fn e15_malformed_unsigned_and_replayed_commands_stay_out_of_the_log() {
         changed[at] ^= 1;
         assert_eq!(refused(&world, &signed(1, changed)), "envelope_malformed", "{field}");
     }
-    assert_eq!(world.ledger.account(name("clusterjobs")).unwrap().last_nonce, 0);
+    assert_eq!(world.ledger.account(name("clusterjobs")).unwrap().last_nonce(), 0);
 
     // Nonces may have gaps.
     assert!(world.apply(&connect(1, "clusterjobs", 9_000_000_000_000)).reply.outcome.is_ok());
@@ -86,9 +86,9 @@ fn e15_malformed_unsigned_and_replayed_commands_stay_out_of_the_log() {
 #[test]
 fn e13_a_rejected_command_uses_up_its_nonce() {
     let mut world = a_world();
-    let before = world.ledger.account(name("alice")).unwrap().last_nonce;
+    let before = world.ledger.account(name("alice")).unwrap().last_nonce();
     assert_eq!(world.submit("alice", Kind::NewJob, job(250)), Err("not_authorized"));
-    assert_eq!(world.ledger.account(name("alice")).unwrap().last_nonce, before + 1);
+    assert_eq!(world.ledger.account(name("alice")).unwrap().last_nonce(), before + 1);
     let unknown = ledger::command::message(CLUSTER, name("alice"), before + 2, 0xffff, b"");
     let applied = world.apply(&signed(2, unknown));
     assert_eq!(applied.reply.outcome.unwrap_err().code, "kind_unknown");
@@ -150,7 +150,7 @@ fn journal_and_snapshot_formats_are_stable() {
     // If these hashes change, existing journals fail their audit and snapshots cannot be loaded after an upgrade. The
     // only harmless cause is a reworded rejection message: the snapshot contains its text.
     let hash = "a8a94b81d152a4437506489b81e3e505499b41a26ea818b16d86689b85bce5fa";
-    let snapshot = "3012a3c4df5954c2aa0ff2abb2f123c49237ab55dad044c6573b360325f2f0fc";
+    let snapshot = "187bb7737372f15aaa0fb17587fb0f84803dd62748c5cde6b90eb7e2a4666c19";
     let encoded = sha2::Sha256::digest(world.ledger.encode());
     assert_eq!([&world.ledger.hash()[..], &encoded].map(text::hex), [hash, snapshot]);
 }

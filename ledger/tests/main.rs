@@ -8,6 +8,7 @@ mod cold;
 mod commands;
 mod contracts;
 mod document;
+mod logins;
 mod mailbox;
 mod market;
 mod metering;

@@ -330,9 +330,9 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
     let second =
         |id: u32| format!("{volume},{}", volume.replace(r#""workload_id":1"#, &format!(r#""workload_id":{id}"#)));
     let with = |from: &str, to: &str| JSON.replace(from, to);
-    let container = |image: &str, secret: &str, volume: &str| {
+    let container = |image: &str, volume: &str| {
         format!(
-            r#"{{"containers":[{{"farmer_tid":43,"flist":"{image}","node_id":"{NODE}","secret_environment":{{"KEY":"{secret}"}},"volumes":[{{"mountpoint":"/","volume_id":"{volume}"}}],"workload_id":2}}],"description""#
+            r#"{{"containers":[{{"farmer_tid":43,"flist":"{image}","node_id":"{NODE}","secret_environment":{{"KEY":"NAME"}},"volumes":[{{"mountpoint":"/","volume_id":"{volume}"}}],"workload_id":2}}],"description""#
         )
     };
     let cases = [
@@ -352,9 +352,8 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
         (with(r#""size":10"#, r#""size":4294967296"#), "field_invalid"),
         (with(r#""size":10"#, r#""size":18446744073709551616"#), "json_invalid"),
         (with(r#""size":10"#, r#""size":10,"size":10"#), "json_invalid"),
-        (with(r#"{"description""#, &container("Redis", "00ff", "-1")), "field_invalid"),
-        (with(r#"{"description""#, &container("redis", "secret", "-1")), "field_invalid"),
-        (with(r#"{"description""#, &container("redis", "00ff", "-2")), "volume_unknown"),
+        (with(r#"{"description""#, &container("Redis", "-1")), "field_invalid"),
+        (with(r#"{"description""#, &container("redis", "-2")), "volume_unknown"),
         (with(r#""expiration_provisioning":1700000600,"#, ""), "expiration_missing"),
         (with("1700000600", "1700000000"), "expiration_invalid"),
         (with("1700003600", "1700000599"), "expiration_invalid"),
@@ -388,7 +387,7 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
         Kind::RegisterReservation,
         reservation(&with("1700003600", &u64::MAX.to_string()), 41),
     );
-    let whole = with(r#"{"description""#, &container("redis", "00ff", "-1"));
+    let whole = with(r#"{"description""#, &container("redis", "-1"));
     world.accept(&account_of(41), Kind::RegisterReservation, reservation(&whole, 41));
 }
 

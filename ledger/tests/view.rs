@@ -38,7 +38,7 @@ fn accounts_show_their_key_and_node_id() {
     let c3 = "5a4743317766554433221100ffeeddccbbaa99880000000000602e4d01000000000000000100460000000000000000602e4dca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c000010000000646f7261406578616d706c652e6f72670000000000000000dc213dc8478df6a651ddfda29f4c0fe62fe529b834e699602dc1dc315e14ab772b943f9ed42428cb72328f6fae2519087ae26877ba0c25cb877576f56264f003";
     world.apply(&hex(c3)).reply.outcome.unwrap();
     // The specification has tid 5, but here alice was registered before.
-    let dora = json!({"account":"dora","tid":6,"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","node_id":"EdmxWPmx2WH6WgFfTdu9xfkYf3k1g5wD1zccTVySEEh1","roles":[],"email":"dora@example.org","host":"","description":"","node_uuid":null,"created":1700000000,"last_nonce":1});
+    let dora = json!({"account":"dora","tid":6,"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","keys":[{"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","login":null,"last_nonce":1}],"node_id":"EdmxWPmx2WH6WgFfTdu9xfkYf3k1g5wD1zccTVySEEh1","roles":[],"email":"dora@example.org","host":"","description":"","node_uuid":null,"created":1700000000,"last_nonce":1});
     assert_eq!(shown(&world, "accounts/dora"), dora);
     assert_eq!(view(&world, "accounts?after=clusterreg&limit=1").body, json!([dora]));
 
@@ -273,7 +273,7 @@ fn c5_agreements_show_client_workers_and_testers() {
     let erin = ledger::action::text::hex(&public(21));
     assert_eq!(
         agreement,
-        json!({"address":ADDRESS,"client":"alice","workers":[{"account":"bob","pubkey":"ed4928c628d1c2c6eae90338905995612959273a5c63f93636c14614ac8737d1","price":"0.0003 ZIG","endpoint":"tcp://10.0.0.5:7021","dtport":1208,"port":7021,"acked_at":1002,"blocks_up":0,"chunks_agreed":0,"chunks_differed":0,"verdict":null}],"testers":[{"account":"erin","pubkey":erin,"since":1000,"chunks_agreed":0,"chunks_differed":0}],"price":"0.0008 ZIG","redundancy":2,"app_type":"","start":1000,"end":1040,"escrow":"0.0320 ZIG","job":null,"state":"CREATED"})
+        json!({"address":ADDRESS,"client":"alice","client_pubkey":ledger::text::hex(&public(2)),"workers":[{"account":"bob","pubkey":"ed4928c628d1c2c6eae90338905995612959273a5c63f93636c14614ac8737d1","price":"0.0003 ZIG","endpoint":"tcp://10.0.0.5:7021","dtport":1208,"port":7021,"acked_at":1002,"blocks_up":0,"chunks_agreed":0,"chunks_differed":0,"verdict":null}],"testers":[{"account":"erin","pubkey":erin,"since":1000,"chunks_agreed":0,"chunks_differed":0}],"price":"0.0008 ZIG","redundancy":2,"app_type":"","start":1000,"end":1040,"escrow":"0.0320 ZIG","job":null,"state":"CREATED"})
     );
 
     for (filter, count) in [

@@ -347,7 +347,14 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     (one.cpus_milli, one.credit) = (2_000, 2);
-    let service = Service { reservation: 1, workload: 1, port: 31_000, until: WallTime(9), volumes: Vec::new() };
+    let service = Service {
+        reservation: 1,
+        workload: 1,
+        port: 31_000,
+        until: WallTime(9),
+        volumes: Vec::new(),
+        secrets: [].into(),
+    };
     let reserved =
         JobSpec { limits: ChunkLimits { cpus_milli: 1_500, ..ChunkLimits::default() }, ..JobSpec::default() };
     balancer.submit_service(j(1), &reserved, service);

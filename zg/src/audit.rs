@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ use super::json_text;
 /// Pause before asking again for journal records that the leader has not written yet.
 const WAIT: Duration = Duration::from_millis(100);
 const WAITS_MAX: u32 = 50;
+/// The file in the cluster directory that has the `VerifiedRecord`.
+const VERIFIED_FILE: &str = "audited";
+
 const USE_DIRS: &str =
     "Other masters may have the missing records. To read their data directories: zg ledger audit DIR...";
 
@@ -30,7 +34,8 @@ pub enum AuditCommand {
     /// Verify the ledger's history
     ///
     /// Replays the ledger's whole journal on this machine, and checks every signature, sum and hash. The last hash must
-    /// match the masters' hash. If data directories are given, no running cluster is needed: compare the printed hash
+    /// match the masters' hash, and the history must contain the last record that this machine has verified before.
+    /// If data directories are given, no running cluster is needed: compare the printed hash
     /// with the output of `zg ledger show` for the same record.
     Audit {
         /// Data directories of masters; name several if the journal of one is incomplete [default: ask the masters]
@@ -67,6 +72,17 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
     if last > present {
         return Err(Failure::new(ErrorCode::JournalIncomplete, format!("the ledger ends at record {present}")).exit(3));
     }
+    let memory = connection.cluster().dir.join(VERIFIED_FILE);
+    let verified = VerifiedRecord::read(&memory)?;
+    let rewritten = |number: u64| {
+        let message =
+            format!("the history was changed: it no longer has record {number} as this machine has verified it");
+        let hint = format!("If you know why, for example a restored backup, delete {} to accept it", memory.display());
+        Failure::new(ErrorCode::JournalDifferent, message).hint(hint)
+    };
+    if verified.number > present {
+        return Err(rewritten(verified.number));
+    }
     let (mut replay, mut commands, mut position, mut rest) = (Replay::default(), 0, 0, Vec::new());
     let mut waits = 0;
     while replay.number() < last {
@@ -84,7 +100,7 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
         position += bytes.len() as u64;
         rest.extend(bytes);
         let mut unread = &rest[..];
-        commands += take_records(&mut replay, &mut unread, last).map_err(|error| match error {
+        let damaged = |error| match error {
             JournalError::OutOfPlace { expected, found } => {
                 let message = format!("the leader has no records {expected} to {}", found - 1);
                 Failure::new(ErrorCode::JournalIncomplete, message).hint(USE_DIRS)
@@ -92,7 +108,14 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
             JournalError::Malformed { .. } | JournalError::Different { .. } => {
                 Failure::new(ErrorCode::JournalDamaged, format!("the masters' journal is damaged: {error}"))
             }
-        })?;
+        };
+        if replay.number() < verified.number {
+            commands += take_records(&mut replay, &mut unread, verified.number.min(last)).map_err(damaged)?;
+            if replay.number() == verified.number && VerifiedRecord::of(&replay) != verified {
+                return Err(rewritten(verified.number));
+            }
+        }
+        commands += take_records(&mut replay, &mut unread, last).map_err(damaged)?;
         rest = unread.to_vec();
     }
     let found = replay.ledger.as_ref().map(|ledger| hex(&ledger.hash()));
@@ -100,7 +123,46 @@ fn audit_masters(context: &Context, at: Option<u64>) -> CommandResult {
         let message = format!("the journal does not match the ledger: the hashes differ at record {last}");
         return Err(Failure::new(ErrorCode::JournalDifferent, message));
     }
+    if last > verified.number {
+        VerifiedRecord::of(&replay).write(&memory)?;
+    }
     report(context, replay, commands)
+}
+
+/// The newest record that an audit has verified. Masters that change an earlier one cannot get the same hash.
+#[derive(PartialEq, Eq, Default)]
+struct VerifiedRecord {
+    /// 0 = there was no audit.
+    number: u64,
+    /// In hex.
+    hash: String,
+}
+
+impl VerifiedRecord {
+    fn of(replay: &Replay) -> Self {
+        Self { number: replay.number(), hash: replay.ledger.iter().map(|ledger| hex(&ledger.hash())).collect() }
+    }
+
+    fn read(path: &Path) -> Result<Self, Failure> {
+        let text = match fs::read_to_string(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            read => read.map_err(|error| Failure::unreadable(path, &error))?,
+        };
+        let parts = text.trim().split_once(' ');
+        let found = parts.and_then(|(number, hash)| Some(Self { number: number.parse().ok()?, hash: hash.into() }));
+        found.ok_or_else(|| Failure::unreadable(path, &io::Error::other("expected a number and a hash")))
+    }
+
+    fn write(&self, path: &Path) -> Result<(), Failure> {
+        let write = || {
+            let mut file = tempfile::NamedTempFile::new_in(path.parent().expect("it is in the cluster directory"))?;
+            writeln!(file, "{} {}", self.number, self.hash)?;
+            file.as_file().sync_all()?;
+            file.persist(path)?;
+            Ok(())
+        };
+        write().map_err(|error: io::Error| Failure::unwritable(path, &error))
+    }
 }
 
 fn audit(context: &Context, dirs: &[PathBuf], last: u64) -> CommandResult {

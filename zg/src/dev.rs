@@ -265,7 +265,7 @@ fn add_user(connection: &mut Connection, layout: &Layout, user: AccountId) -> Re
         connection.timeout = READY_TIMEOUT;
         let valid = wire::Duration::from_secs(READY_TIMEOUT.as_secs());
         let cluster = account::accept(&connection.invite(Role::Client, user, 1, valid)?, &dir)?;
-        ledger::register_person(&mut Connection::open(cluster)?, ::ledger::Name::of(user));
+        ledger::register_person(&mut Connection::open(cluster)?, user);
     }
     Ok(dir)
 }

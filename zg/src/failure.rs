@@ -145,9 +145,7 @@ impl From<ClientError> for Failure {
             ClientError::Refused { code, .. } => hint_of_refusal(*code),
             ClientError::Ledger(rejection) => return rejection.clone().into(),
             ClientError::NotStorable { path, .. } => &*format!("See: ls -la {}", path.display()),
-            ClientError::KeyUnknown { .. } => {
-                "If another of your machines has this file, copy it. Or sign as another account: --as ACCOUNT"
-            }
+            ClientError::KeyUnknown { .. } => "Log in as that account, or leave out --as to sign as yourself",
             ClientError::KeyOpen { path } => {
                 &*format!("If the key has not been compromised, run: chmod 600 {}", path.display())
             }

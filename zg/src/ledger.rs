@@ -15,7 +15,7 @@ use ledger::action::text::hex;
 use ledger::{Kind, Name, Reply, action};
 use serde_json::{Map, Value, json};
 use wire::record::JobRecord;
-use wire::{Duration, ErrorCode};
+use wire::{AccountId, Duration, ErrorCode};
 
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
@@ -147,21 +147,25 @@ fn open_account(context: &Context, arguments: Map<String, Value>) -> CommandResu
     Ok(0)
 }
 
-/// Creates a key and registers an account for it. The key is kept on disk, so a lost answer does not matter: repeating
-/// the call finds the same account.
+/// Creates a key, and registers an account for it or adds it to the account of this login. The key is kept on disk, so a
+/// lost answer does not matter: repeating the call finds the same account.
 fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, Value>) -> Result<Value, Failure> {
     let dir = connection.cluster().dir.clone();
     let path = key::path_of(&dir, name);
     let had_key = path.exists();
     let secret = key::make(&dir, name)?;
     let pubkey = hex(&action::public_key(&secret));
-    arguments.insert("pubkey".into(), pubkey.as_str().into());
+    arguments.extend([("account".into(), name.to_string().into()), ("pubkey".into(), pubkey.as_str().into())]);
     let (account, kind) = (SigningAccount { name, secret }, Kind::RegisterAccount);
     let reply = connection.sign(name, &account.secret, kind, &signing_account::encode(kind, &arguments)?, 0)?;
     let tid = match reply.outcome {
         Ok(returned) => action::result(kind, &returned)?["tid"].clone(),
         Err(rejection) => match account.info(connection) {
-            Ok(info) if info["pubkey"] == pubkey.as_str() => info["tid"].clone(),
+            Ok(info) if account.own_key(connection)?.is_some() => info["tid"].clone(),
+            Ok(_) if rejection.code == "pubkey_exists" => {
+                let hint = format!("Delete {}; the next command makes a new key", path.display());
+                return Err(Failure::from(rejection).hint(hint));
+            }
             Ok(_) => {
                 if !had_key {
                     // The new key is useless, but harmless if it cannot be removed.
@@ -180,16 +184,15 @@ fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, 
     Ok(json!({ "account": name.to_string(), "tid": tid, "pubkey": pubkey, "key": path }))
 }
 
-/// Registers a ledger account for a new user, so that they can pay and be paid. Errors are ignored: the cluster may
-/// have no ledger, or the key may be on another of the user's machines.
-pub fn register_person(connection: &mut Connection, name: Name) {
-    let arguments = Map::from_iter([("account".to_owned(), name.to_string().into())]);
-    let _ = register(connection, name, arguments);
+/// Authorizes the signing key of a new login, so that its account can be paid. Errors are ignored: the cluster may have
+/// no ledger yet, and the first signed command tries again.
+pub fn register_person(connection: &mut Connection, account: AccountId) {
+    let _ = SigningAccount::open(connection, signing_account::name_in_ledger(account));
 }
 
 fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>) -> CommandResult {
     let mut connection = context.connect()?;
-    let account = SigningAccount { name, secret: key::load(&connection.cluster().dir, name)? };
+    let account = SigningAccount::open(&mut connection, name)?;
     let reply = account.act(&mut connection, kind, arguments)?;
     let Reply { is_replayed, height, epoch, seq, outcome } = reply;
     let result = action::result(kind, &outcome?)?;
@@ -224,7 +227,7 @@ pub fn client_of(connection: &mut Connection, agreement: &str) -> Result<Signing
         return Err(Failure::of_ledger("state_invalid", message).hint("To buy time again: zg market buy"));
     }
     let name = parse_name(&plain(&found["client"]))?;
-    Ok(SigningAccount { name, secret: key::load(&connection.cluster().dir, name)? })
+    SigningAccount::open(connection, name)
 }
 
 /// Attaches a held job to an agreement, whose workers then run it.

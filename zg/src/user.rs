@@ -58,7 +58,7 @@ pub enum UserCommand {
     /// Its results and files stay until they expire. The name cannot be used again.
     Remove {
         name: AccountId,
-        /// Give the files and results to this account
+        /// Give the files, results and money to this account
         #[arg(long, value_name = "ACCOUNT")]
         to: Option<AccountId>,
     },
@@ -159,6 +159,9 @@ pub struct InviteCommand {
     /// How long the invitation is valid
     #[arg(long = "for", value_name = "TIME", value_parser = parse_duration_ms, default_value = "7d")]
     valid: u64,
+    /// For operators: the account that owns the invited workers [default: the cluster, whose workers serve everybody]
+    #[arg(long, value_name = "ACCOUNT")]
+    owner: Option<AccountId>,
     /// File to write; - = standard output [default: ROLE.invitation]
     #[arg(short, long)]
     output: Option<PathBuf>,
@@ -166,7 +169,10 @@ pub struct InviteCommand {
 
 impl InviteCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let Self { role, uses, valid, output } = self;
+        let Self { role, uses, valid, owner, output } = self;
+        if owner.is_some() && role != "worker" {
+            return Err(Failure::usage(format!("only workers can have an owner, not a {role}")).hint("Remove --owner"));
+        }
         let path = output.unwrap_or_else(|| PathBuf::from(format!("{role}.invitation")));
         check_new(&path)?;
         let mut connection = context.connect()?;
@@ -175,7 +181,14 @@ impl InviteCommand {
             let refusal = Failure::new(ErrorCode::NotAllowed, "only operators can invite an operator");
             return Err(refusal.hint("For another machine of your own: zg key add"));
         }
-        let mut invite = |role| connection.invite(role, own, uses, Duration::from_millis(valid));
+        // An invitation would create the account.
+        if let Some(owner) = owner.filter(|owner| *owner != own)
+            && own.is_operators()
+            && connection.accounts()?.iter().all(|known| known.account != owner)
+        {
+            return Err(Failure::new(ErrorCode::NotFound, format!("no account {owner}")).hint("See: zg user list"));
+        }
+        let mut invite = |role| connection.invite(role, owner.unwrap_or(own), uses, Duration::from_millis(valid));
         let file = match &*role {
             "server" => InvitationFile::Server(SERVER_ROLES.into_iter().map(invite).collect::<Result<_, _>>()?),
             word => InvitationFile::Single(invite(Role::from_word(word).unwrap_or(Role::Client))?),
@@ -280,9 +293,7 @@ impl LoginCommand {
         // An answer to this request proves that the key works.
         let mut connection = Connection::open(cluster)?;
         let own = connection.own_account()?;
-        if !own.is_operators() {
-            ledger_commands::register_person(&mut connection, ledger::Name::of(own));
-        }
+        ledger_commands::register_person(&mut connection, own);
         let name = Some(&*invitation.account).filter(|name| !name.is_empty());
         context.output.value("account", name.into(), || logged_in(name.unwrap_or("an operator"), &dir, context));
         Ok(0)

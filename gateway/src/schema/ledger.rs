@@ -39,15 +39,21 @@ objects! {
     pub ACCOUNT_ROW "Account" {
         "account": Text, "Name";
         "tid": Integer, "Number";
-        "pubkey": Nullable(&Text), "Public key in hex. Null for a contract";
-        "node_id": Nullable(&Text), "The same key in base58";
+        "pubkey": Nullable(&Text), "Its newest valid key, in hex. Null if it has none";
+        "keys": List(&ACCOUNT_KEY), "The keys that can sign for it";
+        "node_id": Nullable(&Text), "Its first key, in base58";
         "roles": List(&Word(&ROLES)), "Roles";
         "email": Text, "Email address; may be empty";
         "host": Text, "Host name; may be empty";
         "description": Text, "Description; may be empty";
         "node_uuid": Nullable(&Text), "The node that is bound to it";
         "created": Integer, "Time of the registration, in seconds since 1970";
-        "last_nonce": LARGE, "Nonce of its last command";
+        "last_nonce": LARGE, "The highest nonce of its keys";
+    }
+    ACCOUNT_KEY "AccountKey" {
+        "pubkey": Text, "Public key in hex";
+        "login": Nullable(&Text), "The key in `zg key list` with which it ends";
+        "last_nonce": LARGE, "Nonce of the last command that it has signed";
     }
     pub BALANCE "Balance" {
         "contract": Text, "Contract of the token";
@@ -122,7 +128,7 @@ objects! {
     pub OFFER "Offer" {
         "account": Text, "Account of the worker";
         "index": Integer, "Number of the registration";
-        "pubkey": Nullable(&Text), "Public key of the account, in hex";
+        "pubkey": Text, "The key that has signed the offer and receives its letters, in hex";
         "name": Text, "Display name";
         "price": Text, "Amount for a block";
         "max_length": LARGE, "Maximum length of an agreement, in blocks";
@@ -137,6 +143,7 @@ objects! {
     pub AGREEMENT_ROW "Agreement" {
         "address": Text, "0x and 40 hex digits";
         "client": Text, "The account that bought it";
+        "client_pubkey": Text, "The key that has signed the purchase and receives the client's letters, in hex";
         "workers": List(&AGREEMENT_WORKER), "The workers that were bought";
         "testers": List(&TESTER), "The workers that test them";
         "price": Text, "Amount for a block, of all workers together";

@@ -40,13 +40,12 @@ impl Ledger {
         let (name, key, account) = unpack(body, |from| {
             let (name, key) = (from.name(), from.array());
             let account = Account {
-                pubkey: Some(key),
                 roles: from.u16(),
                 email: from.text(0..=128),
                 host: from.text(0..=128),
                 description: from.text(0..=512),
                 created: self.epoch(),
-                ..Account::default()
+                ..Account::with_key(Some(key))
             };
             (name, key, account)
         })?;

@@ -13,7 +13,7 @@ use crate::ledger::{Applied, Ledger};
 use crate::record::{LedgerInput, WorkloadId};
 use crate::reply::require;
 use crate::table::earnings::Work;
-use crate::table::reservation_data::{Category, Workload};
+use crate::table::reservation_data::{Category, Workload, secret_fields};
 use crate::table::reservations::{Charge, NextAction, Purpose, Reservation, ResultState, WorkloadResult};
 use crate::table::tasks::service_id;
 use crate::{Name, Result};
@@ -43,6 +43,8 @@ pub struct ReservedContainer {
     /// Empty = the image's own command.
     pub command: Vec<String>,
     pub environment: Vec<(String, String)>,
+    /// The variables that get secrets of the customer, each with the name of its secret.
+    pub secrets: Vec<(String, String)>,
     pub cpus: u32,
     /// MiB.
     pub memory: u64,
@@ -76,11 +78,19 @@ impl Ledger {
 
     /// The images of the containers in a `register_reservation`.
     pub(super) fn reserved_images(body: &[u8]) -> Vec<String> {
-        let json =
-            unpack(body, |from| (from.long_text(256 << 10), from.u32(), from.optional(|from| from.array::<64>())));
-        let order = json.ok().and_then(|(json, ..)| serde_json::from_str::<Value>(json).ok()).unwrap_or_default();
+        let (order, _) = order_in(body);
         let containers = order["containers"].as_array().into_iter().flatten();
         containers.map(|container| text(&container["flist"]).to_owned()).collect()
+    }
+
+    /// If a command registers a reservation: its customer, unless the sender may not order for that one, and the fields
+    /// that must hold names of the customer's secrets, each with its value.
+    pub fn secrets_in(&self, command: &[u8]) -> (Option<Name>, Vec<(String, String)>) {
+        let command = SignedCommand::decode(command).ok().filter(|it| it.kind == Kind::RegisterReservation as u16);
+        let (order, customer) = command.map(|command| order_in(command.body)).unwrap_or_default();
+        let may_order =
+            |customer: &Name| command.is_some_and(|it| it.account == *customer || self.is_of_operators(it.account));
+        (self.accounts.name_of(customer).filter(may_order), secret_fields(&order))
     }
 
     /// The workloads that nodes have to provide or delete now.
@@ -116,15 +126,17 @@ impl Ledger {
             let size = require!(size, "volume_unknown", "{own} is not a volume on the container's node");
             Ok(ReservedVolume { id: (id, own), size, path: text(&mount["mountpoint"]).to_owned() })
         });
-        let pairs = content["environment"].as_object().into_iter().flatten();
-        let has_secrets = content["secret_environment"].as_object().is_some_and(|secrets| !secrets.is_empty());
-        require!((!has_secrets).then_some(()), "unsupported", "secret_environment is not supported by nodes");
+        let pairs = |field: &str| {
+            let members = content[field].as_object().into_iter().flatten();
+            members.map(|(name, value)| (name.clone(), text(value).to_owned())).collect()
+        };
         Ok(ReservedContainer {
             customer: customer.unwrap_or_default(),
             node,
             image: text(&content["flist"]).to_owned(),
             command: text(&content["entrypoint"]).split_whitespace().map(str::to_owned).collect(),
-            environment: pairs.map(|(name, value)| (name.clone(), text(value).to_owned())).collect(),
+            environment: pairs("environment"),
+            secrets: pairs("secret_environment"),
             cpus: content["capacity"]["cpu"].as_u64().unwrap_or(1) as u32,
             memory: content["capacity"]["memory"].as_u64().unwrap_or(0),
             volumes: volumes.collect::<Result<_>>()?,
@@ -212,6 +224,12 @@ impl Ledger {
         }
         self.tokens.unlock(contract, customer, self.market.money(rest));
     }
+}
+
+/// The order in a `register_reservation`, and the tid of its customer. Null and 0 if it is malformed.
+fn order_in(body: &[u8]) -> (Value, u32) {
+    let fields = unpack(body, |from| (from.long_text(256 << 10), from.u32(), from.optional(|from| from.array::<64>())));
+    fields.ok().and_then(|(json, tid, _)| Some((serde_json::from_str(json).ok()?, tid))).unwrap_or_default()
 }
 
 fn text(value: &Value) -> &str {

@@ -12,11 +12,12 @@ use crate::record::LedgerInput;
 use crate::reply::{ensure, require};
 use crate::table::agreement::{Address, Agreement, AgreementWorker, ComparedChunks};
 use crate::table::market::{MarketWorker, Reputation};
-use crate::{Name, Result};
+use crate::{Name, PublicKey, Result};
 
 /// The arguments of a purchase.
 struct Purchase {
     client: Name,
+    client_pubkey: PublicKey,
     redundancy: u32,
     length: u64,
     value: u64,
@@ -53,7 +54,7 @@ impl Ledger {
         Some((1000 * (worker.up_blocks + current)).checked_div(since).unwrap_or(1000))
     }
 
-    pub(crate) fn register_market_worker(&mut self, sender: Name, body: &[u8]) -> Result<u32> {
+    pub(crate) fn register_market_worker(&mut self, sender: Name, pubkey: PublicKey, body: &[u8]) -> Result<u32> {
         let (max_length, price, name, app_type, is_tester, deposit) = unpack(body, |from| {
             (
                 from.u64(),
@@ -80,7 +81,7 @@ impl Ledger {
             MarketWorker { index, registered_at: height, last_heartbeat: height, ..MarketWorker::default() }
         });
         // A running agreement keeps its own copy of the price.
-        (worker.name, worker.price, worker.max_length) = (name, price, max_length);
+        (worker.pubkey, worker.name, worker.price, worker.max_length) = (pubkey, name, price, max_length);
         (worker.app_type, worker.is_tester, worker.deposit) = (app_type, is_tester, deposit);
         let index = worker.index;
         emit!(self, "market.worker_registered", worker = sender, index = u64::from(index));
@@ -118,12 +119,21 @@ impl Ledger {
 
     pub(crate) fn unregister_market_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         unpack(body, |_| ())?;
-        let deposit = self.expect_market_worker(sender)?.deposit;
+        self.expect_market_worker(sender)?;
         ensure!(!self.market.is_engaged(sender), "worker_busy", "'{sender}' is still serving or testing an agreement");
-        self.change_deposit(sender, deposit, 0)?;
-        self.market.workers.remove(&sender);
-        emit!(self, "market.worker_left", worker = sender);
+        self.withdraw_offer(sender);
         Ok(())
+    }
+
+    /// Returns the deposit of an offer, and deletes the offer unless an agreement still needs it.
+    pub(super) fn withdraw_offer(&mut self, name: Name) {
+        let Some(worker) = self.market.workers.get_mut(&name) else { return };
+        let deposit = std::mem::take(&mut worker.deposit);
+        self.tokens.unlock(self.market.rules.token.0, name, self.market.money(deposit));
+        if !self.market.is_engaged(name) {
+            self.market.workers.remove(&name);
+            emit!(self, "market.worker_left", worker = name);
+        }
     }
 
     fn count_uptime(&mut self, name: Name) {
@@ -170,11 +180,13 @@ impl Ledger {
     pub(crate) fn buy_contract(
         &mut self,
         sender: Name,
+        client_pubkey: PublicKey,
         nonce: u64,
         body: &[u8],
     ) -> Result<(Address, u64, u64, u64, &'static str)> {
         let purchase = unpack(body, |from| Purchase {
             client: sender,
+            client_pubkey,
             redundancy: from.u32(),
             length: from.u64(),
             value: from.amount(),
@@ -188,6 +200,12 @@ impl Ledger {
                 let cluster = halves_of(self.cluster);
                 let seed = sha256(&[b"ZGA1", &cluster, &sender.0.to_le_bytes(), &nonce.to_le_bytes()]);
                 let address = *seed.last_chunk().expect("a hash has 32 bytes");
+                let is_new = !self.market.agreements.contains_key(&address);
+                ensure!(
+                    is_new,
+                    "nonce_replayed",
+                    "another key of '{sender}' has bought an agreement with nonce {nonce}"
+                );
                 let (cost, end) = (deal.cost, deal.end);
                 let change = purchase.value - cost;
                 self.create_agreement(address, purchase, deal);
@@ -253,17 +271,17 @@ impl Ledger {
 
     /// Moves the price into escrow and assigns the workers.
     fn create_agreement(&mut self, address: Address, purchase: Purchase, deal: Deal) {
-        let Purchase { client, redundancy, app_type, .. } = purchase;
+        let Purchase { client, client_pubkey, redundancy, app_type, .. } = purchase;
         self.tokens.lock(self.market.rules.token.0, client, self.market.money(deal.cost));
         let mut workers = Vec::new();
         for name in &deal.workers {
             let worker = self.market.workers.get_mut(name).expect("chosen from the market");
             worker.agreement = Some(address);
-            let pubkey = self.accounts.by_name[name].pubkey.expect("an offer is signed, so there is a key");
+
             let chunks = ComparedChunks { account: *name, ..ComparedChunks::default() };
             workers.push(AgreementWorker {
                 account: *name,
-                pubkey,
+                pubkey: worker.pubkey,
                 price: worker.price,
                 chunks,
                 ..AgreementWorker::default()
@@ -272,6 +290,7 @@ impl Ledger {
         }
         let mut agreement = Agreement {
             client,
+            client_pubkey,
             workers,
             price: deal.price,
             redundancy,

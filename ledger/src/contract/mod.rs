@@ -7,6 +7,7 @@ mod accounts;
 mod agreement;
 pub(crate) mod containers;
 mod jobs;
+mod logins;
 mod market;
 mod metering;
 mod registry;

@@ -120,7 +120,16 @@ impl Ledger {
         let due = Asset { amount: self.owed(key).units(), ..fund };
         let is_enough = due.amount <= fund.amount;
         ensure!(is_enough, "fund_exhausted", "{due} is due, but the fund has only {fund}: add money to it first");
+        self.end_protocol(key);
+        Ok(())
+    }
+
+    /// Pays the contributors of a protocol as far as its fund goes, returns the rest, and deletes it.
+    pub(super) fn end_protocol(&mut self, key: ProtocolKey) {
+        let (owner, researcher) = key;
         self.flush_metered(|of| of.protocol == key);
+        // Without a connected registry, this time was not recorded, and never can be.
+        self.jobs.metered.retain(|of, _| of.protocol != key);
         let debts: Vec<(ContributorRole, Name)> = self.registry.protocols[&key].debts.keys().copied().collect();
         for (role, contributor) in debts {
             self.pay(key, role, contributor);
@@ -129,7 +138,6 @@ impl Ledger {
         self.tokens.unlock(tokencontract, fundaccount, fund);
         self.registry.remove(key);
         emit!(self, "registry.protocol_deleted", owner, researcher, returned = fund);
-        Ok(())
     }
 
     fn is_granted(&self, account: Name, code: Name) -> bool {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::arguments::unpack;
 use crate::asset::AMOUNT_MAX;
-use crate::crypto::is_signed_by;
+use crate::crypto::SignatureBytes;
 use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::reply::{ensure, reject, require};
@@ -15,7 +15,7 @@ use crate::table::reservations::{
     node_id, parse_gwid, parse_gwid_or_integer, plain_number,
 };
 use crate::table::workload::NodeCapacity;
-use crate::{Name, PublicKey, Result, text};
+use crate::{Name, Result, text};
 
 impl Ledger {
     pub fn reservation(&self, id: u32) -> Option<&Reservation> {
@@ -31,8 +31,8 @@ impl Ledger {
         self.reservations.nodes.get(node)
     }
 
-    fn key_of(&self, tid: u32) -> Option<PublicKey> {
-        self.accounts.name_of(tid).and_then(|name| self.accounts.by_name[&name].pubkey)
+    fn has_signed(&self, tid: u32, message: &[u8], signature: &SignatureBytes) -> bool {
+        self.accounts.name_of(tid).and_then(|name| self.accounts.by_name[&name].signer_of(message, signature)).is_some()
     }
 
     pub(crate) fn start_package(&mut self, sender: Name, body: &[u8]) -> Result<()> {
@@ -74,7 +74,7 @@ impl Ledger {
             let known = require!(self.reservations.farms.get(&farm), "farm_unknown", "there is no farm {farm}");
             ensure!(known.owner_tid == tid, "not_authorized", "farm {farm} does not belong to '{sender}'");
         }
-        let pubkey = self.accounts.expect(account)?.pubkey;
+        let pubkey = self.accounts.expect(account)?.first_key;
         // Only an operator binds nodes to accounts. Otherwise the owner of a farm could claim anybody's node.
         let bound = self.accounts.by_name[&account].node;
         let is_bound = bound.is_some_and(|node| [node, [0; 16]].contains(&uuid));
@@ -122,7 +122,7 @@ impl Ledger {
         let digest = digest_of(customer_tid, json);
         let is_new = !self.reservations.digests.contains(&digest);
         ensure!(is_new, "reservation_duplicate", "the customer has already made an identical reservation");
-        let is_signed = |signature| is_signed_by(self.key_of(customer_tid), json.as_bytes(), signature);
+        let is_signed = |signature| self.has_signed(customer_tid, json.as_bytes(), signature);
         let is_valid = customer_signature.as_ref().is_none_or(is_signed);
         ensure!(is_valid, "signature_invalid", "the signature of '{customer}' does not match the reservation");
 
@@ -199,7 +199,7 @@ impl Ledger {
             return Ok(());
         }
         self.expect_next(reservation, reservation.data.expiration_provisioning, &[NextAction::Create])?;
-        let is_signed = is_signed_by(self.key_of(reservation.customer_tid), reservation.json.as_bytes(), &signature);
+        let is_signed = self.has_signed(reservation.customer_tid, reservation.json.as_bytes(), &signature);
         ensure!(is_signed, "signature_invalid", "the customer's signature does not match the reservation");
         self.reservations.existing(id).customer_signature = Some(signature);
         emit!(self, "reservation.signed", reservation = u64::from(id), role = "customer");
@@ -240,7 +240,7 @@ impl Ledger {
         ensure!(signers.contains(&tid), "signer_not_listed", "account {tid} is not a listed signer for this step");
         ensure!(before.is_none(), "already_signed", "account {tid} has already given a different signature");
         let message = format!("{id}{}{}{tid}", reservation.json, purpose.word());
-        let is_signed = is_signed_by(self.key_of(tid), message.as_bytes(), &signature);
+        let is_signed = self.has_signed(tid, message.as_bytes(), &signature);
         ensure!(is_signed, "signature_invalid", "the signature of account {tid} is not valid for this step");
         // A customer who owns the nodes has nothing to pay.
         let is_paid = reservation.paid.contains(&tid) || tid == reservation.customer_tid;
@@ -272,7 +272,7 @@ impl Ledger {
 
     /// The sender's node id, if the workload is for that node.
     fn node_of(&self, sender: Name, workload: &Workload) -> Option<String> {
-        let id = node_id(&self.accounts.by_name[&sender].pubkey?);
+        let id = node_id(&self.accounts.by_name[&sender].first_key?);
         workload.nodes.contains(&id).then_some(id)
     }
 
@@ -308,7 +308,7 @@ impl Ledger {
             expect_object(&result.data_json)?;
         }
         let signed = [&[result.state as u8], result.message.as_bytes(), result.data_json.as_bytes()].concat();
-        let is_signed = is_signed_by(self.accounts.by_name[&sender].pubkey, &signed, &result.signature);
+        let is_signed = self.accounts.by_name[&sender].signer_of(&signed, &result.signature).is_some();
         ensure!(is_signed, "signature_invalid", "the node's signature does not match the result");
         let is_ok = result.state == ResultState::Ok;
         self.reservations.existing(at.0).results.insert((at.1, node), result);

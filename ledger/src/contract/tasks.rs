@@ -247,6 +247,7 @@ impl Ledger {
             ensure!(request(known) == request(&run), "idempotency_conflict", "key was used with another body");
             return Ok((*id, known.first_detail));
         }
+        ensure!(!self.has_run(run.job), "nonce_replayed", "another key of '{sender}' has sent the same command");
         let TaskRun { task, times, first_detail, .. } = run;
         let id = self.tasks.insert(run);
         emit!(self, "result.created", result = id, task, times);

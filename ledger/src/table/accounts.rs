@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use crate::crypto::{SignatureBytes, is_signed_by};
 use crate::reply::require;
 use crate::{Digest, Name, PublicKey, Reply, Result};
 
@@ -18,8 +19,10 @@ pub(crate) const ROLES: u16 = 31;
 pub struct Account {
     /// The account's number, counted from 1 in the order of creation.
     pub tid: u32,
-    /// Never changes. `None` = a contract account for which only operators act.
-    pub pubkey: Option<PublicKey>,
+    /// The keys that can sign for it, the oldest first. A contract for which only operators act has none.
+    pub keys: Vec<AccountKey>,
+    /// Its first key, even if that is revoked. The id of its node in reservations is made of it.
+    pub first_key: Option<PublicKey>,
     pub roles: u16,
     pub email: String,
     pub host: String,
@@ -28,9 +31,42 @@ pub struct Account {
     pub node: Option<[u8; 16]>,
     /// Seconds since 1970.
     pub created: u64,
-    pub last_nonce: u64,
     /// The last commands, so that a client that lost a reply can ask again.
     pub(crate) replies: VecDeque<AnsweredCommand>,
+}
+
+/// The public key with which a person or a token connects to the masters.
+pub type Login = [u8; 32];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub struct AccountKey {
+    pub pubkey: PublicKey,
+    /// The login that has authorized it, and with which it ends. `None` for one from the genesis or a registration.
+    pub login: Option<Login>,
+    pub last_nonce: u64,
+}
+
+impl Account {
+    /// An account with at most one key.
+    pub(crate) fn with_key(key: Option<PublicKey>) -> Self {
+        let keys = key.map(|pubkey| AccountKey { pubkey, login: None, last_nonce: 0 });
+        Self { keys: keys.into_iter().collect(), first_key: key, ..Self::default() }
+    }
+
+    /// The newest key that can sign.
+    pub fn pubkey(&self) -> Option<PublicKey> {
+        self.keys.last().map(|key| key.pubkey)
+    }
+
+    /// The highest nonce of its keys. Any of them accepts a higher one.
+    pub fn last_nonce(&self) -> u64 {
+        self.keys.iter().map(|key| key.last_nonce).max().unwrap_or(0)
+    }
+
+    /// The key that has made a signature, if it is one of the account's.
+    pub(crate) fn signer_of(&self, message: &[u8], signature: &SignatureBytes) -> Option<&AccountKey> {
+        self.keys.iter().rev().find(|key| is_signed_by(&key.pubkey, message, signature))
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
@@ -44,6 +80,7 @@ pub(crate) struct AnsweredCommand {
 pub(crate) struct Accounts {
     pub(crate) by_name: BTreeMap<Name, Account>,
     by_tid: Vec<Name>,
+    /// Also the revoked keys. If one were added again, its old commands could be replayed.
     pub(crate) by_key: BTreeMap<PublicKey, Name>,
     pub(crate) by_node: BTreeMap<[u8; 16], Name>,
     /// (account, contract): the contract may spend for the account.
@@ -54,7 +91,7 @@ impl Accounts {
     /// Adds an account and returns its tid. Name and key must be new.
     pub(crate) fn open(&mut self, name: Name, account: Account) -> u32 {
         let tid = self.by_tid.len() as u32 + 1;
-        let is_key_new = account.pubkey.is_none_or(|key| self.by_key.insert(key, name).is_none());
+        let is_key_new = account.keys.iter().all(|key| self.by_key.insert(key.pubkey, name).is_none());
         let is_name_new = self.by_name.insert(name, Account { tid, ..account }).is_none();
         assert!(is_name_new && is_key_new, "'{name}' or its key belongs to another account");
         self.by_tid.push(name);
@@ -77,11 +114,11 @@ impl Accounts {
         assert_eq!(self.by_name.len(), self.by_tid.len());
         for (name, account) in &self.by_name {
             assert_eq!(self.name_of(account.tid), Some(*name));
-            assert!(account.pubkey.is_none_or(|key| self.by_key.get(&key) == Some(name)));
+            assert!(account.keys.iter().all(|key| self.by_key.get(&key.pubkey) == Some(name)));
             assert!(account.node.is_none_or(|node| self.by_node.get(&node) == Some(name)));
         }
         let count = |has: fn(&Account) -> bool| self.by_name.values().filter(|account| has(account)).count();
-        assert_eq!(count(|account| account.pubkey.is_some()), self.by_key.len());
+
         assert_eq!(count(|account| account.node.is_some()), self.by_node.len());
     }
 }

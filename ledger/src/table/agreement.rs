@@ -65,6 +65,8 @@ pub struct Tester {
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct Agreement {
     pub client: Name,
+    /// The key that has signed the purchase. Letters to the client are sealed for it.
+    pub client_pubkey: PublicKey,
     pub workers: Vec<AgreementWorker>,
     /// All testers drawn so far, including replaced ones.
     pub testers: Vec<Tester>,

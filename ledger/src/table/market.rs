@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::Serialize;
 
 use super::agreement::{Address, Agreement};
-use crate::{Asset, Name, Symbol};
+use crate::{Asset, Name, PublicKey, Symbol};
 
 /// Parameters of the market, fixed when the ledger is created.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
@@ -39,6 +39,8 @@ impl Default for MarketRules {
 pub struct MarketWorker {
     /// Order of first registration, from 0.
     pub index: u32,
+    /// The key that has signed the offer. Letters to the worker are sealed for it.
+    pub pubkey: PublicKey,
     pub name: String,
     /// Price per block, in smallest units.
     pub price: u64,

@@ -35,6 +35,9 @@ pub(crate) type JsonField = (&'static str, bool, Shape);
 
 use Shape::{Address, Flag, List, Number, Object, Range, Text, Texts, Word};
 
+/// The fields that hold names of secrets, at any depth.
+const SECRET_FIELDS: [&str; 4] = ["secret_environment", "password", "cluster_secret", "secret"];
+
 const ANY: usize = usize::MAX;
 const TID: Shape = Number(0, u32::MAX as u64);
 const EPOCH: Shape = Number(0, u64::MAX);
@@ -215,6 +218,26 @@ impl ReservationData {
     }
 }
 
+/// The values of an order that must be names of secrets, each with the name of its field. The order may have any shape, because
+/// a password in a malformed one must not become public either.
+pub(crate) fn secret_fields(order: &Value) -> Vec<(String, String)> {
+    let (mut fields, mut open) = (Vec::new(), vec![("", order, false)]);
+    while let Some((field, value, is_secret)) = open.pop() {
+        match value {
+            Value::Array(items) => open.extend(items.iter().map(|item| (field, item, is_secret))),
+            Value::Object(members) if is_secret => open.extend(members.values().map(|it| (field, it, true))),
+            Value::Object(members) => {
+                let members = members.iter().filter(|(name, _)| *name != "environment");
+                open.extend(members.map(|(name, it)| (name.as_str(), it, SECRET_FIELDS.contains(&&**name))));
+            }
+            Value::String(text) if is_secret && !text.is_empty() => fields.push((field.to_owned(), text.clone())),
+            Value::Number(number) if is_secret => fields.push((field.to_owned(), number.to_string())),
+            Value::String(_) | Value::Number(_) | Value::Bool(_) | Value::Null => {}
+        }
+    }
+    fields
+}
+
 /// The list in a field; empty if the field is missing.
 fn list<'a>(json: &'a Value, name: &str) -> &'a [Value] {
     json[name].as_array().map_or(&[], Vec::as_slice)
@@ -241,15 +264,11 @@ fn number(json: &Value) -> u32 {
     json.as_u64().unwrap_or(0) as u32
 }
 
-/// Checks a container's image, and that its encrypted environment is in hex: only the node can decrypt it.
+/// Checks a container's image.
 fn expect_container(json: &Value) -> Result<()> {
     if let Err(why) = whole_repository(json["flist"].as_str().unwrap_or_default()) {
         reject!("field_invalid", "/containers/flist: {}", why.message);
     }
-    let is_hex = |text: &str| text.len().is_multiple_of(2) && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let mut secrets = json["secret_environment"].as_object().into_iter().flatten();
-    let are_hex = secrets.all(|(_, value)| value.as_str().is_some_and(is_hex));
-    ensure!(are_hex, "field_invalid", "/containers/secret_environment has values that are not in hex");
     Ok(())
 }
 

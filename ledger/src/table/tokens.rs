@@ -26,6 +26,8 @@ pub(crate) struct Tokens {
     pub(crate) by_key: BTreeMap<TokenKey, Token>,
     /// A row remains when its balance falls to zero.
     pub(crate) balances: BTreeMap<(TokenKey, Name), i64>,
+    /// For closed accounts: the account that gets their money. There is no cycle.
+    pub(crate) heirs: BTreeMap<Name, Name>,
     /// Amounts in escrow.
     locked: BTreeMap<TokenKey, i64>,
 }
@@ -59,7 +61,10 @@ impl Tokens {
     }
 
     /// Changes a balance. The caller has checked that it stays at or above zero.
-    fn add(&mut self, contract: Name, holder: Name, amount: Asset) {
+    fn add(&mut self, contract: Name, mut holder: Name, amount: Asset) {
+        while let Some(heir) = self.heirs.get(&holder).filter(|_| amount.amount > 0) {
+            holder = *heir;
+        }
         let balance = self.balances.entry(((contract, amount.symbol.code()), holder)).or_default();
         *balance = balance.checked_add(amount.amount).filter(|sum| *sum >= 0).expect("the balance was checked");
     }

@@ -9,7 +9,7 @@ use crate::action::{number_json, role_names};
 use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::text::{hex, uuid};
-use crate::{Account, Asset, Name, Result, node_id};
+use crate::{Account, AccountKey, Asset, Name, Result, node_id};
 
 impl Ledger {
     pub(super) fn accounts_page(&self, query: ViewParameters) -> Result<View> {
@@ -63,16 +63,22 @@ fn account_json(name: Name, account: &Account) -> Value {
     json!({
         "account": name.to_string(),
         "tid": account.tid,
-        "pubkey": account.pubkey.map(|key| hex(&key)),
-        "node_id": account.pubkey.map(|key| node_id(&key)),
+        "pubkey": account.pubkey().map(|key| hex(&key)),
+        "keys": account.keys.iter().map(key_json).collect::<Value>(),
+        "node_id": account.first_key.map(|key| node_id(&key)),
         "roles": role_names(account.roles),
         "email": account.email,
         "host": account.host,
         "description": account.description,
         "node_uuid": account.node.map(uuid),
         "created": number_json(account.created),
-        "last_nonce": number_json(account.last_nonce),
+        "last_nonce": number_json(account.last_nonce()),
     })
+}
+
+fn key_json(key: &AccountKey) -> Value {
+    let login = key.login.map(|login| wire::z85(&login));
+    json!({ "pubkey": hex(&key.pubkey), "login": login, "last_nonce": number_json(key.last_nonce) })
 }
 
 /// The code of a token by its letters.

@@ -39,7 +39,7 @@ impl Ledger {
         json!({
             "account": name.to_string(),
             "index": worker.index,
-            "pubkey": self.key_json(name),
+            "pubkey": hex(&worker.pubkey),
             "name": worker.name,
             "price": Asset::money(worker.price).to_string(),
             "max_length": number_json(worker.max_length),
@@ -54,7 +54,7 @@ impl Ledger {
     }
 
     fn key_json(&self, name: Name) -> Value {
-        self.account(name).and_then(|account| account.pubkey).map(|key| hex(&key)).into()
+        self.market_worker(name).map(|worker| hex(&worker.pubkey)).into()
     }
 
     pub(super) fn agreements_page(&self, mut query: ViewParameters) -> Result<View> {
@@ -108,6 +108,7 @@ impl Ledger {
         json!({
             "address": text::address(at),
             "client": agreement.client.to_string(),
+            "client_pubkey": hex(&agreement.client_pubkey),
             "workers": agreement.workers.iter().map(worker).collect::<Value>(),
             "testers": testers.collect::<Value>(),
             "price": Asset::money(agreement.price).to_string(),

@@ -129,6 +129,7 @@ impl Core {
                 })
             }
             LogRequest::ChangeAccess(_) | LogRequest::Adopt(_) => PROPOSE,
+            LogRequest::Command(command) if self.state.authorized_key(command, sender).is_some() => PROPOSE,
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
             | LogRequest::Survived(_)
@@ -420,7 +421,7 @@ impl Core {
                 Ok(Some(RequestOutcome::Replied { reply, hash: ledger.hash() }))
             }
             Some(ledger) => match ledger.admit(command) {
-                Admission::Propose => PROPOSE,
+                Admission::Propose => Ok(self.state.check_secrets_of_order(command).err()),
                 Admission::Answered(reply) | Admission::Refused(reply) => {
                     Ok(Some(RequestOutcome::Replied { reply: reply.encode(), hash: ledger.hash() }))
                 }

@@ -15,7 +15,7 @@ use super::Core;
 use super::backlog::RequestKey;
 use super::entry::{EncryptedSecret, KeyShare, KeyShares};
 use super::event::ErrorReply;
-use super::state::{AcceptedJob, Caller, gateway_account};
+use super::state::{AcceptedJob, Caller};
 
 const NONCE_SIZE: usize = 24;
 
@@ -133,11 +133,12 @@ impl Core {
         let Some(job) = self.state.jobs.get(&get.job).filter(|job| self.holds_chunk(worker, job, &get.proof)) else {
             return Ok(SecretsAnswer::NotHeld);
         };
-        let is_own_worker = by.account().is_operators() || by.account() == job.owner;
+        // The customer of a reserved container has chosen its node, and signed that.
+        let is_trusted = by.account().is_operators() || by.account() == job.owner || job.settings.port.is_some();
         let mut values = wire::secret::SecretValues::new();
-        for name in &job.settings.secrets {
+        for (variable, name) in &job.settings.secrets {
             let is_named = self.state.secrets.find(job.owner, name).is_none_or(|secret| secret.nodes.contains(&worker));
-            if !is_own_worker && !is_named {
+            if !is_trusted && !is_named {
                 let remedy = format!("to allow it: zg secret set {name} --allow-node {worker}");
                 let why =
                     format!("this worker belongs to {}, and does not get the secret {name}; {remedy}", by.account());
@@ -146,18 +147,15 @@ impl Core {
             let Some(value) = self.decrypt_secret(job.owner, name)? else {
                 return Ok(SecretsAnswer::Refused { why: format!("the secret {name} was removed") });
             };
-            values.insert(name.clone(), value);
+            values.insert(variable.clone(), value);
         }
         Ok(SecretsAnswer::Values { values })
     }
 
     pub(super) fn registry_login(&self, get: &GetRegistryLogin) -> Result<RegistryLogin, ErrorReply> {
         let ledger = self.state.ledger.as_ref().ok_or_else(ErrorReply::no_ledger)?;
-        let Some(name) = ledger.importer_from(get.task, &get.registry) else {
-            return Ok(RegistryLogin { login: None });
-        };
-        let user = self.state.directory.of_ledger(name).filter(|account| *account != gateway_account());
-        let Some(owner) = user.or(ledger.is_of_operators(name).then_some(AccountId::Operators)) else {
+        let importer = ledger.importer_from(get.task, &get.registry);
+        let Some(owner) = importer.and_then(|name| self.state.owner_of_secrets(name)) else {
             return Ok(RegistryLogin { login: None });
         };
         Ok(RegistryLogin { login: self.decrypt_secret(owner, &format!("{REGISTRY_PREFIX}{}", get.registry))? })

@@ -16,6 +16,7 @@ mod file_use;
 mod files;
 mod forget;
 mod graphs;
+mod identity;
 mod job;
 mod job_settings;
 mod ledger;
@@ -298,7 +299,7 @@ impl State {
                 RequestOutcome::Changed { changed }
             }
             LogRequest::Command(command) => {
-                let outcome = self.command(command, by.account(), &mut applied.journal);
+                let outcome = self.command(command, key, &mut applied.journal);
                 self.serve_agreements(applied);
                 self.serve_reservations(None, applied);
                 outcome
@@ -416,16 +417,22 @@ impl State {
                     let detail = format!("this is the key of {}: use zg node remove-master", master.name);
                     return Err(RequestOutcome::not_allowed(detail));
                 }
-                self.directory.revoke(key, with_joined)?
+                let revoked = self.directory.revoke(key, with_joined)?;
+                self.end_logins(&mut applied.journal);
+                revoked
             }
             (AccessChange::AddGateway { url }, _) => self.directory.add_gateway(url),
             (AccessChange::AddToken(token), _) => self.directory.add_token(token, maker, stamp)?,
             (AccessChange::Remove { heir: Some(heir), .. }, _) if !self.directory.has(heir) => {
                 return Err(RequestOutcome::refused(format!("no account {heir}: see zg user list")));
             }
+            (AccessChange::Remove { account, heir }, _) if heir == Some(account) => {
+                return Err(RequestOutcome::refused(format!("{account} cannot be its own heir: name another account")));
+            }
             (AccessChange::Remove { account, heir }, _) => {
                 let removed = self.directory.remove(account)?;
                 self.secrets.remove_account(account);
+                self.close_account(account, heir, &mut applied.journal);
                 if let Some(heir) = heir {
                     self.files.give(account, heir);
                 }

@@ -1,5 +1,7 @@
 //! What the masters add to a job. It is a second record beside the spec, which stays as its owner sent it.
 
+use std::collections::BTreeMap;
+
 use super::{Dependency, JobSpec};
 use crate::{AccountId, JobId, WallTime};
 
@@ -64,6 +66,9 @@ pub struct Service {
     pub until: WallTime,
     #[bilrost(5)]
     pub volumes: Vec<Volume>,
+    /// For each of `Invocation::secrets`, the name of the secret that this variable gets.
+    #[bilrost(6)]
+    pub secrets: BTreeMap<String, String>,
 }
 
 /// A directory of limited size that the containers of a reservation share on a node. It persists when they exit.

@@ -4,7 +4,7 @@
 //! can be lost. The client repeats its requests until every worker has answered. A worker that receives no request
 //! answers anyway.
 
-use client::{Connection, escaped, key};
+use client::{Connection, escaped};
 use ledger::{Kind, Name};
 use serde_json::{Map, Value, json};
 use wire::{Duration, ErrorCode};
@@ -26,7 +26,7 @@ pub fn meet(context: &Context, name: Name, arguments: &Map<String, Value>) -> Co
     let mut connection = context.connect()?;
     // This command may run for a long time, so a short outage of the cluster must not end it.
     connection.query_timeout = connection.timeout;
-    let account = SigningAccount { name, secret: key::load(&connection.cluster().dir, name)? };
+    let account = SigningAccount::open(&mut connection, name)?;
     let agreement = arguments.get("agreement").map(plain);
     match (arguments.get("endpoint"), agreement) {
         (Some(endpoint), agreement) => serve(context, &mut connection, &account, agreement, &plain(endpoint)),
@@ -135,7 +135,7 @@ fn serve(
     }
 
     let cluster = connection.ledger_uuid()?;
-    let pubkey = plain(&connection.view(&format!("accounts/{client}"))?.body["pubkey"]);
+    let pubkey = plain(&view["client_pubkey"]);
     let answer = account.letter(cluster, &pubkey, &agreement, LetterText::Endpoint(endpoint))?;
     send(connection, &[answer])?;
     let port = endpoint.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()).unwrap_or(0);

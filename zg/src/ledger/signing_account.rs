@@ -3,12 +3,13 @@
 use std::io::Read;
 use std::path::Path;
 
-use client::key::Secret;
-use client::{Connection, escaped};
+use client::key::{self, Secret};
+use client::{ClientError, Connection, escaped};
 use ledger::action::text::{base64, from_uuid, hex};
-use ledger::action::{self, canonical_json};
-use ledger::{Kind, Name, Reply};
+use ledger::action::{self, Type, canonical_json};
+use ledger::{Asset, Kind, MarketRules, Name, Reply, Symbol};
 use serde_json::{Map, Value};
+use wire::AccountId;
 
 use crate::failure::Failure;
 use crate::json_text::plain;
@@ -20,6 +21,28 @@ pub struct SigningAccount {
 }
 
 impl SigningAccount {
+    /// Loads the key of an account. If it is the account of this login, a missing key is made and authorized first.
+    pub fn open(connection: &mut Connection, name: Name) -> Result<Self, Failure> {
+        let dir = connection.cluster().dir.clone();
+        if name == name_in_ledger(connection.own_account()?) {
+            let account = Self { name, secret: key::make(&dir, name)? };
+            if account.own_key(connection)?.is_none_or(|key| key["login"].is_null()) {
+                super::register(connection, name, Map::new())?;
+            }
+        }
+        Ok(Self { name, secret: key::load(&dir, name)? })
+    }
+
+    /// The ledger's record of this key; `None` if it cannot sign for the account.
+    pub fn own_key(&self, connection: &mut Connection) -> Result<Option<Value>, Failure> {
+        let info = match connection.view(&format!("accounts/{}", self.name)) {
+            Err(ClientError::Ledger(_)) => return Ok(None),
+            view => view?.body,
+        };
+        let pubkey = hex(&action::public_key(&self.secret));
+        Ok(info["keys"].as_array().into_iter().flatten().find(|key| key["pubkey"] == pubkey.as_str()).cloned())
+    }
+
     /// Fills in the computed arguments, signs the action and sends it to the ledger.
     pub fn act(
         &self,
@@ -41,10 +64,10 @@ impl SigningAccount {
         if let Some(job) = arguments.get_mut("job").filter(|job| from_uuid(&plain(job)).is_none()) {
             *job = connection.job(&plain(job))?.job.to_string().into();
         }
+        add_decimals(connection, kind, &mut arguments);
         self.sign_arguments(connection, kind, &mut arguments)?;
         let body = encode(kind, &arguments)?;
-        let last_nonce = self.info(connection)?["last_nonce"].clone();
-        let last_nonce = plain(&last_nonce).parse().unwrap_or(0);
+        let last_nonce = self.own_key(connection)?.and_then(|key| plain(&key["last_nonce"]).parse().ok()).unwrap_or(0);
         Ok(connection.sign(self.name, &self.secret, kind, &body, last_nonce)?)
     }
 
@@ -82,6 +105,30 @@ impl SigningAccount {
         let text = signed_text(kind, arguments, &reservation);
         arguments.insert(signature.into(), hex(&action::signature(&self.secret, text.as_bytes())).into());
         Ok(())
+    }
+}
+
+/// The name under which an account of the cluster signs.
+pub fn name_in_ledger(account: AccountId) -> Name {
+    if account.is_operators() { ledger::OPERATOR_ACCOUNT.parse().expect("a valid name") } else { Name::of(account) }
+}
+
+/// Gives amounts such as `50 ZIG` all decimals of their token. The ledger reports whatever else is wrong with them.
+fn add_decimals(connection: &mut Connection, kind: Kind, arguments: &mut Map<String, Value>) {
+    let contract = ["contract", "tokencontract"].iter().find_map(|name| arguments.get(*name));
+    let contract = contract.map_or_else(|| MarketRules::default().token.0.to_string(), plain);
+    let amounts = kind.action().arguments.iter().filter(|(_, of)| *of == Type::Asset && kind != Kind::CreateToken);
+    for (name, _) in amounts {
+        let Some(Value::String(text)) = arguments.get_mut(*name) else { continue };
+        let Ok(amount) = text.parse::<Asset>() else { continue };
+        let Some((number, letters)) = text.split_once(' ') else { continue };
+        let token = connection.view(&format!("tokens/{}/{}", escaped(&contract), escaped(letters))).ok();
+        // The market's token is created by its first issue.
+        let known = token.and_then(|token| Some(plain(&token.body["supply"]).parse::<Asset>().ok()?.symbol));
+        let symbol = known.or(Some(Symbol::MONEY).filter(|money| money.code() == amount.symbol.code()));
+        let missing = symbol.map_or(0, |symbol| symbol.precision().saturating_sub(amount.symbol.precision()));
+        let point = if missing > 0 && !number.contains('.') { "." } else { "" };
+        *text = format!("{number}{point}{} {letters}", "0".repeat(missing));
     }
 }
 

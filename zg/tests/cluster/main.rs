@@ -21,6 +21,7 @@ mod gateway;
 mod graphs;
 mod guests;
 mod hostile;
+mod identity;
 mod inputs;
 mod jobs;
 mod lifecycle;

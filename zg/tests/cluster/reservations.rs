@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use crate::containers::{an_image, can_run_containers};
 use crate::dev::{Dev, run, until};
 
-/// Appends a line to a file on the volume at every start of the container, then serves the volume over HTTP.
+/// Appends a line to a file on the volume with a secret at every start of the container, then serves the volume over HTTP.
 const SERVER: &str = "sh /serve";
-const SCRIPT: &str = "echo start >> /data/starts; exec busybox httpd -f -h /data -p $PORT";
+const SCRIPT: &str = "echo $WORD >> /data/starts; exec busybox httpd -f -h /data -p $PORT";
 
 /// Fetches a page from the container's web server. Returns `None` if the server does not answer.
 fn page(path: &str) -> Option<String> {
@@ -38,7 +38,10 @@ fn on_two_clusters() {
 fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_reservation() {
     let dev = Dev::start(1);
     let opens = |name| until(|| (dev.zg(&["account", "new", name]).code == Some(0)).then_some(()));
-    assert!(["farmer", "node", "carol"].into_iter().all(|name| opens(name).is_some()), "{}", dev.logs());
+    assert!(["farmer", "node"].into_iter().all(|name| opens(name).is_some()), "{}", dev.logs());
+    let login = "zg user add carol; export ZG_CLUSTER=../carol; zg --cluster ../carol login carol.invitation";
+    crate::commands::typed(&dev, &format!("{login}; echo start | zg secret set OF_CAROL")).expect_success();
+    let as_carol = |arguments: &[&str]| dev.zg(&[&["--cluster", "carol"], arguments].concat());
     dev.json(&["account", "create-token", "1000.0000 ZIG"]);
     dev.json(&["account", "issue", "carol", "10.0000 ZIG"]);
     dev.json(&["account", "bind", "node", "worker1"]);
@@ -58,7 +61,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     let now = dev.json(&["ledger", "show"])["ledger"]["epoch"].as_u64().expect("a time");
     let container = json!({
         "workload_id": 1, "node_id": node, "flist": image, "entrypoint": SERVER, "capacity": { "cpu": 1, "memory": 64 },
-        "volumes": [{ "volume_id": "-2", "mountpoint": "/data" }],
+        "volumes": [{ "volume_id": "-2", "mountpoint": "/data" }], "secret_environment": { "WORD": "OF_CAROL" },
     });
     let order = json!({
         "containers": [container], "volumes": [{ "workload_id": 2, "node_id": node, "size": 1 }],
@@ -66,8 +69,9 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
         "expiration_provisioning": now + 3_600, "expiration_reservation": now + 3_600,
     });
     dev.write("order.json", order.to_string());
-    dev.json(&["reservation", "create", "order.json", "--as", "carol"]);
-    dev.zg(&["reservation", "create", "order.json", "--as", "carol"]).expect_error(1, &["identical reservation"]);
+    as_carol(&["file", "put", "page.tar"]).expect_success();
+    as_carol(&["reservation", "create", "order.json"]).expect_success();
+    as_carol(&["reservation", "create", "order.json"]).expect_error(1, &["identical reservation"]);
     // The container gets its place although the worker has no room for more chunks.
     let busy = dev.submit(&["--array", "1-1000", "--", "sleep", "300"]);
     dev.wait_until("the array runs", || dev.job(&busy)["chunks"]["running"] == 2);
@@ -92,7 +96,7 @@ fn a_reserved_container_serves_its_port_survives_its_worker_and_ends_with_the_re
     });
 
     crate::openapi::all_lists_match_the_openapi_document(&dev);
-    dev.json(&["reservation", "sign-delete", "1", "--as", "carol"]);
+    as_carol(&["reservation", "sign-delete", "1"]).expect_success();
     dev.wait_until("the reservation ends", || next_action(&dev) == "DELETED");
     assert_eq!(page("/starts"), None);
     dev.expect_finished(&large);

@@ -160,6 +160,12 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
 /// Refuses a request that the caller may not make, or that exceeds a limit of its account.
 pub fn check(state: &State, by: Caller, scope: Scope, request: &LogRequest<'_>) -> Result<(), RequestOutcome> {
     check_scope(scope, request)?;
+    // Its key would stay in the account of a person who gets this name later.
+    if matches!(request, LogRequest::Command(command) if takes_name(command, by.account())) && scope < Scope::Admin {
+        return Err(RequestOutcome::not_allowed(
+            "only an operator's login or admin token may register other names in the ledger",
+        ));
+    }
     check_rights(state, by, request)?;
     state.check_limits(by, request)
 }

@@ -28,8 +28,9 @@ const KEYS_MAX: usize = 18_000;
 const _: () =
     assert!(KEYS_MAX * size_of::<AdmittedKey>() + wire::limit::BLOCK_SIZE <= wire::limit::FRAME_SIZE_MAX - 1024);
 
-/// The ledger's accounts of the operators, the gateways and the currency, and the words for all accounts.
-const RESERVED: [&str; 5] = [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT, "zgtoken", "all", "default"];
+/// The ledger's accounts of the operators, the gateways and the contracts, and the words for all accounts.
+const RESERVED: [&str; 7] =
+    [ledger::OPERATOR_ACCOUNT, ledger::GATEWAY_ACCOUNT, "zgtoken", "clusterjobs", "clusterreg", "all", "default"];
 
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

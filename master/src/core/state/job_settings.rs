@@ -35,8 +35,8 @@ pub struct JobSettings {
     /// Jobs whose results are inputs, or may be reused.
     pub uses: Vec<JobId>,
     pub cache: Option<Box<JobCache>>,
-    /// The names of its secrets.
-    pub secrets: Vec<String>,
+    /// The variables that get secrets, each with the name of its secret.
+    pub secrets: Vec<(String, String)>,
     /// True if the job uses files or directories of the worker's host.
     pub uses_machine: bool,
     pub after: Vec<Dependency>,
@@ -79,7 +79,10 @@ impl JobSettings {
             payment: spec.payment,
             uses: spec.needed_jobs().collect(),
             cache: spec.cache.clone().map(Box::new),
-            secrets: spec.command.secrets.iter().cloned().collect(),
+            secrets: match &additions.service {
+                Some(service) => service.secrets.clone().into_iter().collect(),
+                None => spec.command.secrets.iter().map(|name| (name.clone(), name.clone())).collect(),
+            },
             uses_machine: spec.uses_machine(),
             after: spec.start.after.clone(),
             redundancy: spec.redundancy,

@@ -2,19 +2,26 @@
 
 use std::collections::BTreeSet;
 
-use ledger::{Applied, Genesis, Kind, Ledger, MeteredWork, Name, SignedCommand, StoredShard, TaskRunEnd};
+use ledger::{Applied, Genesis, Kind, Ledger, MeteredWork, Name, PublicKey, SignedCommand, StoredShard, TaskRunEnd};
 
 use wire::event::LogEvent;
 use wire::job::JobSpec;
-use wire::{AccountId, FileClass, FileId, Hash, JobId, NodeId, Role};
+use wire::{AccountId, ClientKey, FileClass, FileId, Hash, JobId, NodeId, Role};
 
 use super::super::entry::{ArchivedShard, Submit};
 use super::copies::COMPARED_MAX;
 use super::directory::gateway_account;
 use super::{AppliedEntry, RequestOutcome, State};
 
+/// Interval at which the signing keys of expired tokens are revoked.
+const EXPIRY_CHECK_BLOCKS: u64 = 60;
+
 impl State {
-    pub(super) fn command(&mut self, command: &[u8], account: AccountId, journal: &mut Vec<u8>) -> RequestOutcome {
+    pub(super) fn command(&mut self, command: &[u8], sender: ClientKey, journal: &mut Vec<u8>) -> RequestOutcome {
+        if let Some((name, key)) = self.authorized_key(command, sender) {
+            return self.authorize(command, (name, key), sender, journal);
+        }
+        let account = self.caller(sender).account();
         let jobs = Ledger::deleted_protocol(command).and_then(|protocol| self.paid.get(&protocol));
         if let Some((number, _)) = jobs.and_then(|jobs| jobs.first()) {
             return RequestOutcome::refused(format!("this protocol pays for job {number}: wait for it, or cancel it"));
@@ -54,6 +61,25 @@ impl State {
             self.keep_images();
         }
         outcome
+    }
+
+    /// Ties a key to a login. The first one of an account registers it too.
+    fn authorize(
+        &mut self,
+        command: &[u8],
+        (name, key): (Name, PublicKey),
+        login: ClientKey,
+        journal: &mut Vec<u8>,
+    ) -> RequestOutcome {
+        let is_unknown = |state: &Self| state.ledger.as_ref().is_none_or(|ledger| ledger.account(name).is_none());
+        if is_unknown(self) {
+            let outcome = self.apply_command(command, journal);
+            if is_unknown(self) {
+                return outcome;
+            }
+        }
+        let stamp = self.stamp.0;
+        self.change_ledger(journal, |ledger| ledger.add_key(name, key, login.0, stamp))
     }
 
     /// Keeps references to the current images of tasks, and releases all other images.
@@ -173,6 +199,9 @@ impl State {
 
     pub(super) fn tick_ledger(&mut self, alive: &[Name], journal: &mut Vec<u8>) -> RequestOutcome {
         let stamp = self.stamp.0;
+        if self.ledger.as_ref().is_some_and(|ledger| ledger.height().is_multiple_of(EXPIRY_CHECK_BLOCKS)) {
+            self.end_logins(journal);
+        }
         if !alive.is_empty() {
             self.change_ledger(journal, |ledger| ledger.on_worker_heartbeats(alive, stamp));
         }

@@ -105,6 +105,12 @@ impl State {
         let image = image.ok_or_else(|| format!("the cluster has no image '{name}': zg task register {name}"))?;
         let node = NodeId(container.node);
         let owner = self.directory.of_ledger(container.customer).unwrap_or(AccountId::Operators);
+        if !container.secrets.is_empty() && self.owner_of_secrets(container.customer) != Some(owner) {
+            return Err(format!(
+                "'{}' is no longer an account of the cluster, so it has no secrets",
+                container.customer
+            ));
+        }
         let frame = frame_of(workload, &container, image, self.free_port(node));
         let submit = submit_of(&frame).map_err(|error| error.to_string())?;
         let number = self.add_job(&submit, owner);
@@ -168,7 +174,7 @@ fn frame_of(
     port: u32,
 ) -> Vec<u8> {
     let id = workload.id;
-    let ReservedContainer { command, environment, cpus, memory, volumes, until_us, .. } = container;
+    let ReservedContainer { command, environment, secrets, cpus, memory, volumes, until_us, .. } = container;
     let text = |text: &String| text.as_bytes().to_vec();
     let volume = |volume: &ledger::ReservedVolume| Volume {
         workload: volume.id.1,
@@ -181,10 +187,12 @@ fn frame_of(
         port,
         until: WallTime(*until_us),
         volumes: volumes.iter().map(volume).collect(),
+        secrets: secrets.iter().cloned().collect(),
     };
     let mut spec = JobSpec::of_command(command.iter().map(text));
     spec.name = format!("reservation {}-{}", id.0, id.1).into_bytes();
     spec.command.environment = environment.iter().map(|(name, value)| (text(name), text(value))).collect();
+    spec.command.secrets = service.secrets.keys().cloned().collect();
     spec.inputs.files.push(Input { hash, file_length: length, path: IMAGE_PATH.to_vec(), ..Input::default() });
     spec.inputs.image = Some(0);
     spec.limits.cpus_milli = cpus.saturating_mul(1_000);
