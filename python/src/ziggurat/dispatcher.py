@@ -149,14 +149,18 @@ class Dispatcher:
         self._is_stopped = True
         if self._submitting.acquire(timeout=_CANCEL_SECONDS):
             self._submitting.release()
-        jobs, self._waves = [running.job for running in self._waves], []
+        # The waves stay listed until they are canceled. Otherwise the main thread could find none and end the process,
+        # while the dispatcher's thread is still canceling them.
+        jobs = [running.job for running in self._waves]
         client = self.client.with_timeout(_CANCEL_SECONDS)
         for position, job in enumerate(jobs):
             try:
                 client.request("POST", f"/jobs/{job.id}/cancel")
             except ZigguratError as error:
                 numbers = ",".join(str(job.number) for job in jobs[position:])
-                return log.warning("ziggurat: cannot cancel: %s. Try: zg job cancel %s", error, numbers)
+                log.warning("ziggurat: cannot cancel: %s. Try: zg job cancel %s", error, numbers)
+                break
+        self._waves = [running for running in self._waves if all(running.job is not job for job in jobs)]
 
     def _wake(self) -> None:
         with self._changed:
