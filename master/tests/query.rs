@@ -60,6 +60,21 @@ fn running_chunks_are_counted() {
 }
 
 #[test]
+fn a_stale_heartbeat_does_not_make_a_blocked_chunk_running() {
+    let mut master = a_master().build();
+    master.makes_primary(1);
+    master.receives(CLIENT_PEER, submit(1, J1, &a_spec(2)));
+    let mut each = a_spec(2);
+    each.start.after = vec![wire::job::Dependency { kind: wire::DependencyKind::Each, job: J1 }];
+    master.receives(CLIENT_PEER, submit(2, J2, &each));
+    master.receives(W1_PEER, succeeded(W1, J1, &[a_run(0, &[a_result()])]).frame());
+    master.runs(J2, 0, 1, W2);
+    master.receives(W1_PEER, succeeded(W1, J2, &[a_run(0, &[a_result()])]).number(2).frame());
+    let expected = ChunkCounts { waiting: 1, finished: 1, ..ChunkCounts::default() };
+    assert_eq!(job_by(&mut master, "2").unwrap().counts, expected);
+}
+
+#[test]
 fn input_statistics_come_from_the_last_heartbeat_or_result() {
     let mut master = a_master().build();
     let inputs = |master: &mut Scenario| ask(master, ListInputCounts::default()).0;

@@ -102,8 +102,7 @@ impl Core {
             return 0;
         }
         let counts = self.counts(job);
-        let blocked: u64 = job.dependencies.blocked().ranges().map(|range| job.open.count_in(range)).sum();
-        let ready = counts.waiting.saturating_sub(blocked);
+        let ready = counts.waiting.saturating_sub(job.blocked_count());
         if ready == 0 {
             return 0;
         }

@@ -97,7 +97,7 @@ impl Core {
             files_lost: files_lost as u64,
             owner: job.owner,
             control: job.control,
-            blocked: job.dependencies.blocked().ranges().map(|range| job.open.count_in(range)).sum(),
+            blocked: job.blocked_count(),
             waits_for: waits_for.into_iter().collect(),
             unmet: job.unmet,
             cpus_milli: job.settings.limits.cpus_milli,
@@ -116,10 +116,12 @@ impl Core {
     /// Number of chunks in each state, including running ones.
     pub(super) fn counts(&self, job: &AcceptedJob) -> ChunkCounts {
         let mut counts = job.counts();
-        // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next one runs.
+        // Heartbeats may be slightly stale. If a reported chunk has ended, assume that the next one runs, unless that
+        // one waits for another job.
         let running = |job| self.presence.running_count(job);
         let copies = job.copies.iter().copied();
-        counts.running = copies.chain([job.job]).map(running).max().unwrap_or(0).min(counts.waiting);
+        let reported = copies.chain([job.job]).map(running).max().unwrap_or(0);
+        counts.running = reported.min(counts.waiting - job.blocked_count());
         counts.waiting -= counts.running;
         counts
     }

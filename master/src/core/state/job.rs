@@ -380,6 +380,11 @@ impl AcceptedJob {
         ChunkCounts { waiting, running: 0, finished, failed, canceled, aborted, killed: self.killed }
     }
 
+    /// Number of open chunks that wait for other jobs.
+    pub fn blocked_count(&self) -> u64 {
+        self.dependencies.blocked().ranges().map(|range| self.open.count_in(range)).sum()
+    }
+
     /// The terminal state of a chunk. `None` if it has not ended.
     pub fn ended_state(&self, chunk: u32) -> Option<ChunkState> {
         let position = self.ended.iter().position(|set| set.contains(chunk))?;
