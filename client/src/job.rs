@@ -147,7 +147,9 @@ impl Connection {
         let uses_pools = drafts.iter().any(|draft| !draft.spec.requirements.named.is_empty());
         let pools = if uses_pools { self.status()?.pools } else { BTreeMap::new() };
         let pools = &pools.into_iter().map(|(name, (size, _))| (name, size)).collect();
-        for JobDraft { spec, .. } in drafts.iter().filter(|draft| !draft.spec.start.waits_for_workers) {
+        // Only the masters know which workers of other accounts a paid job may use.
+        let is_checked = |draft: &&JobDraft| !draft.spec.start.waits_for_workers && draft.spec.payment.is_none();
+        for JobDraft { spec, .. } in drafts.iter().filter(is_checked) {
             let time_limit = spec.limits.time_limit_ms.map(Duration::from_millis);
             let demand = JobDemand { shape: &JobShape::of(spec), owner, time_limit, pools };
             let connected = || workers.iter().map(|(node, kind)| node.facts(kind, now));

@@ -36,6 +36,7 @@ mod storage;
 mod table;
 pub mod task;
 mod tree;
+pub mod usage;
 mod watch;
 
 pub use batch::{Staged, Trust};

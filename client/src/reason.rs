@@ -11,6 +11,7 @@ use wire::{
 };
 
 use crate::quantity::age_text;
+use crate::usage::{hours, hours_text};
 use crate::{ClientError, Connection};
 
 /// Why no more chunks of a job can start now.
@@ -228,7 +229,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
     if job.state.is_terminal() || counts.waiting == 0 {
         return None;
     }
-    if !job.copies.is_empty() {
+    if !job.copies.is_empty() && job.over_budget.is_none() {
         let copies: Vec<String> = job.copies.iter().map(u64::to_string).collect();
         let text = format!(
             "its copies run instead, and their outputs are compared: jobs {}. See: zg job explain {}",
@@ -248,13 +249,23 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         let word = if jobs.len() == 1 { "job" } else { "jobs" };
         return reason("dependency", format!("it waits for {word} {}", jobs.join(", ")));
     }
+    if let Some(record) = job.over_budget {
+        let [used, limit] = [record.used_us, record.budget.limit_us].map(|time| hours_text(hours(time)));
+        let (holder, unit, period) = (record.holder, record.unit, record.budget.period);
+        let remedy = "An operator can raise it: zg budget set";
+        return reason(
+            "budget",
+            format!("the budget of {holder} is used up: {used} of {limit} {unit} per {period}. {remedy}"),
+        );
+    }
     if let Some(covered) = job.covered.filter(|covered| counts.running >= (*covered).into()) {
         let payer = job.payer.unwrap_or(job.owner);
-        let reach = if covered == 0 { "no chunk".into() } else { format!("{covered} chunks at a time") };
-        let text = format!(
-            "the fund of {payer}'s protocol covers {reach} with this time limit. To add money: zg protocol fund AMOUNT \
-             --owner {payer}"
-        );
+        let reach = if covered == 0 { "no chunk".into() } else { format!("only {covered} chunks") };
+        let (fund, command) = match job.project {
+            Some(project) => (format!("project {project}"), format!("zg project fund {project} AMOUNT")),
+            None => (format!("{payer}'s protocol"), format!("zg ledger protocol fund AMOUNT --owner {payer}")),
+        };
+        let text = format!("the fund of {fund} covers the next minute of {reach}. To add money: {command}");
         return reason("fund", text);
     }
     if control.running_max.is_some_and(|max| counts.running >= max.into()) {

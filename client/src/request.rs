@@ -82,7 +82,7 @@ pub struct JobRequest {
     pub submit_dir: Option<Text>,
     /// Paths at which the folder and the software appear; zg derives them from its options
     #[arg(skip)]
-    pub project: Option<ProjectRequest>,
+    pub places: Option<ProjectRequest>,
 
     /// Run one chunk for each number, e.g. 1-1000, 1-1000:2 or 1,3,5-8
     ///
@@ -330,7 +330,10 @@ pub struct JobRequest {
     #[arg(long, help_heading = MACHINE)]
     pub no_sandbox: bool,
 
-    /// Owner of the research protocol that pays for the job; requires --time-limit
+    /// Charge the job to a project of which you are a member; if the project has a fund, that pays for it
+    #[arg(long, value_name = "NAME", help_heading = PAYMENT)]
+    pub project: Option<AccountName>,
+    /// Owner of the research protocol that pays for the job
     #[arg(long, value_name = "ACCOUNT", help_heading = PAYMENT)]
     pub protocol: Option<AccountName>,
     /// Researcher that the job is for [default: your own account]
@@ -352,7 +355,7 @@ impl JobRequest {
             program_file,
             uses,
             submit_dir,
-            project,
+            places,
             array: _,
             jobs: _,
             table,
@@ -402,17 +405,18 @@ impl JobRequest {
             stderr,
             host_tmp,
             no_sandbox,
+            project: charge,
             protocol,
             researcher,
             redundancy,
         } = self.clone();
         if let Some(path) = software.first() {
-            return Err(ClientError::local_form("software", format!("'{path}'"), "store it, and name it in project"));
+            return Err(ClientError::local_form("software", format!("'{path}'"), "store it, and name it in places"));
         }
         if env_all {
             return Err(ClientError::local_form("env_all", "the environment".to_owned(), "list the variables in env"));
         }
-        let (table, project) = (table.to_table()?, Project::from(project.unwrap_or_default()));
+        let (table, project) = (table.to_table()?, Project::from(places.unwrap_or_default()));
         let names = TemplateNames { columns: table.columns(), replace: replace.as_ref().map(|text| &text.0[..]) };
         let arguments = match &shell {
             Some(script) => shell_arguments(script, &command, &names)?,
@@ -483,6 +487,7 @@ impl JobRequest {
                 is_exclusive: exclusive,
             },
             payment: payment(researcher, protocol, referents),
+            charge: charge.map(|name| name.0),
             redundancy: redundancy.map(|count| count.0),
             table,
             project,
@@ -508,6 +513,7 @@ impl JobRequest {
             retry,
             start,
             payment,
+            charge,
             redundancy,
             table,
             project,
@@ -544,7 +550,7 @@ impl JobRequest {
             software: Vec::new(),
             no_input: false,
             env_all: false,
-            project: unless(project, Project::default()).map(ProjectRequest::from),
+            places: unless(project, Project::default()).map(ProjectRequest::from),
             uses,
             // Even if it is empty. Otherwise `zg` would add its own directory.
             submit_dir: Some(Text(submit_dir.unwrap_or_default())),
@@ -590,6 +596,7 @@ impl JobRequest {
             stderr: stderr.map(Text),
             host_tmp,
             no_sandbox,
+            project: charge.map(AccountName),
             protocol: payment.and_then(|payment| payment.protocol).map(AccountName),
             researcher: payment.map(|payment| AccountName(payment.researcher)),
             redundancy: redundancy.map(Count),

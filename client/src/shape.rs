@@ -4,6 +4,7 @@ mod object;
 
 use crate::quantity::size_text;
 use crate::reason::{FailureGroup, WaitReason, cause, logged_reason};
+use crate::usage::hours;
 use crate::{ResultEntry, array_text};
 use serde_json::{Value, json};
 use wire::SandboxLevel;
@@ -13,6 +14,7 @@ use wire::record::RunLoad;
 use wire::record::{ChunkRecord, FileRecord, InputCounts, JobRecord, NodeRecord, StatusRecord};
 use wire::result::OutputEntry;
 use wire::tree::Tree;
+use wire::usage::{BudgetRecord, MeteredUse, UsageRecord};
 use wire::{ArraySpec, EntryKind, Executor, FileAddress, FileId, Hash, JobState, NodeId, NodeState, Role, WallTime};
 
 pub use object::*;
@@ -70,9 +72,39 @@ pub fn job(job: &JobRecord) -> JobJson {
         time_limit_s: job.control.time_limit_ms.map(|limit| limit as f64 / 1000.0),
         after: job.after.iter().map(|(kind, number)| format!("{kind}:{number}")).collect(),
         graph: job.graph,
+        kept_copies: job.kept_copies.clone(),
         jobs: job.num_jobs,
         protocol: job.payer.map(|payer| payer.to_string()),
+        project: job.project.map(|project| project.to_string()),
+        usage: usage(&job.used),
         spec: None,
+    }
+}
+
+pub fn usage(used: &MeteredUse) -> UsageJson {
+    let gib_hours = |mib_ms: u64| mib_ms as f64 / (1024.0 * 3_600_000.0);
+    UsageJson {
+        cpu_hours: hours(used.cpus_held_us),
+        cpu_hours_used: hours(used.cpu_used_us),
+        memory_gib_hours: gib_hours(used.memory_held_mib_ms),
+        memory_gib_hours_used: gib_hours(used.memory_used_mib_ms),
+        gpu_hours: hours(used.gpus_held_us),
+        chunks_finished: used.finished,
+        cost: used.cost_nanos as f64 / 1e9,
+    }
+}
+
+pub fn usage_row(row: &UsageRecord) -> UsageRowJson {
+    UsageRowJson { name: row.name.clone(), owner: row.owner.map(|owner| owner.to_string()), usage: usage(&row.used) }
+}
+
+pub fn budget(record: &BudgetRecord) -> BudgetJson {
+    BudgetJson {
+        name: record.holder.to_string(),
+        unit: record.unit.to_string(),
+        per: record.budget.period.to_string(),
+        limit: hours(record.budget.limit_us),
+        used: hours(record.used_us),
     }
 }
 

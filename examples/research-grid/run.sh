@@ -1,107 +1,92 @@
 #!/bin/sh
-# Demonstrates the three ways to pay for work: a research protocol, the market, and a reservation. See README.md.
+# Demonstrates the three ways to pay for work: a project's fund, the market, and a service. See README.md.
 set -eu
-# Jobs must be able to run a program that this script creates, and they cannot see the machine's /tmp.
-work=$(mktemp -d /opt/research-grid.XXXXXX)
-chmod 755 "$work"
-cheat=
-trap 'test -z "$cheat" || kill $cheat 2> /dev/null; rm -rf "$work"' EXIT
+work=$(mktemp -d)
+workers=
+trap 'kill $workers 2> /dev/null; wait; rm -rf "$work"' EXIT
 cd "$work"
 
 say() { printf '\n== %s\n' "$*"; }
 expect() { test "$2" = "$3" || { echo "$1: expected $3, got $2" >&2; exit 1; }; }
-balance() { zg account balances "$1" | awk '/zgtoken/ { sum = $2 } END { printf "%.4f", sum }'; }
+# Runs zg with the login of a person.
+by() { who=$1; shift; zg --cluster "$work/$who" "$@"; }
+balance() { zg ledger account balances "$1" | awk '/zgtoken/ { sum = $2 } END { printf "%.4f", sum }'; }
 balances() { for name in $people; do printf '%-8s %10s ZIG\n' $name "$(balance $name)"; done; }
 sum() { awk '{ sum += $2 } END { printf "%.4f", sum }'; }
 
 # Counts the primes among 50,000 numbers for each chunk.
-primes='seq $((ZG_CHUNK * 50000 + 1)) $((ZG_CHUNK * 50000 + 50000)) | factor | awk "NF == 2" | wc -l'
-found() { zg job logs last | awk '{ sum += $1 } END { print sum }'; }
+primes='seq $((ZG_CHUNK * 50000 + 1)) $((ZG_CHUNK * 50000 + 50000)) | factor | grep -c ": [0-9]*$"'
+found() { by alice job logs last | awk '{ sum += $1 } END { print sum }'; }
 
-say 'alice has money. bob, carol, dave and mallory have a computer each'
-people='alice bob carol dave mallory'
-for name in $people; do zg --quiet account new $name > /dev/null; done
-for payment in 'alice 1000' 'bob 1' 'carol 1' 'dave 1' 'mallory 1'; do
-  zg account issue ${payment% *} "${payment#* }.0000 ZIG" > /dev/null
+say 'alice has money. bob, carol and dave have a computer each'
+people='alice bob carol dave'
+for name in $people; do
+  zg --quiet user add $name > /dev/null
+  by $name --quiet login $name.invitation > /dev/null
 done
-for owner in 'bob worker1' 'carol worker2' 'dave worker3'; do zg account bind $owner > /dev/null; done
-# An interrupted earlier run may have left its protocol behind.
-zg protocol remove alice --as alice > /dev/null 2>&1 || true
+zg ledger account issue alice '1000 ZIG' > /dev/null
+for name in bob carol dave; do
+  by $name --quiet invite worker > /dev/null
+  mv worker.invitation $name.worker
+  zg-worker --join $name.worker --dir "$work/$name-pc" --name $name-pc > $name.log 2>&1 &
+  workers="$workers $!"
+  until zg node list | grep -q "up.* $name-pc\|$name-pc .* up"; do sleep 0.2; done
+done
 balances | tee before
 
-say 'Protocol: alice pays 3600 ZIG for an hour of CPU time, which is 0.001 ZIG for a millisecond'
-zg protocol add 'Primes below a million' '900.0000 ZIG' --pay '3600 ZIG/cpu-hour' --as alice > /dev/null
-zg --quiet submit --protocol alice --time-limit 1m --array 0-19 --wait -- sh -c "$primes" > /dev/null
-expect 'primes below a million' "$(found)" 78498
-echo "The job has found $(found) primes below 1,000,000. Each owner claims what is due:"
+say 'Project: alice pays 360 ZIG for an hour of a CPU, which is 0.1 ZIG for a second'
+by alice project add primes > /dev/null
+by alice project fund primes '900 ZIG' --pay '360 ZIG/cpu-hour' > /dev/null
 for name in bob carol dave; do
-  printf '%s: ' $name; zg account claim --as $name
-  zg account history $name
+  by $name node offer $name-pc --to primes --price '100 ZIG/cpu-hour' > /dev/null
+  by alice project admit primes $name-pc --cpus 1 > /dev/null
 done
-zg protocol remove alice --as alice > /dev/null
-balances | tee after
-expect 'sum of all balances' "$(sum < after)" "$(sum < before)"
+by alice --quiet submit --project primes --array 0-19 --wait -- sh -c "$primes" > /dev/null
+expect 'primes below a million' "$(found)" 78498
+echo "The job has found $(found) primes below 1,000,000."
+by alice usage --by node
+by alice ledger account history
+by alice ledger protocol remove primes > /dev/null
 
-say 'Market: alice buys the same work three times. The computer that mallory offers invents its results'
-mkdir -m 755 cheat
-mkdir -m 700 mallory
-printf '#!/bin/sh\nexec awk "{ print \\$1 \\":\\", \\$1 }"\n' > cheat/factor
-chmod 755 cheat/factor
-zg --quiet invite worker > /dev/null
-PATH=$work/cheat:$PATH zg-worker --join worker.invitation --dir "$work/mallory" > mallory.log 2>&1 &
-cheat=$!
-until mallory=$(zg node list | awk -v pid=$cheat '$4 == pid { print $NF }') && test -n "$mallory"; do sleep 0.2; done
-zg account bind mallory "$mallory" > /dev/null
-for name in bob carol mallory; do zg market register $name --price '0.001 ZIG' --max-length 100 --as $name > /dev/null; done
-agreement=$(zg market buy 60 '0.18 ZIG' --redundancy 3 --workers bob,carol,mallory --as alice 2> /dev/null | awk '/address/ { print $2 }')
-zg --quiet submit --agreement $agreement --array 20-39 --wait -- sh -c "$primes" > /dev/null
-echo "$(found) primes between 1,000,000 and 2,000,000"
-zg market agreement $agreement | awk '
-  BEGIN { print "WORKER    BLOCKS  EQUAL CHUNKS  OTHER CHUNKS  VERDICT" }
-  $1 == "account" { name = $2 } $1 == "blocks_up" { blocks = $2 } $1 == "chunks_agreed" { equal = $2 }
-  $1 == "chunks_differed" { other = $2 }
-  $1 == "verdict" { printf "%-8s  %6d  %12d  %12d  %s\n", name, blocks, equal, other, $2 }'
-echo 'bob and carol get 0.001 ZIG for each block. mallory gets nothing, and loses the deposit:'
-zg market worker mallory | grep -E '^(deposit|  failed)'
-kill $cheat 2> /dev/null || true
-cheat=
+say 'Market: alice buys bob and carol for 0.001 ZIG a block, and compares their results. dave tests them first'
+for name in bob carol dave; do
+  by $name ledger market register $name --price '0.001 ZIG' --max-length 100 --tester > /dev/null
+done
+by alice ledger market quote 60 --redundancy 2 --workers bob,carol
+agreement=$(by alice ledger market buy 60 '0.2 ZIG' --redundancy 2 --workers bob,carol | awk '/address/ { print $2 }')
+by alice --quiet submit --agreement $agreement --array 20-39 --wait -- sh -c "$primes" > /dev/null
+expect 'primes between one and two million' "$(found)" 70435
+echo "The job has found $(found) primes between 1,000,000 and 2,000,000."
 
-say 'Reservation: a container on the computer of bob shows the results to everybody for 20 seconds'
+say 'Service: a container on the computer of bob shows the result, for 36 ZIG an hour, which is 0.01 ZIG a second'
 mkdir -p image/bin image/page
 cp /bin/busybox image/bin/
-ln -s busybox image/bin/sh
 echo "148933 primes below 2,000,000" > image/page/index.html
-printf '#!/bin/sh\nexec /bin/busybox httpd -f -h /page -p $PORT\n' > image/serve
-chmod +x image/serve
 tar -cf layer.tar -C image .
 layer=$(sha256sum layer.tar | cut -d ' ' -f 1)
-echo '{"os":"linux","config":{"Cmd":["/serve"]},"rootfs":{"diff_ids":["sha256:'$layer'"]}}' > config.json
+echo '{"os":"linux","config":{},"rootfs":{"diff_ids":["sha256:'$layer'"]}}' > config.json
 echo '[{"Config":"config.json","Layers":["layer.tar"]}]' > manifest.json
 tar -cf page.tar config.json layer.tar manifest.json
-image=$(zg --json file put page.tar | sed 's/.*"id":"\([^"]*\)".*/\1/')
-zg reservation add-node --cpu 1 --memory 256 --rate '36 ZIG/cpu-hour' --as bob > /dev/null
-node=$(zg reservation nodes | awk '$1 == "bob" { print $NF }')
-end=$(($(date +%s) + 20))
-cat > order.json << ORDER
-{
-  "containers": [{
-    "workload_id": 1, "node_id": "$node", "flist": "file:$image", "capacity": { "cpu": 1, "memory": 64 }
-  }],
-  "expiration_provisioning": $end, "expiration_reservation": $end
-}
-ORDER
-before=$(balance bob)
-order=$(zg reservation create order.json --as alice | awk '$1 == "id" { print $2 }')
-zg reservation sign-farmer $order --as bob > /dev/null
-until address=$(zg reservation info $order | sed -n 's/.*reachable at //p') && test -n "$address"; do sleep 0.2; done
+by bob node offer bob-pc --price '36 ZIG/cpu-hour' > /dev/null
+address=$(by alice service run --image page.tar --port 80 --for 1h --node bob-pc -- /bin/busybox httpd -f -h /page)
 echo "http://$address says: $(busybox wget -qO - "http://$address")"
-until zg reservation info $order | grep -q 'next_action  *DELETED'; do sleep 0.5; done
-busybox wget -qO - "http://$address" 2> /dev/null && exit 1
-echo "The reservation has ended, and the page is gone. bob had $before ZIG, and has $(balance bob) ZIG."
+sleep 3
+by alice service stop "$(by alice service list | awk '$2 == "running" { print $1 }')"
+while busybox wget -qO /dev/null "http://$address" 2> /dev/null; do sleep 0.2; done
+echo 'The service has ended, and the page is gone.'
 
-say 'Who has earned how much from whom'
-zg account earnings
-balances
+say 'All that alice has paid: each sum is its time multiplied by its rate'
+by alice ledger account history
+by alice --json ledger account history | tr '{' '\n' | awk -F '"' '
+  /"quantity"/ {
+    for (field = 1; field < NF; field++) value[$field] = $(field + 2)
+    error = value["quantity"] * value["rate"] / 3600 + value["sum"]
+    if (error > 0.0001 || error < -0.0001) { print "wrong: " $0; exit 1 }
+  }'
+by alice ledger statement
+balances | tee after
+expect 'the sum of all balances' "$(zg ledger account balances operator | awk '/zgtoken/ { print "cluster", $2 }' | cat - after | sum)" "$(sum < before)"
+echo 'All sums are right.'
 
 say 'Audit: this machine verifies the whole history of the ledger'
 zg ledger audit

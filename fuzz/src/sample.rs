@@ -415,7 +415,7 @@ pub fn events(submits: &[Vec<u8>; 2]) -> Vec<LogEvent<'_>> {
             frame: (&submits[0][..]).into(),
         },
         LogEvent::ChunksEnded { job: first, state: ChunkState::Finished, ranges: ranges.clone() },
-        LogEvent::JobPlaced { job: first, nodes: vec![WORKER], is_exclusive: true },
+        LogEvent::JobPlaced { job: first, nodes: vec![WORKER], is_exclusive: true, admitted: Vec::new() },
         LogEvent::HolderFreed { job: first, worker: WORKER, boot: BOOT, attempt_max: 1, ranges: ranges.clone() },
         LogEvent::ChunksWaiting { job: first, attempt: 2, wait_ms: 5, ranges },
         LogEvent::JobSnapshot {
@@ -658,14 +658,22 @@ pub fn balancer_opening() -> Vec<Vec<u8>> {
         accepted(0),
         accepted(1),
     ]);
-    events.push(LogEvent::JobPlaced { job: JOBS[1], nodes: vec![OTHER_WORKER], is_exclusive: false });
+    events.push(LogEvent::JobPlaced {
+        job: JOBS[1],
+        nodes: vec![OTHER_WORKER],
+        is_exclusive: false,
+        admitted: Vec::new(),
+    });
     let mut frames = of_kinds(master_messages(), &[Kind::NodeWelcome]);
     frames.push(batch(&events, true));
     let (body, credit_length) = with_credit(1, 0, b"");
     let idle = Inventory { boot: BOOT, epoch: EPOCH, credit_length, ..Inventory::DEFAULT };
     frames.extend([WORKER, OTHER_WORKER].map(|worker| idle.frame(worker, &body)));
     frames.push(batch(
-        &[accepted(2), LogEvent::JobPlaced { job: RESERVED, nodes: vec![WORKER], is_exclusive: false }],
+        &[
+            accepted(2),
+            LogEvent::JobPlaced { job: RESERVED, nodes: vec![WORKER], is_exclusive: false, admitted: Vec::new() },
+        ],
         false,
     ));
     frames

@@ -1,9 +1,11 @@
-//! The cluster's status and its nodes.
+//! The cluster's status, its nodes, and their usage.
 
+use client::usage::DAYS_DEFAULT;
 use client::{Connection, shape};
 use wire::ErrorCode;
-use wire::query::ChunkOfJob;
+use wire::query::{ChunkOfJob, ListBudgets};
 use wire::record::{JobRecord, NodeRecord};
+use wire::usage::UsageGroup;
 
 use crate::call::Call;
 use crate::problem::Problem;
@@ -57,4 +59,25 @@ fn set_drained(connection: &mut Connection, call: &Call, is_drained: bool) -> Ap
     let node = select(connection, call)?.node;
     let is_changed = connection.drain_node(node, is_drained).map_err(Problem::of_change)?;
     reply::json(shape::DrainedNodeJson { id: node.to_string(), changed: is_changed })
+}
+
+pub fn usage(connection: &mut Connection, call: &Call) -> ApiResult {
+    let invalid = |name: &str, text: &str| {
+        Problem::new(ErrorCode::InvalidRequest, format!("invalid value '{text}' for the parameter '{name}'"))
+    };
+    let by =
+        call.query.get("by").map(|text| UsageGroup::from_word(text).ok_or_else(|| invalid("by", text))).transpose()?;
+    let days = call.query.get("days").map(|text| text.parse().map_err(|_| invalid("days", text))).transpose()?;
+    let of = call
+        .query
+        .get("of")
+        .filter(|text| !text.is_empty())
+        .map(|text| text.parse().map_err(|_| invalid("of", text)))
+        .transpose()?;
+    let rows = connection.usage(by.unwrap_or(UsageGroup::User), days.unwrap_or(DAYS_DEFAULT), of)?;
+    reply::json(rows.iter().map(shape::usage_row).collect::<Vec<_>>())
+}
+
+pub fn budgets(connection: &mut Connection, _: &Call) -> ApiResult {
+    reply::json(connection.list(ListBudgets::default())?.iter().map(shape::budget).collect::<Vec<_>>())
 }

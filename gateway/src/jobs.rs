@@ -48,7 +48,6 @@ pub fn info(connection: &mut Connection, call: &Call) -> ApiResult {
 
 /// The body of a submission. Its idempotency key may be in a header.
 fn submission(call: &Call) -> Result<Map<String, Value>, Problem> {
-    call.researcher()?;
     let mut fields = call.fields.0.clone();
     if let Some(key) = call.idempotency_key() {
         let key = Value::from(key);

@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use wire::{ErrorCode, Scope};
 
 use crate::call::{BodyKind, Call, Route, Success, get, post};
-use crate::field::FieldType::{AnyObject, Flag, List, Pattern, Text};
+use crate::field::FieldType::{AnyObject, Flag, List, Number, Pattern, Text};
 use crate::field::{
     ACCOUNT, AFTER, AGREEMENT, ApiField, COUNT, FieldType, KEY, LIMIT, NUMBER, SIGNATURE, after, missing, objects,
     optional, required,
@@ -28,7 +28,7 @@ const OF_ACCOUNT: ApiField = required("account", ACCOUNT, "Name of the account")
 const OF_RESEARCHER: ApiField = required("researcher", ACCOUNT, "Account of the researcher");
 const WORKER: ApiField = optional("worker", ACCOUNT, "Filter by worker");
 const RESEARCHER: ApiField = optional("researcher", ACCOUNT, "Filter by researcher");
-const NODE: ApiField = optional("node_id", Text, "Filter by node: the public key of its account, in base58");
+const NODE: ApiField = optional("node_id", Text, "Filter by node: the node_id of its offer");
 const SINCE: ApiField = optional("epoch", NUMBER, "Only reservations after this time, in seconds since 1970");
 const CURSOR: ApiField = optional("cursor", COUNT, "Only reservations from this number on");
 const STATE: ApiField = optional("state", Text, "Filter by states, separated by commas");
@@ -42,8 +42,10 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
     ("get_account", "/api/v1/accounts/{account}", "Get an account", &[OF_ACCOUNT], schema::ACCOUNT_ROW),
     ("list_balances", "/api/v1/accounts/{account}/balances", "List the balances of an account",
         &[OF_ACCOUNT, after(Pattern("^[a-z1-5]{1,12}-[A-Z]{1,7}$")), LIMIT], List(&schema::BALANCE)),
-    ("list_payments", "/api/v1/accounts/{account}/history", "List the earnings of an account, the newest first",
+    ("list_payments", "/api/v1/accounts/{account}/history", "List what an account has earned and paid, the newest first",
         &[OF_ACCOUNT, AFTER, LIMIT], List(&schema::PAYMENT)),
+    ("get_statement", "/api/v1/accounts/{account}/statement", "Get what an account has, has locked, has earned and has spent",
+        &[OF_ACCOUNT], schema::STATEMENT),
     ("list_earnings", "/api/v1/earnings", "List the sums that accounts have earned from each customer",
         &[optional("customer", ACCOUNT, "Filter by paying account"),
             optional("account", ACCOUNT, "Filter by earning account"),
@@ -77,9 +79,14 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
         &[optional("min_length", NUMBER, "Only workers that accept agreements of this many blocks"),
             optional("max_price", Pattern("^[0-9]{1,12}(([.][0-9]{1,4})? ZIG)?$"), "Highest price for a block"),
             optional("app_type", Text, "Only workers for this kind of work"),
-            optional("idle", Flag, "Only workers without an agreement"), after(ACCOUNT), LIMIT],
+            optional("idle", Flag, "Only workers without a lease"), optional("account", ACCOUNT, "Filter by seller"),
+            optional("to", ACCOUNT, "Only workers that serve this project or account"), after(COUNT), LIMIT],
         List(&schema::OFFER)),
-    ("get_offer", "/api/v1/market/workers/{account}", "Get a worker for sale", &[OF_ACCOUNT], schema::OFFER),
+    ("get_offer", "/api/v1/market/workers/{account}", "Get the only offer of an account", &[OF_ACCOUNT], schema::OFFER),
+    ("get_quote", "/api/v1/market/quote", "Get what workers and their testers would cost",
+        &[required("length", Number(1, u32::MAX as u64), "Number of blocks"), optional("client", ACCOUNT, "The buyer"),
+            optional("redundancy", Number(1, u32::MAX as u64), "Number of workers"), optional("app_type", Text, "Kind of work")],
+        schema::QUOTE),
     ("list_agreements", "/api/v1/market/agreements", "List agreements",
         &[optional("client", ACCOUNT, "Filter by buyer"), WORKER,
             optional("tester", ACCOUNT, "Filter by tester"), STATE, after(AGREEMENT), LIMIT],
@@ -98,10 +105,6 @@ const VIEWS: &[(&str, &str, &str, &[ApiField], FieldType)] = &[
         &[NODE, SINCE, CURSOR, after(WORKLOAD_ID), LIMIT], List(&schema::WORKLOAD)),
     ("get_workload", "/api/v1/reservations/workloads/{gwid}", "Get a workload",
         &[required("gwid", WORKLOAD_ID, "The workload, as RESERVATION-NUMBER")], schema::WORKLOAD),
-    ("list_farms", "/api/v1/farms", "List farms", &[after(COUNT), LIMIT], List(&schema::FARM)),
-    ("list_farm_nodes", "/api/v1/farms/nodes", "List the nodes of farms", &[after(Text), LIMIT], List(&schema::FARM_NODE)),
-    ("get_farm_node", "/api/v1/farms/nodes/{node_id}", "Get a node of a farm",
-        &[required("node_id", Text, "The public key of the node's account, in base58")], schema::FARM_NODE),
 ];
 
 /// Commands: ID, method, path, action, status of a success, and description. Parameters in the path are arguments of the
@@ -112,8 +115,6 @@ const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
         "Register an account"),
     ("set_roles", Method::PUT, "/api/v1/accounts/{account}/roles", Kind::SetRoles, 200,
         "Set the roles of an account"),
-    ("bind_node", Method::PUT, "/api/v1/accounts/{account}/node", Kind::BindNode, 200,
-        "Bind an account to a node"),
     ("grant_code", Method::POST, "/api/v1/accounts/{account}/grants", Kind::GrantCode, 200,
         "Allow a contract to spend from an account"),
     ("revoke_code", Method::DELETE, "/api/v1/accounts/{account}/grants/{code}", Kind::RevokeCode, 200,
@@ -144,8 +145,6 @@ const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
         "Record the work of a dispatcher"),
     ("payout", Method::POST, "/api/v1/contracts/jobs/payout", Kind::Payout, 200,
         "Pay a contributor"),
-    ("claim", Method::POST, "/api/v1/contracts/jobs/claim", Kind::Claim, 200,
-        "Collect the money that is due"),
     ("push_cold", Method::POST, "/api/v1/contracts/jobs/coldpush", Kind::PushCold, 200,
         "Move a shard to a stored file"),
     ("load_cold", Method::POST, "/api/v1/contracts/jobs/coldload", Kind::LoadCold, 200,
@@ -158,12 +157,18 @@ const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
         "Delete a protocol"),
     ("register_market_worker", Method::POST, "/api/v1/market/workers", Kind::RegisterMarketWorker, 201,
         "Offer a worker for sale"),
+    ("offer_node", Method::POST, "/api/v1/market/offers", Kind::OfferNode, 201, "Offer a worker by the hour"),
     ("change_price", Method::PUT, "/api/v1/market/workers/{account}/price", Kind::ChangePrice, 200,
         "Change the price of a worker"),
     ("unregister_market_worker", Method::DELETE, "/api/v1/market/workers/{account}", Kind::UnregisterMarketWorker, 200,
         "Withdraw the offer of a worker"),
     ("buy_contract", Method::POST, "/api/v1/market/agreements", Kind::BuyContract, 201,
         "Buy worker time"),
+    ("extend_agreement", Method::POST, "/api/v1/market/agreements/{agreement}/extend", Kind::ExtendAgreement, 200,
+        "Add blocks to an agreement"),
+    ("end_agreement", Method::POST, "/api/v1/market/agreements/{agreement}/end", Kind::EndAgreement, 200,
+        "End an agreement, or one lease of it"),
+    ("set_check", Method::PUT, "/api/v1/market/check", Kind::SetCheck, 200, "Set the command of checks"),
     ("acknowledge", Method::POST, "/api/v1/market/agreements/{agreement}/acknowledge", Kind::Acknowledge, 200,
         "Accept an agreement as its worker"),
     ("set_ports", Method::POST, "/api/v1/market/agreements/{agreement}/ports", Kind::SetPorts, 200,
@@ -180,14 +185,12 @@ const COMMANDS: &[(&str, Method, &str, Kind, u16, &str)] = &[
         "Sign a reservation as a farmer"),
     ("sign_delete", Method::POST, "/api/v1/reservations/{reservation_id}/sign/delete", Kind::SignDelete, 201,
         "Approve deleting a reservation"),
+    ("extend_reservation", Method::POST, "/api/v1/reservations/{reservation_id}/extend", Kind::ExtendReservation, 200,
+        "Move the end of a reservation"),
     ("set_workload_result", Method::PUT, "/api/v1/reservations/workloads/{gwid}/result", Kind::SetResult, 200,
         "Report the result of a workload"),
     ("delete_workload", Method::DELETE, "/api/v1/reservations/workloads/{gwid}", Kind::DeleteWorkload, 200,
         "Report that a workload is deleted"),
-    ("register_farm", Method::POST, "/api/v1/farms", Kind::RegisterFarm, 201,
-        "Register a farm"),
-    ("register_farm_node", Method::POST, "/api/v1/farms/nodes", Kind::RegisterNode, 201,
-        "Add a node to a farm"),
     ("start_package", Method::POST, "/api/v1/packages/{name}/start", Kind::StartPackage, 200,
         "Start a package"),
 ];

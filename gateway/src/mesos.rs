@@ -40,10 +40,8 @@ pub static ROUTES: &[Route] = &[
         .reads_storage(),
 ];
 
-/// The accounts of nodes, and the work that was recorded for them.
+/// The work that was recorded for the owners of nodes.
 struct Contributors {
-    /// By node UUID.
-    accounts: BTreeMap<String, String>,
     /// By account.
     contributions: BTreeMap<String, Vec<Value>>,
 }
@@ -59,9 +57,6 @@ fn rows(connection: &mut Connection, path: &str) -> Result<Vec<Value>, Problem> 
 impl Contributors {
     fn read(connection: &mut Connection) -> Result<Self, Problem> {
         let text = |value: &Value| value.as_str().map(str::to_owned);
-        let accounts = rows(connection, "accounts")?;
-        let accounts =
-            accounts.iter().filter_map(|row| Some((text(&row["node_uuid"])?, text(&row["account"])?))).collect();
         let mut contributions: BTreeMap<String, Vec<Value>> = BTreeMap::new();
         for (role, list) in [("worker", "contracts/jobs/workers"), ("dispatcher", "contracts/jobs/dispatchers")] {
             for row in rows(connection, list)? {
@@ -73,15 +68,15 @@ impl Contributors {
                 }));
             }
         }
-        Ok(Self { accounts, contributions })
+        Ok(Self { contributions })
     }
 
     /// Returns the attributes and contributions of a node.
     fn of(&self, node: &NodeRecord) -> (Value, Value) {
-        let account = self.accounts.get(&node.node.to_string());
-        let attributes = account.map_or_else(|| json!({}), |account| json!({ "account": account }));
-        let contributions = account.and_then(|account| self.contributions.get(account)).cloned();
-        (attributes, contributions.unwrap_or_default().into())
+        let account = client::usage::name_in_ledger(node.account.unwrap_or_default()).to_string();
+        let role = if node.role == Role::Worker { "worker" } else { "dispatcher" };
+        let contributions = self.contributions.get(&account).into_iter().flatten().filter(|it| it["type"] == role);
+        (json!({ "account": account }), contributions.cloned().collect())
     }
 }
 

@@ -298,6 +298,7 @@ fn argument(kind: action::Type) -> Value {
         Type::Name
         | Type::Asset
         | Type::Rate
+        | Type::SizeRate
         | Type::Text
         | Type::Bytes
         | Type::Uuid

@@ -10,7 +10,7 @@ use crate::reply;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content.
-const FILES: [(&str, &str, &[u8]); 23] = [
+const FILES: [(&str, &str, &[u8]); 24] = [
     ("/", "text/html; charset=utf-8", include_bytes!("page/index.html")),
     ("/page/style.css", "text/css; charset=utf-8", include_bytes!("page/style.css")),
     ("/page/icon.svg", "image/svg+xml", include_bytes!("page/icon.svg")),
@@ -33,6 +33,7 @@ const FILES: [(&str, &str, &[u8]); 23] = [
     ("/page/tasks.js", SCRIPT, include_bytes!("page/tasks.js")),
     ("/page/text.js", SCRIPT, include_bytes!("page/text.js")),
     ("/page/timeline.js", SCRIPT, include_bytes!("page/timeline.js")),
+    ("/page/usage.js", SCRIPT, include_bytes!("page/usage.js")),
     ("/page/wall.js", SCRIPT, include_bytes!("page/wall.js")),
 ];
 

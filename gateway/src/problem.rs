@@ -24,9 +24,9 @@ const STATUSES: &[(u16, &str)] = &[
          balance_insufficient balance_row_missing not_connected already_registered unpaid_remaining \
          job_exists researcher_mismatch row_cold shard_hash_mismatch nothing_to_pay protocol_exists \
          fund_exhausted worker_busy state_invalid sequence_stale job_attached job_not_held \
-         reservation_duplicate reservation_expired already_signed payment_missing node_exists node_bound \
+         reservation_duplicate reservation_expired already_signed payment_missing not_offered price_too_high \
          package_not_started repository_exists name_exists task_not_ready result_finished detail_not_queued \
-         detail_not_running idempotency_conflict",
+         detail_not_running idempotency_conflict workers_unavailable",
     ),
     (413, "command_too_large"),
     (429, "mailbox_full"),

@@ -11,10 +11,15 @@ use wire::Scope;
 
 use crate::call::{BodyKind, Route, Success, get, post, stream};
 use crate::field::FieldType::{Flag, List, Pattern, Text, Word};
-use crate::field::{AFTER, ApiField, FieldType, LAST, LIMIT, NUMBER, derived, optional, required};
+use crate::field::{AFTER, ApiField, COUNT, FieldType, LAST, LIMIT, NUMBER, derived, optional, required};
 use crate::schema::ledger::EVENT;
 use crate::{cluster, files, jobs, ledger, mesos, metrics, tasks};
 
+const USAGE: &[ApiField] = &[
+    optional("by", FieldType::Word(&["user", "project", "node", "day"]), "What the rows stand for. Default: user"),
+    optional("days", COUNT, "Number of days up to today. Default: 30"),
+    optional("of", FieldType::Pattern("^[a-z0-9][a-z0-9._-]{0,31}$"), "Only the jobs of this account or project"),
+];
 const NODE_ID: ApiField = required("id", Text, "Name or UUID of the node");
 const JOB_ID: ApiField =
     required("id", Text, "Number of the job, its name, its UUID, the beginning of its UUID, or last");
@@ -52,6 +57,11 @@ static CLUSTER: &[Route] = &[
     )
     .parameters(&[NODE_ID, LIMIT])
     .returns(derived::<Vec<ChunkJson>>()),
+    get("list_usage", "/api/v1/usage", "Sum what jobs have held and used", cluster::usage)
+        .parameters(USAGE)
+        .returns(derived::<Vec<client::shape::UsageRowJson>>()),
+    get("list_budgets", "/api/v1/budgets", "List budgets, and what was used of them", cluster::budgets)
+        .returns(derived::<Vec<client::shape::BudgetJson>>()),
     post("drain_node", "/api/v1/nodes/{id}/drain", "Drain a node: it accepts no new work", cluster::drain)
         .scope(Scope::Admin)
         .parameters(&[NODE_ID])

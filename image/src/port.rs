@@ -18,15 +18,15 @@ use tokio::time::{sleep, timeout};
 /// Pause between checks for the container's start, and after a failed `accept`.
 const START_PAUSE: Duration = Duration::from_millis(50);
 
-/// A port on this machine that is forwarded to the same port in a container. It closes when it is dropped.
+/// A port on this machine that is forwarded to a port in a container. It closes when it is dropped.
 #[derive(Debug)]
 pub struct Port {
     _open: Sender<()>,
 }
 
 impl Port {
-    /// Listens on `address`. Connections wait until `find` returns the id of a process in the container.
-    pub fn open(address: SocketAddr, find: impl Fn() -> Option<u32> + Send + 'static) -> io::Result<Self> {
+    /// Listens on `address`, and forwards to the port `inside`. Connections wait until `find` returns the id of a process in the container.
+    pub fn open(address: SocketAddr, inside: u16, find: impl Fn() -> Option<u32> + Send + 'static) -> io::Result<Self> {
         let listener = TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
         let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -45,15 +45,15 @@ impl Port {
             };
             // From here on, this thread's new sockets are in the container's network. The listener stays in the host's.
             move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
-            runtime.block_on(forward(listener, closed))
+            runtime.block_on(forward(listener, inside, closed))
         })?;
         Ok(Self { _open: open })
     }
 }
 
 /// Forwards connections until the port is closed.
-async fn forward(listener: TcpListener, closed: Receiver<()>) -> io::Result<()> {
-    let inside = SocketAddr::from((Ipv4Addr::LOCALHOST, listener.local_addr()?.port()));
+async fn forward(listener: TcpListener, inside: u16, closed: Receiver<()>) -> io::Result<()> {
+    let inside = SocketAddr::from((Ipv4Addr::LOCALHOST, inside));
     let listener = tokio::net::TcpListener::from_std(listener)?;
     tokio::spawn(async move {
         loop {

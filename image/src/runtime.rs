@@ -146,7 +146,7 @@ impl Container<'_> {
     pub fn config(&self, root: &Path) -> Vec<u8> {
         let User { uid, gid, groups, home: _ } = self.user;
         let capabilities: &[&str] = if *uid == 0 { CAPABILITIES } else { &[] };
-        let config = json!({
+        let mut config = json!({
             "ociVersion": "1.0.0",
             "process": {
                 "terminal": false,
@@ -176,6 +176,11 @@ impl Container<'_> {
                 "seccomp": seccomp(),
             },
         });
+        let variables = config["process"]["env"].as_array().into_iter().flatten().filter_map(|it| it.as_str());
+        if variables.filter_map(|it| it.strip_prefix("PORT=")?.parse::<u16>().ok()).any(|port| port < 1024) {
+            // As Docker does. The container has a network of its own.
+            config["linux"]["sysctl"] = json!({ "net.ipv4.ip_unprivileged_port_start": "0" });
+        }
         config.to_string().into_bytes()
     }
 

@@ -1,4 +1,4 @@
-//! Conversion between JSON and the packed encoding, using the names and types in the table of actions (contracts.md
+//! Conversion between JSON and the packed encoding, using the names and types in the table of actions (ledger spec
 //! §1.2).
 
 use serde_json::{Map, Value};
@@ -14,6 +14,13 @@ use crate::packed::{halves_of, pack};
 use crate::reply::{ensure, reject, require};
 use crate::text::from_hex;
 use crate::{Kind, Rejection, Result};
+
+const SIZE_UNIT: &str = "/gib-hour";
+
+/// Formats smallest units for an hour of a GiB.
+pub(crate) fn size_rate_text(units: u64) -> String {
+    format!("{}{SIZE_UNIT}", crate::Asset::money(units))
+}
 
 /// Packs the arguments of an action.
 ///
@@ -31,13 +38,17 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>> {
     if let Some(unknown) = arguments.keys().find(|name| fields.iter().all(|(known, _)| known != name)) {
         reject!("field_unknown", "unknown argument '{unknown}'");
     }
-    let mut body = Vec::new();
-    for (name, of) in fields {
+    let (mut body, mut needed) = (Vec::new(), 0);
+    for (place, (name, of)) in fields.iter().enumerate() {
         let value = arguments.remove(*name).or_else(|| of.default());
         let value = require!(value, "field_invalid", "'{name}' is missing");
         let named = |why: Rejection| Rejection { message: format!("{name}: {}", why.message), ..why };
         body.extend(pack_json(&value, of).map_err(named)?);
+        if place < kind.first_arguments() || Some(value) != of.default() {
+            needed = body.len();
+        }
     }
+    body.truncate(needed);
     Ok(body)
 }
 
@@ -52,6 +63,11 @@ fn pack_json(value: &Value, of: &Type) -> Result<Vec<u8>> {
         Type::Name => pack(&text()?.parse::<crate::Name>()?),
         Type::Asset => pack(&text()?.parse::<crate::Asset>()?),
         Type::Rate => pack(&text()?.parse::<crate::Rate>()?),
+        Type::SizeRate => {
+            let hourly = text()?.strip_suffix(SIZE_UNIT).filter(|amount| amount.contains(' '));
+            let expected = || invalid("rate_invalid", &format!("a rate such as '0.1 ZIG{SIZE_UNIT}'"));
+            pack(&crate::Asset::money_units(hourly.ok_or_else(expected)?)?)
+        }
         Type::Money if value.is_number() => pack(&number::<u64>(value)?),
         Type::Money => pack(&crate::Asset::money_units(text()?)?),
         Type::Text if text()?.contains('\0') => return Err(invalid("text_invalid", "a string without NUL")),
@@ -123,7 +139,10 @@ pub fn result(kind: Kind, packed: &[u8]) -> Result<Value> {
 
 /// Unpacks the arguments of an action.
 pub fn decode(kind: Kind, body: &[u8]) -> Result<Value> {
-    unpack_fields(kind.action().arguments, body)
+    let fields = kind.action().arguments;
+    // The default of each appended argument is one zero byte.
+    let padded = (0..=fields.len() - kind.first_arguments()).map(|count| [body, &vec![0; count]].concat());
+    padded.map(|body| unpack_fields(fields, &body)).reduce(Result::or).expect("there is at least one")
 }
 
 fn unpack_fields(fields: &[ActionField], packed: &[u8]) -> Result<Value> {
@@ -140,6 +159,7 @@ fn unpack_json(of: &Type, from: &mut ArgumentReader<'_>) -> Value {
         Type::Name => from.name().to_string().into(),
         Type::Asset => from.asset().to_string().into(),
         Type::Rate => from.rate().to_string().into(),
+        Type::SizeRate => size_rate_text(from.u64()).into(),
         Type::Money => crate::Asset::money(from.u64()).to_string().into(),
         Type::Text => from.any_text().into(),
         Type::Bytes => text::base64(from.bytes()).into(),

@@ -1,14 +1,14 @@
 //! The state machine: checks signed commands, applies them, and starts blocks.
 
 use crate::command::SignedCommand;
+use crate::contract::tasks::without_private_arguments;
 use crate::ledger::{Applied, Ledger};
 use crate::packed::pack;
-use crate::record::LedgerInput;
+use crate::record::{LedgerInput, RedactedRun};
 use crate::reply::{ensure, reject, require};
 use crate::table::accounts::AnsweredCommand;
-use crate::table::jobs::ContributorRole;
 use crate::table::reservations::Purpose;
-use crate::{Kind, PublicKey, Reply, Result};
+use crate::{Digest, Kind, Machine, Name, PublicKey, Rejection, Reply, Result};
 
 /// Number of replies kept for each account.
 const REPLIES_MAX: usize = 16;
@@ -71,6 +71,11 @@ impl Ledger {
 
     /// Applies a command from the log. A command that `admit` would now refuse changes nothing.
     pub fn apply(&mut self, bytes: &[u8], epoch_us: u64) -> Applied {
+        self.apply_on(bytes, None, epoch_us)
+    }
+
+    /// Applies a command that may offer a node. `machine` is the sender's worker that `offered_node` names.
+    pub fn apply_on(&mut self, bytes: &[u8], machine: Option<&Machine>, epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         let checked = SignedCommand::decode(bytes).and_then(|command| Ok((command, self.check_command(&command)?)));
         let (command, key) = match checked {
@@ -78,22 +83,45 @@ impl Ledger {
             Ok((_, (_, Some(reply)))) => return Applied { reply, events: Vec::new(), record: Vec::new() },
             Err(rejection) => return self.unchanged(Err(rejection)),
         };
-        let digest = command.digest();
+        let SignedCommand { account, nonce, body, .. } = command;
+        let (digest, outcome) = (command.digest(), self.perform(&command, key, machine));
+        let input = match machine {
+            _ if command.kind == Kind::RunTask as u16 => {
+                let body =
+                    outcome.as_ref().map(|_| without_private_arguments(body)).map_err(|why| why.code.to_string());
+                LedgerInput::TaskRun(RedactedRun { account, key, nonce, digest, body })
+            }
+            Some(machine) => LedgerInput::Offer(bytes.into(), machine.clone()),
+            None => LedgerInput::Command(bytes.into()),
+        };
+        let reply = self.answer(account, key, nonce, digest, outcome);
+        self.applied(input, reply)
+    }
+
+    /// Repeats the effects of a task's run from the journal.
+    pub(crate) fn replay_run(&mut self, run: RedactedRun, epoch_us: u64) -> Applied {
+        self.advance_time(epoch_us);
+        let RedactedRun { account, key, nonce, digest, ref body } = run;
+        let outcome = match body {
+            Ok(body) => self.run_task(account, &digest, body).map(|ids| pack(&ids)),
+            Err(code) => Err(Rejection { code: code.clone().into(), message: String::new() }),
+        };
+        let reply = self.answer(account, key, nonce, digest, outcome);
+        self.applied(LedgerInput::TaskRun(run), reply)
+    }
+
+    /// Uses up the nonce of a command, and keeps its reply.
+    fn answer(&mut self, sender: Name, key: PublicKey, nonce: u64, digest: Digest, outcome: Result<Vec<u8>>) -> Reply {
         self.logged.push(digest);
-        let outcome = self.perform(&command, key);
         let reply = self.reply(outcome);
-        if let Some(account) = self.accounts.by_name.get_mut(&command.account) {
-            account
-                .keys
-                .iter_mut()
-                .filter(|known| known.pubkey == key)
-                .for_each(|known| known.last_nonce = command.nonce);
-            account.replies.push_back(AnsweredCommand { nonce: command.nonce, digest, reply: reply.clone() });
+        if let Some(account) = self.accounts.by_name.get_mut(&sender) {
+            account.keys.iter_mut().filter(|known| known.pubkey == key).for_each(|known| known.last_nonce = nonce);
+            account.replies.push_back(AnsweredCommand { nonce, digest, reply: reply.clone() });
             if account.replies.len() > REPLIES_MAX {
                 account.replies.pop_front();
             }
         }
-        self.applied(LedgerInput::Command(bytes.into()), reply)
+        reply
     }
 
     /// Starts the next block, and performs all state transitions that are due.
@@ -104,19 +132,22 @@ impl Ledger {
         self.tick_market();
         if self.height().is_multiple_of(self.meter_flush_ticks) {
             self.flush_metered(|_| true);
+            self.pay_debts();
+            for lease in self.leases.open.clone() {
+                self.settle_lease(lease);
+            }
         }
         self.finish(LedgerInput::Tick)
     }
 
     /// Performs an action and returns its packed result. Every action checks everything before it changes anything.
-    fn perform(&mut self, command: &SignedCommand<'_>, key: PublicKey) -> Result<Vec<u8>> {
+    fn perform(&mut self, command: &SignedCommand<'_>, key: PublicKey, machine: Option<&Machine>) -> Result<Vec<u8>> {
         let SignedCommand { account: sender, body, kind, .. } = *command;
         match require!(Kind::from_number(kind), "kind_unknown", "no command has kind {kind:#06x}") {
             Kind::RegisterAccount => return Ok(pack(&self.register_account(sender, body)?)),
             Kind::SetRoles => self.set_roles(sender, body)?,
             Kind::GrantCode => self.grant_code(sender, body)?,
             Kind::RevokeCode => self.revoke_code(sender, body)?,
-            Kind::BindNode => self.bind_node(sender, body)?,
             Kind::CreateToken => self.create_token(sender, body)?,
             Kind::IssueToken => self.issue_token(sender, body)?,
             Kind::Transfer => self.transfer(sender, body)?,
@@ -126,24 +157,27 @@ impl Ledger {
             Kind::DeleteProtocol => self.delete_protocol(sender, body)?,
             Kind::PayProtocol => reject!("contract_only", "registry.payout is called by jobs.payout only"),
             Kind::ConnectRegistry => self.connect_registry(sender, body)?,
-            Kind::RegisterWorker => self.register_contributor(sender, body, ContributorRole::Worker)?,
-            Kind::RegisterDispatcher => self.register_contributor(sender, body, ContributorRole::Dispatcher)?,
-            Kind::DeleteWorker => self.delete_contributor(sender, body, ContributorRole::Worker)?,
-            Kind::DeleteDispatcher => self.delete_contributor(sender, body, ContributorRole::Dispatcher)?,
+            Kind::RegisterWorker => self.register_worker(sender, body)?,
+            Kind::RegisterDispatcher => self.register_dispatcher(sender, body)?,
+            Kind::DeleteWorker => self.delete_worker(sender, body)?,
+            Kind::DeleteDispatcher => self.delete_dispatcher(sender, body)?,
             Kind::NewJob => self.new_job(sender, body)?,
             Kind::RemoveJob => self.remove_job(sender, body)?,
             Kind::UpdateDispatcher => self.update_dispatcher(sender, body)?,
             Kind::Payout => return Ok(pack(&self.payout(sender, body)?)),
-            Kind::Claim => return Ok(pack(&self.claim(sender, body)?)),
             Kind::PushCold => self.push_cold(sender, body)?,
             Kind::LoadCold => self.load_cold(sender, body)?,
-            Kind::RegisterMarketWorker => return Ok(pack(&self.register_market_worker(sender, key, body)?)),
+            Kind::RegisterMarketWorker | Kind::OfferNode => return Ok(pack(&self.make_offer(command, key, machine)?)),
             Kind::ChangePrice => self.change_price(sender, body)?,
             Kind::UnregisterMarketWorker => self.unregister_market_worker(sender, body)?,
             Kind::BuyContract => return Ok(pack(&self.buy_contract(sender, key, command.nonce, body)?)),
             Kind::Acknowledge => self.acknowledge(sender, body)?,
             Kind::SetPorts => self.set_ports(sender, body)?,
             Kind::AttachJob => self.attach_job(sender, body)?,
+            Kind::ExtendAgreement => return Ok(pack(&self.extend_agreement(sender, body)?)),
+            Kind::EndAgreement => self.end_agreement_early(sender, body)?,
+            Kind::SetCheck => self.set_check(sender, body)?,
+            Kind::ExtendReservation => return Ok(pack(&self.extend_reservation(sender, body)?)),
             Kind::RegisterReservation => return Ok(pack(&self.register_reservation(sender, body)?)),
             Kind::SignCustomer => self.sign_customer(body)?,
             Kind::SignProvision => self.sign_reservation(body, Purpose::Provision)?,
@@ -151,8 +185,6 @@ impl Ledger {
             Kind::SignDelete => self.sign_reservation(body, Purpose::Delete)?,
             Kind::SetResult => self.set_result(sender, body)?,
             Kind::DeleteWorkload => self.delete_workload(sender, body)?,
-            Kind::RegisterFarm => return Ok(pack(&self.register_farm(sender, body)?)),
-            Kind::RegisterNode => self.register_node(sender, body)?,
             Kind::StartPackage => self.start_package(sender, body)?,
             Kind::CreateTask => return Ok(pack(&self.create_task(sender, body)?)),
             Kind::SetTaskStatus => self.set_task_status(sender, body)?,

@@ -88,6 +88,16 @@ impl<'a> ArgumentReader<'a> {
         if self.rest.is_empty() { None } else { self.optional(read) }
     }
 
+    /// A flag that was added to an action later.
+    pub(crate) fn appended_flag(&mut self) -> bool {
+        !self.rest.is_empty() && self.bool()
+    }
+
+    /// The name of a node, as an argument that was added to an action later. Empty if it is left out.
+    pub(crate) fn node(&mut self) -> String {
+        self.appended(|from| from.text(0..=256)).unwrap_or_default()
+    }
+
     /// A list whose items take at least `size_min` bytes each.
     pub(crate) fn list<T>(&mut self, size_min: usize, read: impl Fn(&mut Self) -> T) -> Vec<T> {
         let count = self.u32() as usize;

@@ -49,14 +49,14 @@ pub fn public_key_of(text: &str) -> Result<PublicKey> {
     Ok(require!(from_hex(text), "pubkey_invalid", "public key '{text}' must be 64 lower-case hex digits"))
 }
 
-/// The digest by which the outputs of two runs of a chunk are compared (contracts.md K-5).
+/// The digest by which the outputs of two runs of a chunk are compared (ledger spec K-5).
 ///
 /// It covers the exit code and the BLAKE3 hashes of standard output and of each output file, by path.
 pub fn output_digest(exit_code: i32, stdout: &[u8; 32], outputs: &BTreeMap<&[u8], [u8; 32]>) -> Digest {
     sha256(&[b"ZGO1", &pack(&(exit_code, stdout, outputs))])
 }
 
-/// The uuid of a job's copy. `holder` is an account, or a copy number starting at 1 (contracts.md K-4 and K-11).
+/// The uuid of a job's copy. `holder` is an account, or a copy number starting at 1 (ledger spec K-4 and K-11).
 pub fn copy_id(job: [u8; 16], holder: u64) -> [u8; 16] {
     let digest = sha256(&[b"ZGJ1", &halves_of(job), &holder.to_le_bytes()]);
     *digest.first_chunk().expect("a hash has 32 bytes")

@@ -41,16 +41,18 @@ impl Replay {
             (ledger @ None, LedgerInput::Genesis(genesis)) => *ledger = Some(Ledger::new(&genesis, epoch_us).0),
             (None, _) | (Some(_), LedgerInput::Genesis(_)) => return Err(JournalError::Different { number }),
             (Some(ledger), LedgerInput::Command(command)) => drop(ledger.apply(&command, epoch_us)),
+            (Some(ledger), LedgerInput::TaskRun(run)) => drop(ledger.replay_run(run, epoch_us)),
             (Some(ledger), LedgerInput::Tick) => drop(ledger.tick(epoch_us)),
-            (Some(ledger), LedgerInput::WorkerHeartbeats(workers)) => {
-                drop(ledger.on_worker_heartbeats(&workers, epoch_us))
+            (Some(ledger), LedgerInput::NodesUp(nodes)) => drop(ledger.on_nodes_up(&nodes, epoch_us)),
+            (Some(ledger), LedgerInput::Offer(command, machine)) => {
+                drop(ledger.apply_on(&command, Some(&machine), epoch_us))
             }
-            (Some(ledger), LedgerInput::NodeJoined(name, node)) => drop(ledger.bind_own_node(name, node, epoch_us)),
-            (Some(ledger), LedgerInput::Compared(address, chunks)) => drop(ledger.compare(address, &chunks, epoch_us)),
+            (Some(ledger), LedgerInput::Checked(address, results)) => {
+                drop(ledger.end_check(address, &results, epoch_us))
+            }
             (Some(ledger), LedgerInput::AgreementEnded(address)) => drop(ledger.end_agreement(address, epoch_us)),
-            (Some(ledger), LedgerInput::ContainerHeartbeats(running)) => {
-                drop(ledger.on_container_heartbeats(&running, epoch_us))
-            }
+            (Some(ledger), LedgerInput::NodesSuspect(nodes)) => drop(ledger.suspend(&nodes, epoch_us)),
+            (Some(ledger), LedgerInput::ProjectOpened(name)) => drop(ledger.open_project(name, epoch_us)),
             (Some(ledger), LedgerInput::WorkloadReported(at, state, message, data)) => {
                 drop(ledger.report_workload(at, state, &message, &data, epoch_us));
             }

@@ -1,6 +1,6 @@
 //! The table of actions: number, name, arguments and results of each.
 //!
-//! Numbers and names are those of contracts.md. The contracts read packed arguments by position and do not use the
+//! Numbers and names are those of the ledger spec. The contracts read packed arguments by position and do not use the
 //! names. Clients, gateways and the documentation are derived from this table.
 
 use serde_json::{Map, Value};
@@ -20,6 +20,8 @@ pub enum Type {
     Asset,
     /// Money for an hour of CPU time.
     Rate,
+    /// An amount of `Symbol::MONEY` for an hour of a GiB, packed in smallest units.
+    SizeRate,
     /// An amount of `Symbol::MONEY`, packed in smallest units.
     Money,
     Text,
@@ -50,8 +52,8 @@ impl Type {
             List(_) | Roles => Some(Value::Array(Vec::new())),
             Pairs => Some(Value::Object(Map::new())),
             Or(_, text) => Some(text.into()),
-            U16 | U32 | U64 | Name | Asset | Rate | Money | Text | Bytes | Uuid | Key | Hash | Signature | Address
-            | Word(_) => None,
+            U16 | U32 | U64 | Name | Asset | Rate | SizeRate | Money | Text | Bytes | Uuid | Key | Hash | Signature
+            | Address | Word(_) => None,
         }
     }
 }
@@ -67,14 +69,16 @@ pub struct ActionFields {
 }
 
 use Type::{
-    Address, Asset, Bytes, Flag, Hash, Key, List, Money, Name, Optional, Or, Pairs, Rate, Roles, Signature, Text, U16,
-    U32, U64, Uuid, Word,
+    Address, Asset, Bytes, Flag, Hash, Key, List, Money, Name, Optional, Or, Pairs, Rate, Roles, Signature, SizeRate,
+    Text, U16, U32, U64, Uuid, Word,
 };
 
 /// Roles of accounts, from the lowest bit on.
 pub const ROLES: [&str; 5] = ["operator", "worker", "dispatcher", "storage", "gateway"];
-const NO_UUID: &str = "00000000-0000-0000-0000-000000000000";
 const NO_PAY: Type = Or(&Rate, "0 ZIG/cpu-hour");
+const FREE_SIZE: Type = Or(&SizeRate, "0 ZIG/gib-hour");
+/// The name of one of the nodes of an account. It may be left out if there is only one.
+const NODE: Type = Optional(&Text);
 /// A text that may be left out.
 const NOTE: Type = Or(&Text, "");
 
@@ -114,10 +118,9 @@ kinds! {
     IssueToken = 0x0006 "tokissue" (contract: Name, to: Name, quantity: Asset, memo: NOTE);
     Transfer = 0x0007 "toktransfer" (contract: Name, from: Name, to: Name, quantity: Asset, memo: NOTE);
     RetireToken = 0x0008 "tokretire" (contract: Name, quantity: Asset, memo: NOTE);
-    BindNode = 0x0009 "bindnode" (account: Name, node_uuid: Optional(&Uuid));
     ConnectRegistry = 0x0101 "conntoreg" (registry_contract: Name);
-    RegisterWorker = 0x0102 "regworker" (worker: Name, researcher: Name);
-    DeleteWorker = 0x0103 "delworker" (worker: Name, researcher: Name);
+    RegisterWorker = 0x0102 "regworker" (worker: Name, researcher: Name, cpus: Optional(&U32), node: NODE);
+    DeleteWorker = 0x0103 "delworker" (worker: Name, researcher: Name, node: NODE);
     RegisterDispatcher = 0x0104 "regdisptch" (dispatcher: Name, researcher: Name);
     DeleteDispatcher = 0x0105 "deldisptch" (dispatcher: Name, researcher: Name);
     NewJob = 0x0106 "newjob" (researcher: Name, worker: Name, time: U64);
@@ -127,23 +130,30 @@ kinds! {
         -> (quantity: Asset, transferred: Flag);
     PushCold = 0x010a "coldpush" (shard: U16, file: Uuid, digest: Hash);
     LoadCold = 0x010b "coldload" (shard: U16, file: Uuid, content: Bytes);
-    Claim = 0x010c "claim" () -> (paid: List(&Asset));
     AddProtocol = 0x0201 "addprotocol" (title: Text, owner: Name, researcher: Name, datadir: NOTE,
-        fundaccount: Name, fund: Asset, tokencontract: Name, dispatcher_pay: NO_PAY, pay: Rate);
+        fundaccount: Name, fund: Asset, tokencontract: Name, dispatcher_pay: NO_PAY, pay: Rate, pay_by_hand: Flag);
     DeleteProtocol = 0x0202 "delprotocol" (owner: Name, researcher: Name);
     PayProtocol = 0x0203 "registry.payout" (owner: Name, researcher: Name, worker: Name, unpaid_time: U64,
         type: Text);
     FundProtocol = 0x0204 "fundprotocol" (owner: Name, researcher: Name, quantity: Asset);
     RegisterMarketWorker = 0x0301 "registerWorker" (max_length: U64, price: Money, name: Text, app_type: NOTE,
-        tester: Flag, deposit: Optional(&Money)) -> (index: U32);
-    ChangePrice = 0x0302 "changeWorkerPrice" (price: Money);
-    UnregisterMarketWorker = 0x0303 "unregisterWorker" ();
+        tester: Flag, node: NODE) -> (index: U32);
+    ChangePrice = 0x0302 "changeWorkerPrice" (price: Money, node: NODE);
+    UnregisterMarketWorker = 0x0303 "unregisterWorker" (node: NODE);
     BuyContract = 0x0305 "buyContract" (redundancy: Or(&U32, "1"), length: U64, value: Money,
         max_price: Optional(&Money), app_type: NOTE, workers: List(&Name)) -> (address: Address, cost: Money, returned: Money,
-        end: U64, reason: Text);
+        end: U64, reason: Text, testing: Money);
     Acknowledge = 0x0306 "acknowledge" (agreement: Address, endpoint: Text, dtport: U16, port: U16);
     SetPorts = 0x0307 "setPorts" (agreement: Address, dtport: U16, port: U16);
     AttachJob = 0x0309 "attachJob" (agreement: Address, job: Uuid);
+    OfferNode = 0x030a "offer"
+        (node: NOTE, to: List(&Name), price: NO_PAY, memory_price: FREE_SIZE, disk_price: FREE_SIZE, disk: Or(&U32, "0"),
+            max_length: Or(&U64, "86400"), app_type: NOTE, tester: Flag, sign_orders: Flag)
+        -> (index: U32);
+    ExtendAgreement = 0x030b "extendContract" (agreement: Address, length: U64) -> (cost: Money, end: U64);
+    EndAgreement = 0x030c "endContract" (agreement: Address);
+    SetCheck = 0x030d "setCheck" (command: List(&Text));
+
     RegisterReservation = 0x0401 "reservation_register" (json: Text, customer_tid: U32,
         customer_signature: Optional(&Signature)) -> (id: U32, epoch: U64, next_action: Word(&NextAction::WORDS));
     SignCustomer = 0x0402 "sign_customer" (reservation_id: U32, signature: Signature);
@@ -153,10 +163,8 @@ kinds! {
     SetResult = 0x0406 "set_workload_result" (global_workload_id: Text, category: Word(&Category::WORDS),
         state: Word(&ResultState::WORDS), message: NOTE, data_json: NOTE, signature: Signature);
     DeleteWorkload = 0x0407 "workload_deleted" (workload_id: Text, node_id: NOTE);
-    RegisterFarm = 0x0408 "register_farm" (name: Text) -> (farm_id: U32);
-    RegisterNode = 0x0409 "register_node" (account: Name, farm_id: Or(&U32, "0"), node_uuid: Or(&Uuid, NO_UUID),
-        cpu: U32, memory: U32, hdd: Or(&U32, "0"), ssd: Or(&U32, "0"), rate: NO_PAY);
     StartPackage = 0x040a "package_start" (name: Text);
+    ExtendReservation = 0x040b "reservation_extend" (reservation_id: U32, seconds: U64) -> (cost: Money, end: U64);
     CreateTask = 0x0501 "task_create" (repository: Text, name: NOTE, idempotency_key: NOTE,
         on_behalf_of: Optional(&Name)) -> (task_id: U64);
     SetTaskStatus = 0x0502 "task_status" (task_id: U64, status: Word(&TaskStatus::WORDS), digest: Optional(&Hash),
@@ -168,6 +176,20 @@ kinds! {
 }
 
 impl Kind {
+    /// Number of arguments that the specification has. A body may end before those that were appended later.
+    pub(crate) fn first_arguments(self) -> usize {
+        let appended = match self {
+            Self::RegisterWorker => 2,
+            Self::DeleteWorker
+            | Self::AddProtocol
+            | Self::RegisterMarketWorker
+            | Self::ChangePrice
+            | Self::UnregisterMarketWorker => 1,
+            _ => 0,
+        };
+        self.action().arguments.len() - appended
+    }
+
     pub fn from_number(number: u16) -> Option<Self> {
         Self::ALL.iter().map(|(kind, _)| *kind).find(|kind| *kind as u16 == number)
     }

@@ -14,12 +14,13 @@ use crate::record::{JournalRecord, LedgerInput};
 use crate::table::accounts::{Account, Accounts, GATEWAY, OPERATOR};
 use crate::table::earnings::{Earning, Earnings, Work};
 use crate::table::jobs::Jobs;
+use crate::table::lease::Leases;
 use crate::table::market::Market;
 use crate::table::registry::Registry;
 use crate::table::reservations::Reservations;
 use crate::table::tasks::Tasks;
 use crate::table::tokens::Tokens;
-use crate::{Digest, Genesis, Name, Reply, Result, Symbol};
+use crate::{Digest, Genesis, Name, Reply, Result};
 
 const BLOCK_HASHES_MAX: usize = 256;
 /// Number of past events kept for reading.
@@ -48,6 +49,8 @@ pub struct Ledger {
     /// The block height: the number of ticks so far.
     height: u64,
     pub(crate) epoch_us: u64,
+    /// The time at which the current block began.
+    pub(crate) block_us: u64,
     /// Hashes of the last blocks, the newest last.
     block_hashes: VecDeque<Digest>,
     /// Digests of the commands since the last tick.
@@ -64,6 +67,7 @@ pub struct Ledger {
     pub(crate) jobs: Jobs,
     pub(crate) earnings: Earnings,
     pub(crate) market: Market,
+    pub(crate) leases: Leases,
     pub(crate) reservations: Reservations,
     pub(crate) tasks: Tasks,
 }
@@ -82,6 +86,7 @@ impl Ledger {
             meter_flush_ticks: genesis.meter_flush_ticks,
             height: 0,
             epoch_us,
+            block_us: epoch_us,
             block_hashes: VecDeque::from([sha256(&[b"ZGB0", &halves_of(cluster)])]),
             logged: Vec::new(),
             seq: 0,
@@ -93,6 +98,7 @@ impl Ledger {
             jobs: Jobs { is_connected: true, ..Jobs::default() },
             earnings: Earnings::default(),
             market: Market::new(genesis.market.clone()),
+            leases: Leases::default(),
             reservations: Reservations {
                 is_started: genesis.has_reservations,
                 cancels_unprovisioned: genesis.cancels_unprovisioned,
@@ -159,6 +165,7 @@ impl Ledger {
     /// Starts a block whose hash covers the commands since the last one.
     pub(crate) fn next_block(&mut self) {
         self.height += 1;
+        self.block_us = self.epoch_us;
         let commands = sha256(&self.logged.iter().map(|digest| &digest[..]).collect::<Vec<_>>());
         let hash = sha256(&[b"ZGB1", &self.block_hash(), &self.height.to_le_bytes(), &commands]);
         self.logged.clear();
@@ -194,9 +201,13 @@ impl Ledger {
     }
 
     /// Records that an account has earned something.
-    pub(crate) fn earn(&mut self, account: Name, customer: Name, work: Work, symbol: Symbol) {
-        let earning = Earning { seq: self.seq, epoch: self.epoch(), customer, work };
-        self.earnings.add(account, earning, symbol);
+    pub(crate) fn earn(&mut self, account: Name, customer: Name, work: Work) {
+        self.earnings.add(Earning { seq: self.seq, epoch: self.epoch(), customer, account, work });
+    }
+
+    /// The account that owns the cluster's nodes: that of its first operator.
+    pub fn cluster_account(&self) -> Name {
+        self.accounts.name_of(1).expect("the genesis has an operator")
     }
 
     pub(crate) fn reply(&self, outcome: Result<Vec<u8>>) -> Reply {
@@ -237,25 +248,19 @@ impl Ledger {
     }
 
     fn check_market(&self) {
-        let Market { rules, workers, agreements, open, .. } = &self.market;
+        self.leases.check_invariants();
+        let Market { rules, agreements, open, .. } = &self.market;
         let (contract, symbol) = rules.token;
-        let escrows: u64 = agreements.values().map(|agreement| agreement.escrow).sum();
+        let escrows: u64 = self.leases.open_ones().map(|lease| lease.escrow).sum();
         let funds = self.registry.protocols.values();
         let funds = funds.filter(|protocol| (protocol.tokencontract, protocol.fund.symbol) == (contract, symbol));
-        let deposits: u64 = workers.values().map(|worker| worker.deposit).sum();
-        let reserved: u64 = self.reservations.by_id.values().map(|reservation| reservation.escrow).sum();
-        let locked = (escrows + deposits + reserved) as i64 + funds.map(|protocol| protocol.fund.amount).sum::<i64>();
-        assert_eq!(
-            self.tokens.locked(contract, symbol),
-            locked,
-            "all escrow belongs to agreements, deposits, reservations and protocols"
-        );
-        for (name, worker) in workers {
-            let serves = |address| {
-                let agreement = &agreements[&address];
-                agreement.is_open() && agreement.workers.iter().any(|worker| worker.account == *name)
-            };
-            assert!(worker.agreement.is_none_or(serves), "'{name}' is assigned to an agreement that it does not serve");
+        let locked = escrows as i64 + funds.map(|protocol| protocol.fund.amount).sum::<i64>();
+        assert_eq!(self.tokens.locked(contract, symbol), locked, "all escrow belongs to leases and protocols");
+        for agreement in agreements.values() {
+            for worker in &agreement.workers {
+                assert_eq!(worker.has_left, !self.leases.open.contains(&worker.lease));
+            }
+            assert!(agreement.is_open() || agreement.leases().all(|lease| !self.leases.open.contains(&lease)));
         }
         assert_eq!(agreements.values().filter(|agreement| agreement.is_open()).count(), open.len());
     }

@@ -2,7 +2,7 @@
 //!
 //! `Ledger::apply` takes a signed command and makes all of its changes or none. There are no clocks, no randomness and no
 //! floating-point arithmetic, so everybody who applies the same inputs has the same balances. Amounts that would overflow are
-//! rejected.
+//! rejected. Comments cite the rules as "ledger spec"; they are in doc/ledger-rules.md.
 //!
 //! Terms used throughout:
 //!
@@ -11,7 +11,8 @@
 //! - A *tid* is the number of an account.
 //! - A uuid in *text order* has its bytes in the order in which it is written, unlike its packed form.
 //! - A *protocol* is a fund that pays workers and *dispatchers* (load balancers) for a researcher's jobs.
-//! - A *farm* is a set of nodes that their owner, the *farmer*, offers for reservations.
+//! - An *offer* says whom a node serves and at which price. Orders call the node's owner its *farmer*.
+//! - A *lease* is a node that an agreement or a reservation holds and pays for by time.
 //!
 //! The files form layers. Each uses only those below it:
 //!
@@ -69,13 +70,13 @@ pub use record::WorkloadId;
 use reply::Result;
 pub use reply::{Rejection, Reply};
 pub use table::accounts::{Account, AccountKey, Login, OPERATOR};
-pub use table::agreement::{Address, Agreement, AgreementState, AgreementWorker, ComparedChunks, Tester, majority};
+pub use table::agreement::{Address, Agreement, AgreementState, AgreementWorker, Check, CheckResult, Tester, majority};
 pub use table::jobs::{Contribution, ContributorRole, MeteredWork};
-pub use table::market::{MarketRules, MarketWorker, Reputation};
+pub use table::market::{Machine, MarketRules, NodeUuid, Offer, Prices, Reputation};
 pub use table::registry::Protocol;
 pub use table::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 pub use table::reservations::{
-    Farm, FarmNode, NextAction, Reservation, ReservationSignature, ResultState, WorkloadResult, node_id, parse_gwid,
+    NextAction, Reservation, ReservationSignature, ResultState, WorkloadResult, node_id, parse_gwid,
 };
 pub use table::shards::{JobRow, StoredShard};
 pub use table::tasks::{self, Task, TaskRun, TaskRunEnd, TaskStatus};

@@ -22,6 +22,11 @@ impl Rate {
         Ok(Self(hourly))
     }
 
+    /// A price in smallest units of the market's token. One above the largest amount becomes that amount.
+    pub(crate) fn of_money(units: u128) -> Self {
+        Self(Asset::money(units.min(AMOUNT_MAX as u128) as u64))
+    }
+
     pub fn hourly(self) -> Asset {
         self.0
     }
@@ -34,6 +39,12 @@ impl Rate {
     /// The pay for `time` microseconds.
     pub fn earned(self, time: u64) -> Due {
         Due(self.0.amount as u128 * u128::from(time))
+    }
+
+    /// The smallest units that pay for `time` microseconds, rounded up. `None` if no account can have so many.
+    pub(crate) fn cost(self, time: u128) -> Option<u64> {
+        let units = (self.0.amount as u128).checked_mul(time)?.div_ceil(HOUR_US);
+        (units <= AMOUNT_MAX as u128).then_some(units as u64)
     }
 
     /// The time in microseconds that this money pays for.

@@ -6,7 +6,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::packed::pack;
 use crate::{
-    Address, ComparedChunks, Digest, Genesis, Login, MeteredWork, Name, PublicKey, ResultState, StoredShard, TaskRunEnd,
+    Address, CheckResult, Digest, Genesis, Login, Machine, MeteredWork, Name, NodeUuid, PublicKey, ResultState,
+    StoredShard, TaskRunEnd,
 };
 
 /// A reservation and the number of its workload.
@@ -17,10 +18,10 @@ pub type WorkloadId = (u32, u32);
 pub enum LedgerInput<'a> {
     /// Always the first input, and never a later one.
     Genesis(Genesis),
-    /// The bytes of a signed command.
+    /// The bytes of a signed command, unless it runs a task.
     Command(Cow<'a, [u8]>),
     Tick,
-    /// A chunk ended successfully.
+    /// Runs of a paid job have held a node.
     Work(MeteredWork),
     /// The paid job with this number has ended.
     WorkEnded(u64),
@@ -28,16 +29,16 @@ pub enum LedgerInput<'a> {
     RunEnded([u8; 16], TaskRunEnd),
     /// The masters stored the rows of a shard in a file.
     ShardStored(StoredShard),
-    /// These workers of the market are up.
-    WorkerHeartbeats(Vec<Name>),
-    /// This node joined the cluster with the account's invitation.
-    NodeJoined(Name, [u8; 16]),
-    /// The outputs of an agreement's workers and testers were compared.
-    Compared(Address, Vec<ComparedChunks>),
+    /// These nodes are up.
+    NodesUp(Vec<NodeUuid>),
+    /// The bytes of a signed command that offers this node.
+    Offer(Cow<'a, [u8]>, Machine),
+    /// The check of an agreement has ended, with these results.
+    Checked(Address, Vec<(NodeUuid, CheckResult)>),
     /// The job of an agreement has ended.
     AgreementEnded(Address),
-    /// These reserved containers are running.
-    ContainerHeartbeats(Vec<WorkloadId>),
+    /// Jobs fail on these nodes that succeed elsewhere.
+    NodesSuspect(Vec<NodeUuid>),
     /// The result of a reserved workload: its state, a message, and data in JSON.
     WorkloadReported(WorkloadId, ResultState, Cow<'a, str>, Cow<'a, str>),
     /// A login of the account has authorized this key.
@@ -46,6 +47,21 @@ pub enum LedgerInput<'a> {
     LoginsEnded(Vec<(Name, Login)>),
     /// The account was removed from the cluster. Its money goes to the other one, if there is one.
     AccountClosed(Name, Option<Name>),
+    /// A project of this name was created.
+    ProjectOpened(Name),
+    TaskRun(RedactedRun),
+}
+
+/// A command that runs a task, as the journal has it. The journal is public, and the command line and the parameters of
+/// a run are not. So they are left out, and with them the signature.
+#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+pub struct RedactedRun {
+    pub account: Name,
+    pub key: PublicKey,
+    pub nonce: u64,
+    pub digest: Digest,
+    /// The arguments without the private ones, or the code with which the command was rejected.
+    pub body: Result<Vec<u8>, String>,
 }
 
 /// An input with the hash of the ledger after it.

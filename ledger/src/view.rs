@@ -55,6 +55,7 @@ impl Ledger {
             ["accounts", name] => query.row(self.account_json(name.parse()?)?),
             ["accounts", name, "balances"] => self.balances_page(name.parse()?, query),
             ["accounts", name, "history"] => self.history_page(name.parse()?, query),
+            ["accounts", name, "statement"] => query.row(self.statement_json(name.parse()?)?),
             ["accounts", name, "grants"] => self.grants_page(name.parse()?, query),
             ["earnings"] => self.earnings_page(query),
             ["tokens", contract, code] => query.row(self.token_json(contract.parse()?, code)?),
@@ -76,7 +77,9 @@ impl Ledger {
             ["protocols", owner] => query.row(self.main_protocol_json(owner.parse()?)?),
             ["protocols", owner, researcher] => query.row(self.protocol_json(owner.parse()?, researcher.parse()?)?),
             ["market", "workers"] => self.market_workers_page(query),
-            ["market", "workers", name] => query.row(self.market_worker_json(name.parse()?)?),
+            ["market", "workers", name] => query.row(self.market_worker_json(name)?),
+            ["market", "quote"] => self.quote_json(query),
+            ["market", "check"] => query.row(json!({ "command": self.check_command_line() })),
             ["market", "agreements"] => self.agreements_page(query),
             ["market", "agreements", address] => query.row(self.agreement_json(address)?),
             ["market", "mailbox"] => self.letters_page(mailbox, query),
@@ -88,9 +91,6 @@ impl Ledger {
             ["tasks", id] => query.row(self.task_json(id)?),
             ["results"] => self.runs_page(query),
             ["results", id] => query.row(self.run_json(id)?),
-            ["farms"] => self.farms_page(query),
-            ["farms", "nodes"] => self.farm_nodes_page(query),
-            ["farms", "nodes", node] => query.row(self.farm_node_json(node)?),
             _ => reject!("path_unknown", "unknown path '{path}'"),
         }
     }
@@ -105,7 +105,7 @@ impl Ledger {
             "seq": self.seq,
             "block_hash": hex(&self.block_hash()),
             "accounts": self.accounts.by_name.len(),
-            "workers": self.market.workers.len(),
+            "workers": self.market.offers.len(),
         })
     }
 

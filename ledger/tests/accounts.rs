@@ -53,22 +53,6 @@ fn closed_registration_is_for_operators_only() {
 }
 
 #[test]
-fn a_node_is_bound_to_one_account() {
-    let mut world = World::new();
-    let bind = |account: &str, node: u8| Body::default().name(account).raw(&[1]).raw(&[node; 16]);
-    world.accept("operator", Kind::BindNode, bind("alice", 7));
-    assert_eq!(world.submit("operator", Kind::BindNode, bind("clusterjobs", 7)), Err("node_bound"));
-    world.accept("operator", Kind::BindNode, bind("alice", 8));
-    world.accept("operator", Kind::BindNode, bind("clusterjobs", 7));
-    world.accept("operator", Kind::BindNode, Body::default().name("alice").raw(&[0]));
-    assert_eq!(world.ledger.account(name("alice")).unwrap().node, None);
-    assert_eq!(
-        world.submit("operator", Kind::BindNode, Body::default().name("alice").raw(&[2])),
-        Err("body_malformed")
-    );
-}
-
-#[test]
 fn accounts_grant_and_revoke_for_themselves() {
     let mut world = World::new();
     let grant = |account: &str| Body::default().name(account).name("clusterreg");

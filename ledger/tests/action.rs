@@ -96,6 +96,7 @@ fn sample(of: &Type) -> Value {
         Type::Name => json!("zzzzzzzzzzzzj"),
         Type::Asset => json!("-12.3456 ZIG"),
         Type::Rate => json!("12.3456 ZIG/cpu-hour"),
+        Type::SizeRate => json!("12.3456 ZIG/gib-hour"),
         Type::Money => json!("12.3456 ZIG"),
         Type::Text => json!("{\"zürich\": \"✓\"}\n"),
         Type::Bytes => json!("AP/+"),

@@ -1,34 +1,16 @@
-//! Simulates a market to show that cheating never pays. It includes workers that fake outputs, testers that collude
-//! with them, and accounts that come back under new names.
+//! Buyers, sellers and testers do at random whatever the market lets them do. A count that is kept here, apart from the
+//! ledger, says what each must have been paid.
 
 use std::collections::BTreeMap;
 
 use crate::support::*;
-use ed25519_dalek::SigningKey;
-use ledger::{ComparedChunks, Kind, Name, majority};
+use ledger::{Address, CheckResult, Kind};
+use serde_json::json;
 
-const ROUNDS: u64 = 10_000;
-/// Length of an agreement in blocks, and the price per block.
-const LENGTH: u64 = 10;
-const PRICE: u64 = 5;
-const DEPOSIT: u64 = LENGTH * PRICE;
-/// Number of chunks per job, and how many of them the testers run again.
-const CHUNKS: u64 = 100;
-const SAMPLE: u64 = 8;
-
-/// How an account behaves when it works or tests.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Conduct {
-    Honest,
-    /// Invents all outputs, different ones each time.
-    Liar,
-    /// Invents one output in ten, to earn the full price with less work.
-    LazyLiar,
-    /// Makes the same false outputs as its accomplices, and confirms theirs.
-    Accomplice,
-}
-
-use Conduct::{Accomplice, Honest, LazyLiar, Liar};
+/// Each of them buys, sells and tests. The first three compute checks correctly.
+const PEOPLE: [&str; 6] = ["bob", "carol", "dave", "eve", "fay", "gus"];
+const HONEST: usize = 3;
+const MONEY: i64 = 1_000_000;
 
 /// A simple random number generator (SplitMix64), so that every run is the same.
 struct Chance(u64);
@@ -40,113 +22,113 @@ impl Chance {
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         (mixed ^ mixed >> 31) % end
     }
-
-    /// The output of a chunk; 0 is the correct one.
-    fn output(&mut self, conduct: Conduct, chunk: u64) -> u64 {
-        match conduct {
-            Honest => 0,
-            LazyLiar if !chunk.is_multiple_of(10) => 0,
-            Liar | LazyLiar => 2 + self.below(1 << 60),
-            Accomplice => 1,
-        }
-    }
 }
 
 struct Market {
     world: World,
-    conduct: BTreeMap<Name, Conduct>,
-    /// Money that accounts of each conduct have brought to the market.
-    brought: BTreeMap<Conduct, i64>,
+    chance: Chance,
+    /// The price of one CPU for a block, by seller.
+    prices: BTreeMap<String, i64>,
+    /// The same at the purchase of each agreement.
+    bought: BTreeMap<Address, BTreeMap<String, i64>>,
+    /// What each account must have gained.
+    gains: BTreeMap<String, i64>,
 }
 
 impl Market {
-    /// Adds a worker account with a deposit. Its name and key are derived from a counter.
-    fn join(&mut self, conduct: Conduct) {
-        let number = self.conduct.len();
-        let letter = |place: u32| char::from(b'a' + (number / 26_usize.pow(place) % 26) as u8);
-        let account: String = ['w', letter(2), letter(1), letter(0)].into_iter().collect();
-        let secret = std::array::from_fn(|at| if at < 8 { (number as u64).to_le_bytes()[at] } else { 99 });
-        self.world.register_with(&account, SigningKey::from_bytes(&secret));
-        self.world.give(&account, DEPOSIT);
-        let offer = Body::default().u64(LENGTH).u64(PRICE).text("w").text("").raw(&[1, 1]).u64(DEPOSIT);
-        self.world.accept(&account, Kind::RegisterMarketWorker, offer);
-        self.conduct.insert(name(&account), conduct);
-        *self.brought.entry(conduct).or_default() += DEPOSIT as i64;
+    fn offer(&mut self, seller: &str) {
+        let price = self.chance.below(4) as i64;
+        self.world.offer(
+            seller,
+            json!({ "price": format!("{}.{:02} ZIG/cpu-hour", 36 * price / 100, 36 * price % 100), "tester": true }),
+        );
+        self.prices.insert(seller.into(), price);
     }
 
-    /// Buys the time of one worker, runs a job on it, and lets the testers run a sample again.
-    fn round(&mut self, chance: &mut Chance) {
-        let world = &mut self.world;
-        let everybody: Vec<Name> = self.conduct.keys().copied().collect();
-        let wanted = Body::default().u32(1).u64(LENGTH).u64(DEPOSIT).raw(&[0]).text("").u32(0);
-        // Bypass `World::accept`, whose checks get slower with each round.
-        let mut accept = |kind, body| {
-            let command = world.command("alice", kind, body);
-            world.ledger.apply(&command, NOW).reply.outcome.expect("it is valid")
+    /// Somebody sends a command, which may be refused.
+    fn command(&mut self) {
+        let who = PEOPLE[self.chance.below(6) as usize];
+        let known = self.bought.keys().filter(|address| self.world.ledger.agreement(**address).unwrap().is_open());
+        let address =
+            Body::default().raw(known.copied().nth(self.chance.below(2) as usize).as_ref().unwrap_or(&[0; 20]));
+        let length = 1 + self.chance.below(90);
+        let (kind, body) = match self.chance.below(8) {
+            0 => return self.offer(who),
+            1 => (Kind::UnregisterMarketWorker, Body::default()),
+            2 => (Kind::EndAgreement, address),
+            3 => (Kind::ExtendAgreement, address.u64(length)),
+            4 => (Kind::Acknowledge, address.text("x").u16(1).u16(1)),
+            _ => {
+                let wanted = json!({ "redundancy": 1 + self.chance.below(3), "length": length, "value": 10_000 });
+                (Kind::BuyContract, named(Kind::BuyContract, wanted))
+            }
         };
-        let returned = accept(Kind::BuyContract, wanted);
-        let address = *returned.first_chunk().expect("an address");
-        assert_ne!(address, [0; 20], "{:?}", &returned[48..]);
-        accept(Kind::AttachJob, Body::default().raw(&address).raw(&[7; 16]));
-        world.ledger.on_worker_heartbeats(&everybody, NOW);
-        world.ledger.tick(NOW);
+        let returned = self.world.submit(who, kind, body).ok().filter(|_| kind == Kind::BuyContract);
+        if let Some(address) = returned.map(|it| *it.first_chunk().unwrap()).filter(|address| *address != [0; 20]) {
+            self.bought.insert(address, self.prices.clone());
+        }
+    }
 
-        let agreement = world.ledger.agreement(address).expect("it was bought").clone();
-        let accounts: Vec<Name> = std::iter::once(agreement.workers[0].account)
-            .chain(agreement.testers.iter().map(|tester| tester.account))
-            .collect();
-        assert_eq!(accounts.len(), 3);
-        let first = chance.below(CHUNKS);
-        let mut compared: Vec<ComparedChunks> =
-            accounts.iter().map(|account| ComparedChunks { account: *account, agreed: 0, differed: 0 }).collect();
-        for chunk in 0..CHUNKS {
-            let is_sampled = ((chunk + CHUNKS - first) % CHUNKS).is_multiple_of(CHUNKS / SAMPLE);
-            let runs = &accounts[..if is_sampled { 3 } else { 1 }];
-            let outputs: Vec<u64> = runs.iter().map(|account| chance.output(self.conduct[account], chunk)).collect();
-            let Some(right) = majority(&outputs) else { continue };
-            for (output, chunks) in outputs.iter().zip(&mut compared) {
-                *(if output == right { &mut chunks.agreed } else { &mut chunks.differed }) += 1;
+    /// Adds a block in which some nodes are down.
+    fn block(&mut self) {
+        let up: Vec<&str> = PEOPLE.into_iter().filter(|_| self.chance.below(10) > 0).collect();
+        self.world.ledger.on_nodes_up(&up.iter().copied().map(node_of).collect::<Vec<_>>(), NOW);
+        for (address, prices) in &self.bought {
+            let agreement = self.world.ledger.agreement(*address).unwrap();
+            let testers = self.world.ledger.current_testers(agreement).filter(|_| agreement.check.is_some());
+            let held = agreement.serving().map(|it| (it.account, 8)).chain(testers.map(|it| (it.account, 1)));
+            for (seller, cpus) in held.map(|(seller, cpus)| (seller.to_string(), cpus)) {
+                let pay = if up.contains(&&*seller) { cpus * prices[&seller] } else { 0 };
+                *self.gains.entry(seller).or_default() += pay;
+                *self.gains.entry(agreement.client.to_string()).or_default() -= pay;
             }
         }
-        world.ledger.compare(address, &compared, NOW);
-        world.ledger.on_worker_heartbeats(&everybody, NOW);
-        world.ledger.tick(NOW);
-        world.ledger.end_agreement(address, NOW);
+        self.world.ledger.tick(NOW);
     }
 
-    /// The profit of all accounts that behave in one way: their money now, less the money that they began with.
-    fn gain(&self, conduct: Conduct) -> i64 {
-        let accounts = self.conduct.iter().filter(|(_, of)| **of == conduct);
-        let owned = accounts.map(|(account, _)| {
-            let deposit = self.world.ledger.market_worker(*account).map_or(0, |worker| worker.deposit as i64);
-            deposit + self.world.units(&account.to_string())
-        });
-        owned.sum::<i64>() - self.brought.get(&conduct).copied().unwrap_or(0)
+    /// The others invent outputs, each their own, fail, or do not answer.
+    fn answer_checks(&mut self) {
+        for (address, ..) in self.world.ledger.running_checks().collect::<Vec<_>>() {
+            let results = PEOPLE.iter().enumerate().map(|(number, who)| {
+                let result = match self.chance.below(4) {
+                    _ if number < HONEST => CheckResult::Output([0; 32]),
+                    0 => CheckResult::Output([0; 32]),
+                    1 => CheckResult::Failed,
+                    2 => CheckResult::Missing,
+                    _ => CheckResult::Output([number as u8; 32]),
+                };
+                (node_of(who), result)
+            });
+            self.world.ledger.end_check(address, &results.collect::<Vec<_>>(), NOW);
+        }
     }
 }
 
 #[test]
-fn ten_thousand_rounds_cheating_earns_less_than_its_deposit() {
-    let mut market = Market { world: World::with_money(), conduct: BTreeMap::new(), brought: BTreeMap::new() };
-    for conduct in [Honest, Liar, Honest, LazyLiar, Honest, Accomplice, Honest, Accomplice, Honest, Honest] {
-        market.join(conduct);
+fn everybody_gets_the_price_of_the_time_that_a_node_was_held_and_up() {
+    let mut world = World::with_money();
+    (20..).zip(&PEOPLE[1..]).for_each(|(key, who)| world.register(who, key));
+    PEOPLE.iter().for_each(|who| world.give(who, MONEY as u64));
+    let (prices, bought, gains) = Default::default();
+    let mut market = Market { world, chance: Chance(1), prices, bought, gains };
+    PEOPLE.iter().for_each(|who| market.offer(who));
+    for _ in 0..3_000 {
+        market.command();
+        market.block();
+        market.answer_checks();
     }
-    let mut chance = Chance(1);
-    for round in 0..ROUNDS {
-        market.round(&mut chance);
-        // An account that has lost its deposit returns under a new name.
-        let is_out = |account: &Name| market.world.ledger.market_worker(*account).unwrap().deposit < DEPOSIT;
-        let out = market.conduct.iter().filter(|(account, _)| is_out(account));
-        let missing = out.count() + 10 - market.conduct.len();
-        if round % 100 == 0 && missing > 0 {
-            let conduct = [Liar, LazyLiar, Accomplice][(round / 100 % 3) as usize];
-            market.join(conduct);
-        }
+    while market.bought.keys().any(|address| market.world.ledger.agreement(*address).unwrap().is_open()) {
+        market.block();
     }
-    market.world.ledger.check_invariants();
-    assert!(market.gain(Honest) > 0);
-    for cheat in [Liar, LazyLiar, Accomplice] {
-        let (gain, brought) = (market.gain(cheat), market.brought[&cheat]);
-        assert!(gain < 0, "{cheat:?}: gained {gain} with deposits of {brought}");
+    assert!(market.bought.len() > 100, "{}", market.bought.len());
+    for who in PEOPLE {
+        assert_eq!(market.world.units(who) - MONEY, market.gains[who], "{who}");
     }
+    let agreements = market.bought.keys().map(|address| market.world.ledger.agreement(*address).unwrap());
+    let failed: Vec<String> = agreements
+        .flat_map(|it| &it.workers)
+        .filter(|it| it.has_failed_check)
+        .map(|it| it.account.to_string())
+        .collect();
+    assert!(!failed.is_empty() && failed.iter().all(|who| PEOPLE[HONEST..].contains(&&**who)), "{failed:?}");
 }

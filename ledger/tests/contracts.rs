@@ -52,10 +52,10 @@ fn s0_05_to_s0_08_and_s0_11_contributors_are_registered_once() {
     for (register, delete) in roles {
         let nobody = Body::default().name("nobody").name("alice");
         assert_eq!(world.submit("clusterjobs", register, nobody), Err("account_unknown"));
-        assert_eq!(world.submit("alice", register, bob_for_alice()), Err("not_authorized"));
+        assert_eq!(world.submit("bob", register, bob_for_alice()), Err("not_authorized"));
         world.accept("clusterjobs", register, bob_for_alice());
         assert_eq!(world.submit("clusterjobs", register, bob_for_alice()), Err("already_registered"));
-        assert_eq!(world.submit("alice", delete, bob_for_alice()), Err("not_authorized"));
+        assert_eq!(world.submit("bob", delete, bob_for_alice()), Err("not_authorized"));
         world.accept("clusterjobs", delete, bob_for_alice());
         assert_eq!(world.submit("clusterjobs", delete, bob_for_alice()), Err("not_registered"));
     }
@@ -161,11 +161,10 @@ fn e28_a_fund_pays_what_it_covers_and_owes_the_rest() {
     {
         assert_eq!(world.submit("alice", Kind::FundProtocol, of().asset(quantity)), Err(code), "{quantity}");
     }
-    // Any account can add money, and bob can claim his pay.
+    // Any account can add money. The next payout by the clock pays the rest.
     world.accept("bob", Kind::FundProtocol, of().asset("0.0100 ZIG"));
     world.accept("alice", Kind::FundProtocol, of().asset("0.0200 ZIG"));
-    assert_eq!(world.accept("bob", Kind::Claim, Body::default())[4..], asset("0.0201 ZIG").encode());
-    assert_eq!(world.accept("bob", Kind::Claim, Body::default()), [0; 4], "nothing is due any more");
+    world.tick_until(60);
     assert_eq!((times(&world, "bob", ContributorRole::Worker), world.units("bob")), ((301, 0), 201));
 }
 

@@ -1,12 +1,12 @@
 //! The market: ledger spec §4.
 
 use crate::support::*;
-use ledger::{Address, AgreementState, ComparedChunks, Kind, MarketRules};
+use ledger::{Address, AgreementState, CheckResult, Kind, MarketRules};
+use serde_json::{Value, json};
 
-/// A worker's offer, whose deposit covers the longest agreement.
+/// The offer of a whole worker, at a price for each block.
 fn offer(price: u64, max_length: u64, is_tester: bool) -> Body {
-    let offer = Body::default().u64(max_length).u64(price).text("w").text("").raw(&[u8::from(is_tester)]);
-    offer.raw(&[0])
+    Body::default().u64(max_length).u64(price).text("w").text("").raw(&[u8::from(is_tester)])
 }
 
 struct Wanted<'a> {
@@ -44,7 +44,7 @@ struct Bought {
 
 fn bought(returns: &[u8]) -> Bought {
     let word = |at: usize| u64::from_le_bytes(returns[at..at + 8].try_into().unwrap());
-    let reason = String::from_utf8(returns[48..].to_vec()).unwrap();
+    let reason = String::from_utf8(returns[48..returns.len() - 8].to_vec()).unwrap();
     Bought { address: returns[..20].try_into().unwrap(), cost: word(20), returned: word(28), end: word(36), reason }
 }
 
@@ -59,7 +59,7 @@ fn a_market() -> World {
         if worker != "bob" {
             world.register(worker, n);
         }
-        world.give(worker, price * max_length);
+
         world.accept(worker, Kind::RegisterMarketWorker, offer(price, max_length, false));
     }
     world.tick_with(&ALL, 1000);
@@ -78,10 +78,25 @@ fn attach(address: Address) -> Body {
     Body::default().raw(&address).raw(&[5; 16])
 }
 
-/// Records chunks of an account: `agreed` matched the majority, `differed` did not.
-fn compare(world: &mut World, address: Address, account: &str, agreed: u64, differed: u64) {
-    world.ledger.compare(address, &[ComparedChunks { account: name(account), agreed, differed }], NOW);
+/// Ends the running check. Output 0 is a failure, and workers that are not listed have not answered.
+fn check(world: &mut World, address: Address, outputs: &[(&str, u8)]) {
+    let result = |output: u8| if output == 0 { CheckResult::Failed } else { CheckResult::Output([output; 32]) };
+    let results: Vec<_> = outputs.iter().map(|(worker, output)| (node_of(worker), result(*output))).collect();
+    world.ledger.end_check(address, &results, NOW);
     world.ledger.check_invariants();
+}
+
+fn shown(world: &World, address: Address) -> Value {
+    world.ledger.view(&format!("market/agreements/{}", ledger::text::address(address))).unwrap().body
+}
+
+/// Like `a_deal`, with dave as the tester. One CPU of his costs a unit for each block.
+fn a_tested_deal(world: &mut World) -> Bought {
+    world.accept("dave", Kind::RegisterMarketWorker, offer(8, 80, true));
+    let deal = a_deal(world);
+    world.accept("alice", Kind::AttachJob, attach(deal.address));
+    world.tick_with(&ALL, 1005);
+    deal
 }
 
 fn testers(world: &World, address: Address) -> Vec<String> {
@@ -118,23 +133,16 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     // S1-F1: the end is a height, not a length.
     assert_eq!((deal.cost, deal.returned, deal.end, deal.reason.as_str()), (320, 80, 1040, ""));
     assert_eq!(world.units("alice"), before - 320);
-    // dave becomes the tester: he is the only other worker, and his deposit is large enough.
-    assert_eq!(testers(&world, deal.address), ["dave"]);
+    assert!(testers(&world, deal.address).is_empty(), "nobody has offered to test");
     world.tick_with(&["bob"], 1001);
     assert_eq!(state(&world, deal.address), AgreementState::Created);
     world.tick_with(&ALL, 1002);
     assert_eq!(state(&world, deal.address), AgreementState::Active);
-    assert_eq!(world.submit("bob", Kind::UnregisterMarketWorker, Body::default()), Err("worker_busy"));
-    assert_eq!(world.submit("dave", Kind::UnregisterMarketWorker, Body::default()), Err("worker_busy"));
-    assert_eq!(world.submit("dave", Kind::RegisterMarketWorker, offer(1, 1, false)), Err("worker_busy"));
-
     // E-44: a new price does not change the agreement.
     world.accept("bob", Kind::ChangePrice, Body::default().u64(2));
-    // The deposit grows with the price.
-    assert_eq!(world.submit("bob", Kind::ChangePrice, Body::default().u64(9)), Err("balance_insufficient"));
     // S1-F3: registering again does not release bob.
     world.accept("bob", Kind::RegisterMarketWorker, offer(3, 100, false));
-    assert_eq!(world.ledger.market_worker(name("bob")).unwrap().agreement, Some(deal.address));
+    assert_eq!(world.ledger.view("market/workers/bob").unwrap().body["busy"], true);
     // carol's node goes down after ten blocks.
     world.tick_with(&ALL, 1011);
     world.tick_with(&["bob"], 1039);
@@ -144,56 +152,92 @@ fn e4_e33_the_cheapest_workers_serve_and_are_paid_for_the_blocks_in_which_they_w
     assert_eq!((world.units("bob"), world.units("carol"), world.units("alice")), (120, 50, before - 170));
     let score = |who: &str| world.ledger.reputation(name(who)).score();
     assert_eq!((score("bob"), score("carol"), score("nobody")), (666, 666, 500));
-    world.accept("bob", Kind::UnregisterMarketWorker, Body::default());
-    assert_eq!(world.units("bob"), 420, "the deposit is returned");
 }
 
 #[test]
-fn workers_are_paid_until_their_last_accepted_output_and_the_rest_is_refunded() {
+fn workers_are_paid_until_the_job_ends_whatever_it_does_and_the_rest_is_refunded() {
     let mut world = a_market();
     let before = world.units("alice");
     let deal = a_deal(&mut world);
     world.accept("alice", Kind::AttachJob, attach(deal.address));
     assert_eq!(world.submit("alice", Kind::AttachJob, attach(deal.address)), Err("job_attached"));
-    world.tick_with(&ALL, 1010);
+    world.tick_with(&ALL, 1025);
     assert_eq!(world.ledger.served_agreements().count(), 1);
-    compare(&mut world, deal.address, "bob", 3, 0);
-    world.tick_with(&ALL, 1020);
-    compare(&mut world, deal.address, "bob", 1, 0);
-    world.tick_with(&ALL, 1030);
-    // The job has ended before the agreement. carol was up, but delivered nothing.
+    assert_eq!(world.units("bob"), 20 * 3, "leases are settled every minute, and 1020 is one");
     world.ledger.end_agreement(deal.address, NOW);
     world.ledger.check_invariants();
     assert_eq!(state(&world, deal.address), AgreementState::Settled);
-    assert_eq!((world.units("bob"), world.units("carol"), world.units("alice")), (21 * 3, 0, before - 21 * 3));
-    assert_eq!(world.ledger.market_worker(name("carol")).unwrap().agreement, None);
+    assert_eq!((world.units("bob"), world.units("carol"), world.units("alice")), (25 * 3, 25 * 5, before - 25 * 8));
     assert!(world.ledger.end_agreement(deal.address, NOW).record.is_empty(), "it ends only once");
 }
 
 #[test]
-fn an_account_with_wrong_outputs_is_not_paid_and_loses_its_deposit() {
+fn a_lease_is_extended_at_its_price_and_either_side_ends_it() {
     let mut world = a_market();
-    let (before, supply) = (world.units("alice"), world.supply());
-    let deal = a_deal(&mut world);
-    world.accept("alice", Kind::AttachJob, attach(deal.address));
-    world.tick_with(&ALL, 1039);
-    compare(&mut world, deal.address, "bob", 100, 0);
-    compare(&mut world, deal.address, "carol", 99, 1);
-    compare(&mut world, deal.address, "dave", 4, 1);
-    world.tick_with(&ALL, 1040);
-    // E-38: a mismatch found after the last block has no effect.
-    compare(&mut world, deal.address, "bob", 0, 1);
-    // carol forfeits 200 units of her deposit, which are destroyed. The client only gets back the payment for carol.
-    assert_eq!((world.units("bob"), world.units("carol"), world.units("alice")), (120, 0, before - 120));
-    let deposit = |who: &str| world.ledger.market_worker(name(who)).unwrap().deposit;
-    assert_eq!((deposit("bob"), deposit("carol"), deposit("dave")), (300, 50, 120));
-    assert_eq!(world.supply(), supply - 400);
-    let tester = world.ledger.reputation(name("dave"));
-    assert_eq!((tester.reports, tester.agreed_with_majority), (5, 4));
-    assert_eq!(world.ledger.reputation(name("carol")).score(), 333);
-    // carol's remaining deposit is too small for another agreement of this length.
-    let again = Wanted { redundancy: 1, workers: &["carol"], ..PLAIN };
-    assert_eq!(bought(&world.accept("alice", Kind::BuyContract, again.body())).reason, "deposit_too_low");
+    let before = world.units("alice");
+    let one = Wanted { redundancy: 1, workers: &["bob"], ..PLAIN };
+    for ender in ["alice", "bob"] {
+        let deal = bought(&world.accept("alice", Kind::BuyContract, one.body()));
+        let (address, start) = (|| Body::default().raw(&deal.address), world.ledger.height());
+        assert_eq!(world.submit("bob", Kind::ExtendAgreement, address().u64(10)), Err("not_authorized"));
+        assert_eq!(world.submit("alice", Kind::ExtendAgreement, address().u64(61)), Err("length_too_long"));
+        world.accept("alice", Kind::ExtendAgreement, address().u64(20));
+        world.accept("bob", Kind::ChangePrice, Body::default().u64(4));
+        assert_eq!(world.submit("alice", Kind::ExtendAgreement, address().u64(1)), Err("price_too_high"));
+        world.accept("bob", Kind::ChangePrice, Body::default().u64(3));
+        world.tick_with(&ALL, start + 50);
+        assert_eq!(world.submit("carol", Kind::EndAgreement, address()), Err("not_authorized"));
+        world.accept(ender, Kind::EndAgreement, address());
+        assert_eq!(state(&world, deal.address), AgreementState::Settled);
+    }
+    assert_eq!((world.units("bob"), world.units("alice")), (300, before - 300));
+}
+
+#[test]
+fn a_seller_offers_any_number_of_workers_and_says_to_whom() {
+    let mut world = World::with_money();
+    world.register("carol", 20);
+    world.offer("bob", json!({ "to": ["carol"] }));
+    let one = || Wanted { redundancy: 1, workers: &["bob"], ..PLAIN }.body();
+    assert_eq!(bought(&world.accept("alice", Kind::BuyContract, one())).reason, "not_offered");
+    world.offer("bob/2", json!({ "price": "0.36 ZIG/cpu-hour", "memory_price": "0.0225 ZIG/gib-hour" }));
+    assert_eq!(world.submit("bob", Kind::UnregisterMarketWorker, Body::default()), Err("node_ambiguous"));
+    // 8 CPUs cost 8 units for each block, and 16 GiB another one.
+    let deal = bought(&world.accept("alice", Kind::BuyContract, one()));
+    assert_eq!((deal.cost, world.ledger.agreement(deal.address).unwrap().workers[0].node), (360, node_of("bob/2")));
+}
+
+/// E-38: a result that comes after the end has no effect.
+#[test]
+fn a_check_that_a_worker_fails_and_the_testers_pass_ends_its_lease() {
+    let mut world = a_market();
+    let before = world.units("alice");
+    let deal = a_tested_deal(&mut world);
+    assert_eq!((deal.cost, testers(&world, deal.address)), (320 + 30, vec!["dave".into()]));
+    assert_eq!(world.ledger.served_agreements().count(), 0, "the buyer's job must not be able to disturb the check");
+    check(&mut world, deal.address, &[("bob", 1), ("dave", 1)]);
+    assert_eq!(world.ledger.running_checks().count(), 1, "carol still has time");
+    check(&mut world, deal.address, &[("bob", 1), ("carol", 2), ("dave", 1)]);
+    check(&mut world, deal.address, &[("bob", 2), ("carol", 1), ("dave", 1)]);
+    // bob alone is no majority of two. Everybody is paid for the time until now.
+    assert_eq!(state(&world, deal.address), AgreementState::Settled);
+    assert_eq!([world.units("bob"), world.units("carol"), world.units("dave")], [15, 25, 5]);
+    assert_eq!(world.units("alice"), before - 45);
+    let [bob, carol, dave] = ALL.map(|account| world.ledger.reputation(name(account)));
+    assert_eq!((bob.score(), carol.score(), dave.reports, dave.agreed_with_majority), (666, 333, 1, 1));
+}
+
+#[test]
+fn a_tester_that_lies_or_fails_ends_no_lease() {
+    for lie in [0, 2] {
+        let mut world = a_market();
+        let deal = a_tested_deal(&mut world);
+        check(&mut world, deal.address, &[("bob", 1), ("carol", 1), ("dave", lie)]);
+        assert_eq!(world.ledger.served_agreements().count(), 1);
+        world.tick_with(&ALL, 1040);
+        let [bob, _, dave] = ALL.map(|account| world.ledger.reputation(name(account)));
+        assert_eq!((world.units("bob"), bob.passed, dave.reports, dave.agreed_with_majority), (120, 1, 1, 0));
+    }
 }
 
 #[test]
@@ -215,18 +259,18 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
         let returns = world.accept("alice", Kind::BuyContract, wanted.body());
         assert_eq!(bought(&returns), refused(400, reason));
     }
-    let free = |max_length| Body::default().u64(max_length).u64(0).text("w").text("").raw(&[0, 1]).u64(0);
+    let free = |max_length| Body::default().u64(max_length).u64(0).text("w").text("").raw(&[0]);
     world.accept("bob", Kind::RegisterMarketWorker, free(u64::MAX));
     let endless = Wanted { redundancy: 1, length: u64::MAX, workers: &["bob"], ..PLAIN };
     assert_eq!(bought(&world.accept("alice", Kind::BuyContract, endless.body())).reason, "amount_overflow");
     let own = Wanted { redundancy: 1, workers: &["bob"], ..PLAIN };
-    world.give("bob", 100);
+    world.give("bob", 400);
     assert_eq!(bought(&world.accept("bob", Kind::BuyContract, own.body())).reason, "worker_is_client");
     let rich = Wanted { value: 1 << 61, ..PLAIN };
     assert_eq!(world.submit("alice", Kind::BuyContract, rich.body()), Err("balance_insufficient"));
     let proud = Wanted { max_price: Some(1 << 62), ..PLAIN };
     assert_eq!(world.submit("alice", Kind::BuyContract, proud.body()), Err("amount_overflow"));
-    assert_eq!(world.units("alice"), before - 100);
+    assert_eq!(world.units("alice"), before - 400);
     let exact = Wanted { redundancy: 1, value: 200, workers: &["carol"], ..PLAIN };
     assert_eq!(bought(&world.accept("alice", Kind::BuyContract, exact.body())).returned, 0);
     let busy = Wanted { redundancy: 1, workers: &["carol"], ..PLAIN };
@@ -235,17 +279,6 @@ fn e33_e34_e35_e36_a_refused_purchase_names_its_reason_and_costs_nothing() {
     world.tick_with(&["bob", "carol"], 1061);
     let down = Wanted { redundancy: 1, workers: &["dave"], ..PLAIN };
     assert_eq!(bought(&world.accept("alice", Kind::BuyContract, down.body())).reason, "worker_down");
-}
-
-#[test]
-fn an_offer_needs_money_for_its_deposit() {
-    let mut world = World::with_money();
-    assert_eq!(world.submit("bob", Kind::RegisterMarketWorker, offer(3, 100, false)), Err("balance_insufficient"));
-    world.give("bob", 300);
-    world.accept("bob", Kind::RegisterMarketWorker, offer(3, 100, false));
-    assert_eq!(world.units("bob"), 0);
-    world.accept("bob", Kind::RegisterMarketWorker, offer(1, 100, false));
-    assert_eq!(world.units("bob"), 200);
 }
 
 #[test]
@@ -294,26 +327,30 @@ fn s1_28_testers_rotate_if_configured() {
     let rules = MarketRules { rotate_testers_every: 10, ..MarketRules::default() };
     let mut world = World::with_money_of(&ledger::Genesis { market: rules, ..genesis() });
     let volunteers = ["carol", "dave", "erin", "frank", "gina"];
-    world.give("bob", 300);
+
     world.accept("bob", Kind::RegisterMarketWorker, offer(3, 100, true));
     for (n, tester) in (20..).zip(volunteers.iter().chain(&["hank"])) {
         world.register(tester, n);
-        world.give(tester, 300);
+
         world.accept(tester, Kind::RegisterMarketWorker, offer(3, 100, *tester != "hank"));
     }
     let all = [&volunteers[..], &["bob", "hank"]].concat();
     world.tick_with(&all, 7);
-    let wanted = Wanted { redundancy: 1, length: 100, workers: &["bob"], ..PLAIN };
+    let wanted = Wanted { redundancy: 1, length: 100, value: 400, workers: &["bob"], ..PLAIN };
     let deal = bought(&world.accept("alice", Kind::BuyContract, wanted.body()));
     let first = testers(&world, deal.address);
     assert_eq!(first.len(), 2);
-    world.tick_with(&all, 16);
-    assert_eq!(testers(&world, deal.address), first);
-    world.tick_with(&all, 106);
+    let passed: Vec<_> = all.iter().map(|worker| (*worker, 1)).collect();
+    for height in 8..=106 {
+        world.tick_with(&all, height);
+        check(&mut world, deal.address, &passed);
+        assert!(height > 16 || testers(&world, deal.address) == first);
+    }
     // S1-F5: different volunteers, neither client nor worker.
     let mut drawn = testers(&world, deal.address);
-    assert_eq!(drawn[..2], first, "earlier testers stay listed, as they may still be running chunks");
+    assert_eq!(drawn[..2], first, "earlier testers stay listed, with their reports");
     drawn.sort();
+    drawn.dedup();
     assert_eq!(drawn, volunteers);
     world.tick_with(&all, 107);
     assert_eq!(world.units("bob"), 300);
@@ -323,16 +360,19 @@ fn s1_28_testers_rotate_if_configured() {
 fn e41_workers_that_do_not_acknowledge_are_dropped_and_refunded() {
     let mut world = a_market();
     let before = world.units("alice");
-    let deal = a_deal(&mut world);
-    world.tick_with(&["bob"], 1029);
+    let deal = bought(&world.accept("alice", Kind::BuyContract, Wanted { redundancy: 3, value: 480, ..PLAIN }.body()));
+    world.tick_with(&["bob", "dave"], 1029);
     assert_eq!(state(&world, deal.address), AgreementState::Created);
-    world.tick_with(&["bob"], 1030);
-    let agreement = world.ledger.agreement(deal.address).unwrap();
-    assert_eq!((agreement.state, agreement.escrow, agreement.price), (AgreementState::Active, 120, 3));
-    assert_eq!((world.units("alice"), world.ledger.reputation(name("carol")).no_show), (before - 120, 1));
+    world.tick_with(&["bob", "dave"], 1030);
+    let agreement = shown(&world, deal.address);
+    assert_eq!(
+        [&agreement["state"], &agreement["price"], &agreement["escrow"]],
+        ["ACTIVE", "0.0007 ZIG", "0.0140 ZIG"]
+    );
+    assert_eq!((world.units("alice"), world.ledger.reputation(name("carol")).no_show), (before - 280, 1));
     let late = Body::default().raw(&deal.address).text("x").u16(1).u16(1);
     assert_eq!(world.submit("carol", Kind::Acknowledge, late), Err("state_invalid"));
-    world.tick_with(&["bob"], 1040);
+    world.tick_with(&["bob", "dave"], 1040);
     assert_eq!(world.units("bob"), 120);
 
     // Case 10: nodes that are down from the first to the last block.
@@ -340,17 +380,19 @@ fn e41_workers_that_do_not_acknowledge_are_dropped_and_refunded() {
     let deal = bought(&world.accept("alice", Kind::BuyContract, wanted.body()));
     world.tick_until(1080);
     assert_eq!(state(&world, deal.address), AgreementState::Settled);
-    assert_eq!(world.units("alice"), before - 120, "everything is refunded");
+    assert_eq!(world.units("alice"), before - 280, "everything is refunded");
 }
 
 #[test]
 fn e39_e40_a_majority_needs_more_than_half() {
-    assert_eq!(ledger::majority(&["x"]), Some(&"x"));
-    assert_eq!(ledger::majority(&["x", "x"]), Some(&"x"));
-    assert_eq!(ledger::majority(&["x", "y"]), None);
-    assert_eq!(ledger::majority(&["y", "x", "x"]), Some(&"x"));
-    assert_eq!(ledger::majority(&["x", "y", "z"]), None);
-    assert_eq!(ledger::majority(&["x", "x", "y", "y"]), None);
+    assert_eq!(ledger::majority(&["x"], 1), Some(&"x"));
+    assert_eq!(ledger::majority(&["x"], 2), None);
+    assert_eq!(ledger::majority(&["x", "x"], 3), Some(&"x"));
+    assert_eq!(ledger::majority(&["x", "x"], 2), Some(&"x"));
+    assert_eq!(ledger::majority(&["x", "y"], 2), None);
+    assert_eq!(ledger::majority(&["y", "x", "x"], 3), Some(&"x"));
+    assert_eq!(ledger::majority(&["x", "y", "z"], 3), None);
+    assert_eq!(ledger::majority(&["x", "x", "y", "y"], 4), None);
 }
 
 #[test]
@@ -361,15 +403,16 @@ fn e42_e43_names_are_limited_in_bytes_and_uptime_by_a_window() {
         let genesis = ledger::Genesis { operators: vec![(name("alice"), public(2))], market: rules, ..genesis() };
         ledger::Ledger::new(&genesis, NOW).0
     };
-    let named = |text: &str| Body::default().u64(1).u64(1).text(text).text("").raw(&[0, 1]).u64(0);
+    let named = |text: &str| Body::default().u64(1).u64(1).text(text).text("").raw(&[0]);
+    let uptime = |world: &World| world.ledger.uptime(world.ledger.offer(node_of("alice")).unwrap());
     assert_eq!(world.submit("alice", Kind::RegisterMarketWorker, named(&"ü".repeat(17))), Err("field_too_long"));
     assert_eq!(world.submit("alice", Kind::RegisterMarketWorker, named("")), Err("text_invalid"));
     world.accept("alice", Kind::RegisterMarketWorker, named(&"ü".repeat(16)));
-    assert_eq!(world.ledger.uptime(name("alice")), Some(1000));
+    assert_eq!(uptime(&world), 1000);
     for height in [10, 30] {
         world.tick_until(height);
-        world.ledger.on_worker_heartbeats(&[name("alice")], NOW);
+        world.ledger.on_nodes_up(&[node_of("alice")], NOW);
     }
     world.tick_until(40);
-    assert_eq!(world.ledger.uptime(name("alice")), Some(750));
+    assert_eq!(uptime(&world), 750);
 }

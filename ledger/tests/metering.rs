@@ -3,26 +3,33 @@
 use crate::support::*;
 use ledger::journal::{JournalRecord, Replay};
 use ledger::{ContributorRole, EventValue, Genesis, Kind, Ledger, LedgerEvent, MeteredWork};
+use serde_json::json;
 
-const BOB: [u8; 16] = [3; 16];
-const LB1: [u8; 16] = [4; 16];
+/// The time of all work: an hour after bob's worker was admitted.
+const LATER: u64 = NOW + HOUR;
+const HOUR: u64 = 3_600_000_000;
 
-/// bob and lb1 have a node each. Only bob is registered for alice.
+/// alice's protocol pays a unit for each microsecond, and has admitted two CPUs of bob's worker.
 fn at_work() -> World {
     let mut world = World::with_protocol("500.0000 ZIG", 0, ONE);
-    world.register("lb1", 4);
-    for (account, node) in [("bob", BOB), ("lb1", LB1)] {
-        let mut halves = node;
-        halves[..8].reverse();
-        halves[8..].reverse();
-        world.accept("operator", Kind::BindNode, Body::default().name(account).raw(&[1]).raw(&halves));
-    }
+    world.offer("bob", json!({ "to": ["alice"], "price": "1 ZIG/cpu-hour" }));
+    world.accept("alice", Kind::RegisterWorker, admission("bob", 2));
     world
 }
 
-fn work(cpu_us: u64) -> MeteredWork {
-    let (owner, researcher) = (name("alice"), name("alice"));
-    MeteredWork { job: 7, owner, researcher, worker: BOB, worker_owner: None, dispatcher: LB1, cpu_us }
+fn admission(worker: &str, cpus: u32) -> Body {
+    named(Kind::RegisterWorker, json!({ "worker": worker, "researcher": "alice", "cpus": cpus }))
+}
+
+fn work(time: u64) -> MeteredWork {
+    MeteredWork {
+        job: 7,
+        owner: name("alice"),
+        researcher: name("alice"),
+        node: Some(node_of("bob")),
+        since_us: NOW,
+        time,
+    }
 }
 
 fn times(ledger: &Ledger, role: ContributorRole, who: &str) -> Option<(u64, u64)> {
@@ -42,43 +49,90 @@ fn dropped(events: &[LedgerEvent]) -> Vec<(EventValue, EventValue)> {
 fn e61_e62_each_job_adds_one_row_with_the_time_of_its_chunks() {
     let mut world = at_work();
     for (row, total) in [(250, 250), (251, 500)] {
-        world.ledger.meter(&work(100), NOW);
-        world.ledger.meter(&work(150), NOW);
-        assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((total - 250, total - 250)));
-        world.ledger.settle_work(7, NOW);
+        world.ledger.meter(&work(100), LATER);
+        world.ledger.meter(&work(150), LATER);
+        assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((total - 250, 0)));
+        world.ledger.settle_work(7, LATER);
         assert!(rows(&world.ledger).contains(&row));
-        assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((total, total)));
+        assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((total, 0)));
+        assert_eq!(world.units("bob"), total as i64);
     }
-    assert_eq!(times(&world.ledger, ContributorRole::Dispatcher, "lb1"), None);
+    assert_eq!(times(&world.ledger, ContributorRole::Dispatcher, "operator"), None);
     assert_eq!(rows(&world.ledger).len(), 2);
-    assert!(world.ledger.settle_work(7, NOW).record.is_empty());
+    assert!(world.ledger.settle_work(7, LATER).record.is_empty());
 }
 
 #[test]
-fn registered_dispatchers_are_credited_without_a_row() {
+fn the_cluster_is_paid_for_its_own_nodes_and_as_the_dispatcher() {
+    let mut world = World::with_protocol("500.0000 ZIG", HALF, ONE);
+    world.ledger.meter(&MeteredWork { node: None, ..work(100) }, LATER);
+    world.ledger.settle_work(7, LATER);
+    assert_eq!(times(&world.ledger, ContributorRole::Dispatcher, "operator"), Some((100, 0)));
+    assert_eq!((world.units("operator"), rows(&world.ledger)), (150, vec![100]));
+}
+
+#[test]
+fn a_node_is_paid_for_at_most_its_admitted_cpus_on_the_clock_of_the_masters() {
     let mut world = at_work();
-    world.accept("clusterjobs", Kind::RegisterDispatcher, Body::default().name("lb1").name("alice"));
-    world.ledger.meter(&work(7), NOW);
-    // The worker is unknown: only the dispatcher is credited.
-    world.ledger.meter(&MeteredWork { worker: [9; 16], ..work(5) }, NOW);
-    world.ledger.settle_work(7, NOW);
-    assert_eq!(times(&world.ledger, ContributorRole::Dispatcher, "lb1"), Some((12, 12)));
-    assert_eq!((times(&world.ledger, ContributorRole::Worker, "bob"), rows(&world.ledger)), (Some((7, 7)), vec![7]));
+    let claims = |world: &mut World, since_us, at| {
+        let work = MeteredWork { since_us, ..work(u64::MAX) };
+        let paid = world.ledger.paid_time(&work, at);
+        world.ledger.meter(&work, at);
+        paid
+    };
+    assert_eq!(claims(&mut world, 0, NOW + 10), 20, "not for time before its admission");
+    assert_eq!(claims(&mut world, 0, NOW + 10), 0, "not twice");
+    assert_eq!(claims(&mut world, NOW + 90, NOW + 100), 20, "not for time without a job");
+    world.accept("alice", Kind::RegisterWorker, admission("bob", 8));
+    assert_eq!(claims(&mut world, 0, NOW + 110), 80);
+    world.ledger.suspend(&[node_of("bob")], NOW + 110);
+    assert!(world.ledger.admitted_nodes(name("alice"), name("alice")).is_empty());
+    claims(&mut world, 0, LATER);
+    assert_eq!(claims(&mut world, 0, LATER + HOUR), 0, "a suspect worker earns nothing more");
+    world.accept("alice", Kind::RegisterWorker, admission("bob", 1));
+    assert_eq!(claims(&mut world, 0, LATER + HOUR), HOUR);
 }
 
 #[test]
-fn contributors_need_no_registration() {
+fn both_sides_agree_to_an_admission() {
     let mut world = at_work();
     world.register("carol", 6);
-    // No account is bound to the machine.
-    let hers = MeteredWork { worker: [9; 16], worker_owner: Some(name("carol")), ..work(50) };
-    world.ledger.meter(&hers, NOW);
-    world.ledger.settle_work(7, NOW);
-    assert_eq!(times(&world.ledger, ContributorRole::Worker, "carol"), Some((50, 50)));
-    assert_eq!(world.accept("carol", Kind::Claim, Body::default())[4..], asset("0.0050 ZIG").encode());
-    let history = world.ledger.view("accounts/carol/history").unwrap().body;
-    let [earning] = &history.as_array().unwrap()[..] else { panic!("{history}") };
-    assert_eq!((&earning["job"], &earning["sum"]), (&7.into(), &"0.0050 ZIG".into()), "{history}");
+    let admitted = |world: &World| world.ledger.admitted_nodes(name("alice"), name("alice")).len();
+    assert_eq!(world.submit("alice", Kind::RegisterWorker, admission("carol", 1)), Err("worker_unknown"));
+    for (terms, cpus, code) in [
+        (json!({ "to": ["bob"] }), 1, "not_offered"),
+        (json!({ "price": "360001 ZIG/cpu-hour" }), 1, "price_too_high"),
+        (json!({}), 9, "cpus_invalid"),
+    ] {
+        world.offer("carol", terms);
+        assert_eq!(world.submit("alice", Kind::RegisterWorker, admission("carol", cpus)), Err(code));
+    }
+    assert_eq!(world.submit("carol", Kind::RegisterWorker, admission("carol", 1)), Err("not_authorized"));
+    assert_eq!(admitted(&world), 1);
+    world.offer("bob", json!({ "price": "360001 ZIG/cpu-hour" }));
+    assert_eq!(admitted(&world), 0);
+}
+
+#[test]
+fn a_fund_that_pays_by_hand_owes_until_its_payout_and_the_statement_shows_both_sides() {
+    let mut world = World::with_money();
+    world.accept("alice", Kind::AddProtocol, protocol("Pi", "500.0000 ZIG", 0, ONE).raw(&[1]));
+    world.offer("bob", json!({}));
+    world.accept("alice", Kind::RegisterWorker, admission("bob", 2));
+    world.ledger.meter(&work(50), LATER);
+    world.tick_until(60);
+    assert_eq!((times(&world.ledger, ContributorRole::Worker, "bob"), world.units("bob")), (Some((50, 50)), 0));
+    let statement = |account: &str| world.ledger.view(&format!("accounts/{account}/statement")).unwrap().body;
+    assert_eq!(statement("bob")["earned"], json!([{ "with": "alice", "sum": "0.0050 ZIG", "due": "0.0050 ZIG" }]));
+    assert_eq!(statement("alice")["spent"], json!([{ "with": "bob", "sum": "0.0050 ZIG", "due": "0.0050 ZIG" }]));
+    assert_eq!(statement("alice")["locked"], json!([{ "for": "fund of alice", "sum": "500.0000 ZIG" }]));
+    let payout = Body::default().name("alice").name("alice").name("alice").name("bob").text("worker");
+    world.accept("alice", Kind::Payout, payout);
+    assert_eq!(world.units("bob"), 50);
+    for (account, sum) in [("bob", "0.0050 ZIG"), ("alice", "-0.0050 ZIG")] {
+        let history = world.ledger.view(&format!("accounts/{account}/history")).unwrap().body;
+        assert_eq!((&history[0]["job"], &history[0]["sum"]), (&7.into(), &sum.into()), "{history}");
+    }
 }
 
 #[test]
@@ -86,25 +140,21 @@ fn a_fund_covers_its_debts_before_new_work() {
     let mut world = at_work();
     let covered = |world: &World| world.ledger.covered_time(name("alice"), name("alice"));
     assert_eq!(covered(&world), 5_000_000);
-    world.ledger.meter(&work(1_000_000), NOW);
+    world.ledger.meter(&work(1_000_000), LATER);
     assert_eq!(covered(&world), 4_000_000, "metered time counts even before it is recorded");
-    world.ledger.settle_work(7, NOW);
+    world.ledger.settle_work(7, LATER);
     assert_eq!(covered(&world), 4_000_000);
-    world.accept("bob", Kind::Claim, Body::default());
-    assert_eq!(covered(&world), 4_000_000);
+
     assert_eq!(world.ledger.covered_time(name("bob"), name("alice")), 0);
 }
 
 #[test]
-fn work_without_an_account_or_protocol_changes_nothing() {
+fn work_without_an_admission_or_protocol_changes_nothing() {
     let mut world = at_work();
     let before = world.ledger.clone();
-    let unknown = Some(name("nobody"));
-    for work in [
-        MeteredWork { researcher: name("bob"), ..work(5) },
-        MeteredWork { worker: [9; 16], worker_owner: unknown, ..work(5) },
-    ] {
-        assert!(world.ledger.meter(&work, NOW).record.is_empty());
+
+    for work in [MeteredWork { researcher: name("bob"), ..work(5) }, MeteredWork { node: Some([9; 16]), ..work(5) }] {
+        assert!(world.ledger.meter(&work, LATER).record.is_empty());
     }
     assert_eq!(world.ledger, before);
 }
@@ -112,35 +162,40 @@ fn work_without_an_account_or_protocol_changes_nothing() {
 #[test]
 fn metered_time_is_recorded_every_meter_flush_ticks() {
     let mut world = at_work();
-    world.ledger.meter(&work(5), NOW);
+    world.ledger.meter(&work(5), LATER);
     let ticks = Genesis::new(Vec::new()).meter_flush_ticks;
     for _ in 1..ticks {
         world.ledger.tick(NOW);
     }
     assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((0, 0)));
     world.ledger.tick(NOW);
-    assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((5, 5)));
+    assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((5, 0)));
 }
 
 #[test]
 fn metered_time_that_cannot_be_recorded_emits_an_event() {
     let mut world = at_work();
-    world.ledger.meter(&work(5), NOW);
+    world.ledger.meter(&work(5), LATER);
     world.accept("clusterjobs", Kind::ConnectRegistry, Body::default().name("x"));
-    assert_eq!(dropped(&world.ledger.settle_work(7, NOW).events), [], "the time is kept until a registry is connected");
+    assert_eq!(
+        dropped(&world.ledger.settle_work(7, LATER).events),
+        [],
+        "the time is kept until a registry is connected"
+    );
     let delete = Body::default().name("alice").name("alice");
     assert_eq!(world.submit("alice", Kind::DeleteProtocol, delete), Err("not_connected"));
     world.accept("clusterjobs", Kind::ConnectRegistry, Body::default().name("clusterreg"));
-    world.ledger.settle_work(7, NOW);
-    assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((5, 5)));
+    world.ledger.settle_work(7, LATER);
+    assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((5, 0)));
 
     let mut world = at_work();
-    world.ledger.meter(&work(u64::MAX / 2), NOW);
+    let work = |time| MeteredWork { node: None, ..work(time) };
+    world.ledger.meter(&work(u64::MAX / 2), LATER);
     // The sum would overflow: the new time is dropped, the old one stays.
-    let applied = world.ledger.meter(&work(1), NOW);
+    let applied = world.ledger.meter(&work(1), LATER);
     assert_eq!(dropped(&applied.events), [(1.into(), "time_overflow".into())]);
-    world.ledger.settle_work(7, NOW);
-    assert_eq!(times(&world.ledger, ContributorRole::Worker, "bob"), Some((u64::MAX / 2, u64::MAX / 2)));
+    world.ledger.settle_work(7, LATER);
+    assert_eq!(times(&world.ledger, ContributorRole::Worker, "operator").map(|times| times.0), Some(u64::MAX / 2));
 }
 
 #[test]
@@ -148,12 +203,12 @@ fn the_journal_replays_metered_work() {
     let (mut ledger, mut journal) = Ledger::new(&genesis(), NOW);
     let mut world = at_work();
     for command in &world.commands {
-        journal.extend(ledger.apply(command, NOW).record);
+        journal.extend(ledger.apply_on(command, offered(command).as_ref(), NOW).record);
     }
-    journal.extend(ledger.meter(&work(5), NOW).record);
-    journal.extend(ledger.settle_work(7, NOW).record);
-    world.ledger.meter(&work(5), NOW);
-    world.ledger.settle_work(7, NOW);
+    journal.extend(ledger.meter(&work(5), LATER).record);
+    journal.extend(ledger.settle_work(7, LATER).record);
+    world.ledger.meter(&work(5), LATER);
+    world.ledger.settle_work(7, LATER);
     assert_eq!(world.ledger.hash(), ledger.hash());
     let mut replay = Replay::default();
     let mut rest = &journal[..];

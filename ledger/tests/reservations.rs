@@ -2,10 +2,11 @@
 
 use crate::support::*;
 use ed25519_dalek::Signer;
-use ledger::{Category, EventValue, Genesis, Kind, NextAction, node_id, parse_gwid};
+use ledger::{Category, EventValue, Genesis, Kind, NextAction, parse_gwid};
+use serde_json::json;
 
 fn a_world() -> World {
-    World::with_tids_to_44(&genesis())
+    World::with_a_farmer(&genesis())
 }
 
 fn reservation(json: &str, customer: u32) -> Body {
@@ -49,28 +50,28 @@ fn e45_a_reservation_passes_through_all_states() {
         let body = Body::default().text("7-1").raw(&[category, state]).text("deployed").text(r#"{"path":"/vol/7-1"}"#);
         body.raw(&hex(R5))
     };
-    assert_eq!(world.submit(&account_of(44), Kind::SetResult, result(3, 1)), Err("state_invalid"));
+    assert_eq!(world.submit(&account_of(43), Kind::SetResult, result(3, 1)), Err("state_invalid"));
     world.accept("alice", Kind::SignFarmer, sign(7, 43, &hex(R3)));
     assert_eq!((step(&world, 7), workloads(&world)), (NextAction::Deploy, 1));
 
     // E-54, S2-F12: a result needs the signature of its node.
     assert_eq!(world.submit("alice", Kind::SetResult, result(3, 1)), Err("not_authorized"));
-    assert_eq!(world.submit(&account_of(44), Kind::SetResult, result(2, 1)), Err("category_mismatch"));
-    assert_eq!(world.submit(&account_of(44), Kind::SetResult, result(3, 2)), Err("result_state_invalid"));
-    assert_eq!(world.submit(&account_of(44), Kind::SetResult, result(3, 0)), Err("signature_invalid"));
-    assert_eq!(world.submit(&account_of(44), Kind::SetResult, result(9, 1)), Err("body_malformed"));
+    assert_eq!(world.submit(&account_of(43), Kind::SetResult, result(2, 1)), Err("category_mismatch"));
+    assert_eq!(world.submit(&account_of(43), Kind::SetResult, result(3, 2)), Err("result_state_invalid"));
+    assert_eq!(world.submit(&account_of(43), Kind::SetResult, result(3, 0)), Err("signature_invalid"));
+    assert_eq!(world.submit(&account_of(43), Kind::SetResult, result(9, 1)), Err("body_malformed"));
     let told = |data: &str| Body::default().text("7-1").raw(&[3, 1]).text("").text(data).raw(&hex(R5));
-    assert_eq!(world.submit(&account_of(44), Kind::SetResult, told(r#" {"load":0.5}"#)), Err("signature_invalid"));
-    assert_eq!(world.submit(&account_of(44), Kind::SetResult, told("[]")), Err("json_invalid"));
-    world.accept(&account_of(44), Kind::SetResult, result(3, 1));
+    assert_eq!(world.submit(&account_of(43), Kind::SetResult, told(r#" {"load":0.5}"#)), Err("signature_invalid"));
+    assert_eq!(world.submit(&account_of(43), Kind::SetResult, told("[]")), Err("json_invalid"));
+    world.accept(&account_of(43), Kind::SetResult, result(3, 1));
     let results = &world.ledger.reservation(7).unwrap().results;
     assert_eq!(results[&(1, NODE.to_owned())].category, Category::Volume);
 
     let deleted = || Body::default().text("30064771073").text("");
-    assert_eq!(world.submit(&account_of(44), Kind::DeleteWorkload, deleted()), Err("state_invalid"));
+    assert_eq!(world.submit(&account_of(43), Kind::DeleteWorkload, deleted()), Err("state_invalid"));
     world.accept("alice", Kind::SignDelete, sign(7, 42, &hex(R4)));
     assert_eq!(step(&world, 7), NextAction::Delete);
-    world.accept(&account_of(44), Kind::DeleteWorkload, deleted());
+    world.accept(&account_of(43), Kind::DeleteWorkload, deleted());
     assert_eq!(step(&world, 7), NextAction::Deleted);
 }
 
@@ -181,7 +182,7 @@ fn e6_workload_ids_have_one_form() {
         ("18446744073709551616", "gwid_invalid"),
     ] {
         let deleted = Body::default().text(text).text("");
-        assert_eq!(world.submit(&account_of(44), Kind::DeleteWorkload, deleted), Err(code), "{text}");
+        assert_eq!(world.submit(&account_of(43), Kind::DeleteWorkload, deleted), Err(code), "{text}");
     }
 }
 
@@ -240,7 +241,7 @@ fn a_tick_handles_reservations_in_the_order_of_their_ids() {
 #[test]
 fn s2_a12_unprovisioned_reservations_are_deleted_if_configured() {
     for cancels_unprovisioned in [false, true] {
-        let mut world = World::with_tids_to_44(&Genesis { cancels_unprovisioned, ..genesis() });
+        let mut world = World::with_a_farmer(&Genesis { cancels_unprovisioned, ..genesis() });
         let provided = deploy(&mut world, JSON);
         let failed = deploy(&mut world, &JSON.replace("demo", "failed"));
         let silent = deploy(&mut world, &JSON.replace("demo", "silent"));
@@ -249,8 +250,8 @@ fn s2_a12_unprovisioned_reservations_are_deleted_if_configured() {
             let body = Body::default().text(&format!("{id}-1")).raw(&[3, state]).text("").text("");
             body.raw(&signature)
         };
-        world.accept(&account_of(44), Kind::SetResult, result(provided, 1));
-        world.accept(&account_of(44), Kind::SetResult, result(failed, 0));
+        world.accept(&account_of(43), Kind::SetResult, result(provided, 1));
+        world.accept(&account_of(43), Kind::SetResult, result(failed, 0));
         let steps = |world: &World| [provided, failed, silent].map(|id| step(world, id));
         world.ledger.tick(1_700_000_599_000_000);
         assert_eq!(steps(&world), [NextAction::Deploy; 3]);
@@ -259,7 +260,7 @@ fn s2_a12_unprovisioned_reservations_are_deleted_if_configured() {
         assert_eq!(steps(&world), [NextAction::Deploy, then, then]);
 
         // A failure after provisioning has expired does not delete the reservation.
-        world.accept(&account_of(44), Kind::SetResult, result(provided, 0));
+        world.accept(&account_of(43), Kind::SetResult, result(provided, 0));
         world.ledger.tick(1_700_003_599_000_000);
         assert_eq!(step(&world, provided), NextAction::Deploy);
         world.ledger.tick(1_700_003_600_000_000);
@@ -269,7 +270,7 @@ fn s2_a12_unprovisioned_reservations_are_deleted_if_configured() {
 
 #[test]
 fn s2_a8_farmers_need_a_proof_of_payment_if_configured() {
-    let mut world = World::with_tids_to_44(&Genesis { needs_payment_proof: true, ..genesis() });
+    let mut world = World::with_a_farmer(&Genesis { needs_payment_proof: true, ..genesis() });
     let create = Body::default().name("zgtoken").name("operator").asset("1000.0000 ZIG");
     world.accept("operator", Kind::CreateToken, create);
     for tid in [41, 42] {
@@ -392,43 +393,22 @@ fn e49_e50_e51_invalid_reservations_are_rejected() {
 }
 
 #[test]
-fn farm_owners_register_nodes_and_sign_for_them() {
+fn only_the_owner_signs_for_a_node_and_can_always_end_its_lease() {
     let mut world = a_world();
-    for (name, code) in [("", "text_invalid"), ("a\nb", "text_invalid"), (&"ü".repeat(33), "field_too_long")] {
-        assert_eq!(world.submit("alice", Kind::RegisterFarm, Body::default().text(name)), Err(code), "{name}");
-    }
-    let farm = world.accept("alice", Kind::RegisterFarm, Body::default().text(&"ü".repeat(32)));
-    assert_eq!(farm, 2_u32.to_le_bytes());
-    let node = |farm: u32, uuid: u8| farm_node(farm, &account_of(30), [uuid; 16], "1 ZIG/cpu-hour");
-    assert_eq!(world.submit("alice", Kind::RegisterNode, node(3, 2)), Err("farm_unknown"));
-    assert_eq!(world.submit(&account_of(41), Kind::RegisterNode, node(2, 2)), Err("not_authorized"));
-    assert_eq!(world.submit("alice", Kind::RegisterNode, node(2, 2)), Err("node_bound"), "no operator has bound it");
-    let bind = |account: &str, uuid: u8| Body::default().name(account).raw(&[1]).raw(&[uuid; 16]);
-    world.accept("operator", Kind::BindNode, bind(&account_of(30), 2));
-    // Farm 0 stands for the sender's farm, and the nil uuid for the node that is bound to the account.
-    assert_eq!(
-        world.submit(&account_of(42), Kind::RegisterNode, farm_node(0, &account_of(42), [0; 16], "0 ZIG/cpu-hour")),
-        Err("node_bound")
-    );
-    world.accept("operator", Kind::BindNode, bind(&account_of(42), 9));
-    world.accept(&account_of(42), Kind::RegisterNode, farm_node(0, &account_of(42), [0; 16], "0 ZIG/cpu-hour"));
-    assert_eq!(world.ledger.farm_node(&node_id(&public(42))).map(|node| node.farm), Some(3));
-    let gold = farm_node(2, &account_of(30), [2; 16], "1 GOLD/cpu-hour");
-    assert_eq!(world.submit("alice", Kind::RegisterNode, gold), Err("symbol_mismatch"));
-    world.accept("alice", Kind::RegisterNode, node(2, 2));
-    assert_eq!(world.submit("alice", Kind::RegisterNode, node(2, 3)), Err("node_bound"));
-    world.accept("operator", Kind::BindNode, bind("clusterreg", 3));
-    let keyless = farm_node(2, "clusterreg", [3; 16], "0 ZIG/cpu-hour");
-    assert_eq!(world.submit("alice", Kind::RegisterNode, keyless), Err("not_authorized"));
-    assert_eq!(world.ledger.farm_node(NODE).map(|node| node.cpu), Some(8));
-    assert_eq!(world.submit(&account_of(43), Kind::RegisterNode, node(1, 2)), Err("node_exists"));
-    // Only the owner of the node signs for it, whatever farmer the reservation names.
-    world.accept(&account_of(41), Kind::RegisterReservation, reservation(&JSON.replace(":43", ":42"), 41));
-    let id = world.reserve(JSON, 41);
+    let json = JSON.replace(":43", ":42");
+    let id = world.reserve(&json, 41);
     assert_eq!(world.submit("alice", Kind::SignFarmer, sign(id, 42, &[0; 64])), Err("signer_not_listed"));
+    let id = deploy(&mut world, JSON);
+    let delete = |tid: u8| sign(id, tid.into(), &reservation_signature(tid, id, JSON, "delete"));
+    assert_eq!(world.submit("alice", Kind::SignDelete, delete(41)), Err("signer_not_listed"), "the order names 42");
+    world.accept("alice", Kind::SignDelete, delete(43));
+    assert_eq!(step(&world, id), NextAction::Delete);
+    world.offer(&account_of(43), json!({ "to": ["alice"] }));
+    let other = reservation(&JSON.replace("demo", "other"), 41);
+    assert_eq!(world.submit(&account_of(41), Kind::RegisterReservation, other), Err("not_offered"));
 }
 
-/// A reservation of containers on node 44, each with this many CPUs.
+/// A reservation of containers on the node, each with this many CPUs.
 fn containers(cpus: &[u32]) -> String {
     let container = |(id, cpu): (usize, &u32)| {
         format!(r#"{{"capacity":{{"cpu":{cpu}}},"flist":"redis","node_id":"{NODE}","workload_id":{id}}}"#)
@@ -439,55 +419,65 @@ fn containers(cpus: &[u32]) -> String {
 }
 
 #[test]
-fn case_13_reservations_cannot_exceed_the_free_capacity() {
+fn an_order_holds_no_capacity_until_its_last_signature() {
     let mut world = a_world();
     let order =
         |world: &mut World, json: &str| world.submit(&account_of(41), Kind::RegisterReservation, reservation(json, 41));
-    assert_eq!(order(&mut world, &containers(&[4_000])), Err("capacity_exceeded"));
-    assert_eq!(order(&mut world, &containers(&[6, 3])), Err("capacity_exceeded"));
-    assert!(order(&mut world, &containers(&[6])).is_ok());
+    for json in [containers(&[4_000]), containers(&[6, 3]), JSON.replace(r#""size":10"#, r#""size":201"#)] {
+        assert_eq!(order(&mut world, &json), Err("capacity_exceeded"));
+    }
+    assert_eq!(
+        order(&mut world, &JSON.replace("1700000600", "1700604801").replace("1700003600", "1800000000")),
+        Err("expiration_invalid")
+    );
+    let whole = containers(&[8]);
+    let late = world.reserve(&whole, 41);
+    world.accept("alice", Kind::SignProvision, sign(late, 42, &reservation_signature(42, late, &whole, "provision")));
+    deploy(&mut world, &containers(&[6]));
+    let last = sign(late, 43, &reservation_signature(43, late, &whole, "farmer"));
+    assert_eq!(world.submit("alice", Kind::SignFarmer, last), Err("capacity_exceeded"));
     assert_eq!(order(&mut world, &containers(&[3])), Err("capacity_exceeded"));
-    assert_eq!(order(&mut world, &JSON.replace(r#""size":10"#, r#""size":201"#)), Err("capacity_exceeded"));
     assert!(order(&mut world, &containers(&[2])).is_ok());
-    // The reservations expire unsigned, which frees the node again.
-    world.ledger.tick(1_700_000_600_000_000);
-    let later = containers(&[8]).replace("1700000600", "1700000700");
-    assert!(order(&mut world, &later).is_ok());
 }
 
 #[test]
-fn farmers_are_paid_for_the_time_in_which_containers_ran() {
+fn farmers_are_paid_every_minute_for_the_time_in_which_their_node_was_up() {
     let mut world = a_world();
-    world.accept("operator", Kind::CreateToken, Body::default().name("zgtoken").name("operator").asset("9.0000 ZIG"));
     let issue = Body::default().name("zgtoken").name(&account_of(41)).asset("3.0000 ZIG").text("");
     world.accept("operator", Kind::IssueToken, issue);
-    world.accept(&account_of(43), Kind::RegisterNode, node_44("1 ZIG/cpu-hour"));
-    let dear = reservation(&containers(&[4]), 41);
-    assert_eq!(world.submit(&account_of(41), Kind::RegisterReservation, dear), Err("balance_insufficient"));
-    let id = deploy(&mut world, &containers(&[2]));
+    let prices = json!({ "price": "0.75 ZIG/cpu-hour", "memory_price": "1 ZIG/gib-hour", "sign_orders": true });
+    world.offer(&account_of(43), prices);
     let units = |world: &World| (world.units(&account_of(41)), world.units(&account_of(43)));
-    assert_eq!(units(&world), (10_000, 0), "an hour of two CPUs is locked");
-    let container = world.ledger.reserved_container((id, 1)).expect("its node is known");
-    assert_eq!((container.cpus, container.memory, container.node), (2, 512, [1; 16]));
-    // It runs for half an hour. In between, its node is down for ten minutes.
-    for second in (0..900).chain(1_500..2_400) {
-        world.ledger.on_container_heartbeats(&[(id, 1)], NOW + second * 1_000_000);
-    }
-    world.ledger.tick(1_700_003_600_000_000);
-    assert_eq!(units(&world), (10_000, 0));
-    world.ledger.report_workload((id, 1), ledger::ResultState::Deleted, "", "", 1_700_003_601_000_000);
-    world.ledger.check_invariants();
-    let served = 899 + 899;
-    assert_eq!(units(&world), (30_000 - served * 20_000 / 3_600, served * 20_000 / 3_600));
-    assert_eq!(step(&world, id), NextAction::Deleted);
+    let dear = containers(&[4]);
+    let id = world.reserve(&dear, 41);
+    world.accept("alice", Kind::SignProvision, sign(id, 42, &reservation_signature(42, id, &dear, "provision")));
+    let last = sign(id, 43, &reservation_signature(43, id, &dear, "farmer"));
+    assert_eq!(
+        (world.submit("alice", Kind::SignFarmer, last), units(&world)),
+        (Err("balance_insufficient"), (30_000, 0))
+    );
 
-    // A reservation that is never provided is refunded in full.
-    let before = units(&world).0;
-    let json = containers(&[1]).replace("1700003600", "1700004200").replace("1700000600", "1700003700");
-    world.reserve(&json, 41);
-    assert!(units(&world).0 < before);
-    world.ledger.tick(1_700_003_700_000_000);
-    assert_eq!(units(&world).0, before);
+    let id = deploy(&mut world, &containers(&[2]));
+    assert_eq!(units(&world), (10_000, 0), "an hour of two CPUs and half a GiB is locked");
+    let container = world.ledger.reserved_container((id, 1)).expect("its node is known");
+    assert_eq!((container.cpus, container.memory, container.node), (2, 512, node_of(&account_of(43))));
+    let extension = |seconds| Body::default().u32(id).u64(seconds);
+    assert_eq!(world.submit(&account_of(41), Kind::ExtendReservation, extension(1_801)), Err("balance_insufficient"));
+    assert_eq!(world.submit("alice", Kind::ExtendReservation, extension(1)), Err("not_authorized"));
+    world.accept(&account_of(41), Kind::ExtendReservation, extension(1_800));
+
+    // The node is up for the first quarter of an hour, and for the last half.
+    for second in 1..=5_400 {
+        let now = NOW + second * 1_000_000;
+        if !(901..=3_600).contains(&second) {
+            world.ledger.on_nodes_up(&[container.node], now);
+        }
+        assert_eq!(step(&world, id), NextAction::Deploy);
+        world.ledger.tick(now);
+        assert!(second != 900 || units(&world) == (0, 5_000));
+    }
+    world.ledger.check_invariants();
+    assert_eq!((units(&world), step(&world, id)), ((15_000, 15_000), NextAction::Delete));
 }
 
 #[test]
@@ -496,11 +486,11 @@ fn reservations_need_their_package_to_be_started() {
     let operators = vec![(name("operator"), public(9)), (name("alice"), public(2))];
     let genesis = ledger::Genesis { operators, has_reservations: false, ..genesis() };
     world.ledger = ledger::Ledger::new(&genesis, NOW).0;
-    assert_eq!(world.submit("operator", Kind::RegisterFarm, Body::default().text("north")), Err("package_not_started"));
+    assert_eq!(world.submit("operator", Kind::RegisterReservation, reservation(JSON, 1)), Err("package_not_started"));
     assert_eq!(
         world.submit("operator", Kind::StartPackage, Body::default().text("minesweeper")),
         Err("package_unknown")
     );
     world.accept("operator", Kind::StartPackage, Body::default().text("workloadmanager"));
-    world.accept("operator", Kind::RegisterFarm, Body::default().text("north"));
+    assert_eq!(world.submit("operator", Kind::RegisterReservation, reservation(JSON, 1)), Err("node_unknown"));
 }

@@ -1,4 +1,4 @@
-//! Compares the encodings with a second implementation, in Python, that was written from contracts.md alone.
+//! Compares the encodings with a second implementation, in Python, that was written from the ledger spec alone.
 
 use std::process::Command;
 
@@ -53,8 +53,8 @@ fn the_second_implementation_reproduces_the_vectors() {
 #[test]
 fn both_implementations_encode_the_same_commands() {
     let mut world = World::with_money();
-    let offer = Body::default().u64(100).u64(3).text("w").text("").raw(&[0, 0]);
-    world.give("bob", 300);
+    let offer = Body::default().u64(100).u64(3).text("w").text("").raw(&[0]);
+
     world.accept("bob", Kind::RegisterMarketWorker, offer);
     let dora = text::hex(&public(4));
     let pay = ["0 ZIG/cpu-hour", "1.5 ZIG/cpu-hour"];

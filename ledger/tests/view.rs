@@ -33,21 +33,21 @@ fn at_work() -> World {
 }
 
 #[test]
-fn accounts_show_their_key_and_node_id() {
+fn accounts_show_their_keys() {
     let mut world = World::new();
     let c3 = "5a4743317766554433221100ffeeddccbbaa99880000000000602e4d01000000000000000100460000000000000000602e4dca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c000010000000646f7261406578616d706c652e6f72670000000000000000dc213dc8478df6a651ddfda29f4c0fe62fe529b834e699602dc1dc315e14ab772b943f9ed42428cb72328f6fae2519087ae26877ba0c25cb877576f56264f003";
     world.apply(&hex(c3)).reply.outcome.unwrap();
     // The specification has tid 5, but here alice was registered before.
-    let dora = json!({"account":"dora","tid":6,"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","keys":[{"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","login":null,"last_nonce":1}],"node_id":"EdmxWPmx2WH6WgFfTdu9xfkYf3k1g5wD1zccTVySEEh1","roles":[],"email":"dora@example.org","host":"","description":"","node_uuid":null,"created":1700000000,"last_nonce":1});
+    let dora = json!({"account":"dora","tid":6,"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","keys":[{"pubkey":"ca93ac1705187071d67b83c7ff0efe8108e8ec4530575d7726879333dbdabe7c","login":null,"last_nonce":1}],"roles":[],"email":"dora@example.org","host":"","description":"","created":1700000000,"last_nonce":1});
     assert_eq!(shown(&world, "accounts/dora"), dora);
     assert_eq!(view(&world, "accounts?after=clusterreg&limit=1").body, json!([dora]));
 
     let operate = |roles: u16| Body::default().name("dora").u16(roles);
     world.accept("operator", Kind::SetRoles, operate(2 | 16));
-    world.accept("operator", Kind::BindNode, Body::default().name("dora").raw(&[1]).raw(&CLUSTER_ON_THE_WIRE));
+
     let dora = shown(&world, "accounts/dora");
     assert_eq!(dora["roles"], json!(["worker", "gateway"]));
-    assert_eq!(dora["node_uuid"], "00112233-4455-6677-8899-aabbccddeeff");
+
     assert_eq!(shown(&world, "accounts/clusterreg")["pubkey"], Value::Null);
 }
 
@@ -78,7 +78,7 @@ fn balances_and_supplies_show_their_decimals() {
 #[test]
 fn contributions_and_protocols_are_listed() {
     let mut world = at_work();
-    let protocol = json!({"title":"Pi ⅔","owner":"alice","researcher":"alice","datadir":"hdfs:///pi","fundaccount":"alice","fund":"500.0000 ZIG","tokencontract":"zgtoken","pay":"180000.0000 ZIG/cpu-hour","dispatcher_pay":"36000.0000 ZIG/cpu-hour"});
+    let protocol = json!({"title":"Pi ⅔","owner":"alice","researcher":"alice","datadir":"hdfs:///pi","fundaccount":"alice","fund":"500.0000 ZIG","tokencontract":"zgtoken","pay":"180000.0000 ZIG/cpu-hour","dispatcher_pay":"36000.0000 ZIG/cpu-hour","pay_by_hand":false,"owed":"0.0000 ZIG","admitted":[]});
     assert_eq!(shown(&world, "protocols/alice/alice"), protocol);
     assert_eq!(shown(&world, "protocols?owner=alice&researcher="), json!([protocol]));
     assert_eq!(shown(&world, "protocols?owner=bob"), json!([]));
@@ -234,9 +234,6 @@ fn tasks_and_their_idempotency_keys_belong_to_an_account() {
 
 fn offer(world: &mut World, who: &str, name: &str, price: u64, max_length: u64, app_type: &str, is_tester: bool) {
     let body = Body::default().u64(max_length).u64(price).text(name).text(app_type).raw(&[u8::from(is_tester)]);
-    let deposit = 300;
-    world.give(who, deposit);
-    let body = body.raw(&[1]).u64(deposit);
     world.accept(who, Kind::RegisterMarketWorker, body);
 }
 
@@ -273,7 +270,7 @@ fn c5_agreements_show_client_workers_and_testers() {
     let erin = ledger::action::text::hex(&public(21));
     assert_eq!(
         agreement,
-        json!({"address":ADDRESS,"client":"alice","client_pubkey":ledger::text::hex(&public(2)),"workers":[{"account":"bob","pubkey":"ed4928c628d1c2c6eae90338905995612959273a5c63f93636c14614ac8737d1","price":"0.0003 ZIG","endpoint":"tcp://10.0.0.5:7021","dtport":1208,"port":7021,"acked_at":1002,"blocks_up":0,"chunks_agreed":0,"chunks_differed":0,"verdict":null}],"testers":[{"account":"erin","pubkey":erin,"since":1000,"chunks_agreed":0,"chunks_differed":0}],"price":"0.0008 ZIG","redundancy":2,"app_type":"","start":1000,"end":1040,"escrow":"0.0320 ZIG","job":null,"state":"CREATED"})
+        json!({"address":ADDRESS,"client":"alice","client_pubkey":ledger::text::hex(&public(2)),"workers":[{"account":"bob","pubkey":"ed4928c628d1c2c6eae90338905995612959273a5c63f93636c14614ac8737d1","price":"0.0003 ZIG","endpoint":"tcp://10.0.0.5:7021","dtport":1208,"port":7021,"node_uuid":ledger::text::uuid(node_of("bob")),"acked_at":1002,"blocks_up":0,"paid":"0.0000 ZIG","checks_passed":0,"check_failed":false,"verdict":null}],"testers":[{"account":"erin","pubkey":erin,"since":1000,"paid":"0.0000 ZIG","reports":0,"agreed":0}],"price":"0.0008 ZIG","redundancy":2,"app_type":"","start":1000,"end":1040,"escrow":"0.0335 ZIG","job":null,"state":"CREATED"})
     );
 
     for (filter, count) in [
@@ -291,14 +288,14 @@ fn c5_agreements_show_client_workers_and_testers() {
 fn offers_are_filtered_and_show_reputations() {
     let mut world = an_agreement();
     let who = |world: &World, filter: &str| each(world, &format!("market/workers?{filter}"), "account");
-    assert_eq!(who(&world, "idle=true"), ["erin"]);
+    assert!(who(&world, "idle=true").is_empty(), "erin is held as the tester");
     assert_eq!(who(&world, "idle=false&min_length=60"), ["bob"]);
     assert_eq!(who(&world, "max_price=4"), ["bob", "erin"]);
     assert_eq!(who(&world, "app_type=f%C3%BCr+alle"), ["bob", "carol"]);
     assert_eq!(shown(&world, "market/workers/bob")["agreement"], ADDRESS);
 
-    world.tick_with(&["bob"], 1040);
-    let bob = json!({"account":"bob","index":0,"pubkey":"ed4928c628d1c2c6eae90338905995612959273a5c63f93636c14614ac8737d1","name":"A","price":"0.0003 ZIG","max_length":100,"app_type":"","tester":false,"deposit":"0.0300 ZIG","busy":false,"agreement":null,"uptime":1000,"reputation":{"agreements":1,"passed":1,"failed":0,"no_show":0,"blocks_served":40,"reports":0,"agreed_with_majority":0,"score":666}});
+    world.tick_with(&["bob", "carol"], 1040);
+    let bob = json!({"account":"bob","index":0,"pubkey":"ed4928c628d1c2c6eae90338905995612959273a5c63f93636c14614ac8737d1","name":"A","price":"0.0003 ZIG","max_length":100,"app_type":"","tester":false,"sign_orders":true,"node":"bob","node_id":machine("bob").node_id,"node_uuid":ledger::text::uuid(node_of("bob")),"to":[],"cpus":8,"memory":16384,"disk":0,"reserved":{"cpu":0,"memory":0,"disk":0},"cpu_price":"0.1350 ZIG/cpu-hour","memory_price":"0.0000 ZIG/gib-hour","disk_price":"0.0000 ZIG/gib-hour","busy":false,"agreement":null,"uptime":1000,"reputation":{"agreements":1,"passed":1,"failed":0,"no_show":0,"blocks_served":40,"reports":0,"agreed_with_majority":0,"score":666}});
     assert_eq!(shown(&world, "market/workers/bob"), bob);
     let agreement = shown(&world, &format!("market/agreements/{ADDRESS}"));
     assert_eq!((&agreement["state"], &agreement["workers"][0]["verdict"]), (&json!("SETTLED"), &json!("pass")));
@@ -306,7 +303,7 @@ fn offers_are_filtered_and_show_reputations() {
 
 #[test]
 fn r1_to_r5_reservations_show_signatures_and_results() {
-    let mut world = World::with_tids_to_44(&genesis());
+    let mut world = World::with_a_farmer(&genesis());
     for number in 0..6 {
         world.reserve(&JSON.replace("demo", &format!("other {number}")), 41);
     }
@@ -320,7 +317,7 @@ fn r1_to_r5_reservations_show_signatures_and_results() {
     let order: Value = serde_json::from_str(JSON).unwrap();
     assert_eq!(
         shown(&world, "reservations/7"),
-        json!({"id":7,"json":JSON,"data_reservation":order,"customer_tid":41,"customer_signature":R1,"next_action":"PAY","signatures_provision":[{"tid":42,"signature":R2,"epoch":1700000010}],"signatures_farmer":[],"signatures_delete":[],"epoch":1700000000,"escrow":"0.0000 ZIG","results":[]})
+        json!({"id":7,"json":JSON,"data_reservation":order,"customer_tid":41,"customer_signature":R1,"next_action":"PAY","signatures_provision":[{"tid":42,"signature":R2,"epoch":1700000010}],"signatures_farmer":[],"signatures_delete":[],"epoch":1700000000,"end":1700003600,"price":"0.0000 ZIG/hour","paid":"0.0000 ZIG","escrow":"0.0000 ZIG","results":[]})
     );
     assert_eq!(shown(&world, "reservations/workloads"), json!([]));
 
@@ -333,7 +330,7 @@ fn r1_to_r5_reservations_show_signatures_and_results() {
     }
 
     let result = Body::default().text("7-1").raw(&[3, 1]).text("deployed").text(r#"{"path":"/vol/7-1"}"#);
-    at(&mut world, 40, &account_of(44), Kind::SetResult, result.raw(&hex(R5)));
+    at(&mut world, 40, &account_of(43), Kind::SetResult, result.raw(&hex(R5)));
     assert_eq!(
         shown(&world, "reservations/7")["results"],
         json!([{"category":"VOLUME","workload_id":"7-1","node_id":NODE,"data_json":"{\"path\":\"/vol/7-1\"}","signature":R5,"state":"OK","message":"deployed","epoch":1700000040}])
@@ -348,12 +345,11 @@ fn r1_to_r5_reservations_show_signatures_and_results() {
 
 #[test]
 fn e53_workloads_are_shown_with_defaults() {
-    let mut world = World::with_tids_to_44(&genesis());
-    let [second, third] = [30, 31].map(|tid| {
-        let account = account_of(tid);
-        world.accept("operator", Kind::BindNode, Body::default().name(&account).raw(&[1]).raw(&[tid; 16]));
-        world.accept(&account_of(43), Kind::RegisterNode, farm_node(1, &account, [tid; 16], "0 ZIG/cpu-hour"));
-        ledger::node_id(&public(tid))
+    let mut world = World::with_a_farmer(&genesis());
+    let [second, third] = [2, 3].map(|number| {
+        let worker = format!("{}/{number}", account_of(43));
+        world.offer(&worker, json!({ "disk": 5 }));
+        machine(&worker).node_id
     });
     let json = r#"{"containers":[{"farmer_tid":43,"flist":"redis","node_id":"N1","volumes":[{"mountpoint":"/data","volume_id":"-1"}],"workload_id":2}],"expiration_provisioning":1700000600,"expiration_reservation":1700003600,"networks":[{"farmer_tid":43,"name":"n","network_resources":[{"node_id":"N3"},{"node_id":"N3","peers":[{}]}],"workload_id":4}],"volumes":[{"farmer_tid":43,"node_id":"N1","size":10,"type":"ssd","workload_id":1}],"zdbs":[{"farmer_tid":43,"node_id":"N2","size":5,"workload_id":3}]}"#;
     let json = &json.replace("N1", NODE).replace("N2", &second).replace("N3", &third);
@@ -386,34 +382,26 @@ fn e53_workloads_are_shown_with_defaults() {
 }
 
 #[test]
-fn k8_farm_nodes_show_reserved_resources() {
-    let mut world = World::with_tids_to_44(&genesis());
-    let node = account_of(44);
-    assert_eq!(shown(&world, "farms"), json!([{"farm_id":1,"name":"north","owner_tid":43}]));
-
+fn k8_offers_show_reserved_resources() {
+    let mut world = World::with_a_farmer(&genesis());
     let container = format!(
         r#","containers":[{{"capacity":{{"cpu":3}},"farmer_tid":43,"flist":"redis","node_id":"{NODE}","workload_id":2}}]}}"#
     );
     let json = [JSON.trim_end_matches('}'), &container].concat().replace(r#""quorum_min":1"#, r#""quorum_min":0"#);
     world.reserve(&json, 41);
-    let reserved = |world: &World| shown(world, &format!("farms/nodes/{NODE}"))["reserved"].take();
-    assert_eq!(reserved(&world), json!({"cpu":3,"memory":512,"hdd":0,"ssd":10}), "reserved before the farmer signs");
+    let reserved = |world: &World| shown(world, &format!("market/workers/{NODE}"))["reserved"].take();
+    assert_eq!(reserved(&world), json!({"cpu":0,"memory":0,"disk":0}), "the farmer has not signed");
     let signature = key(43).sign(format!("1{json}farmer43").as_bytes()).to_bytes();
     world.accept("alice", Kind::SignFarmer, Body::default().u32(1).u32(43).raw(&signature));
-    assert_eq!(
-        shown(&world, "farms/nodes"),
-        json!([{"node_id":NODE,"account":node,"farm_id":1,"node_uuid":"01010101-0101-0101-0101-010101010101","cpu":8,"memory":16384,"hdd":1000,"ssd":200,"rate":"0.0000 ZIG/cpu-hour","reserved":{"cpu":3,"memory":512,"hdd":0,"ssd":10}}])
-    );
-
+    assert_eq!(reserved(&world), json!({"cpu":3,"memory":512,"disk":10}));
     world.ledger.tick(1_700_003_600_000_000);
-    let deleted = world.command(&node, Kind::DeleteWorkload, Body::default().text("1-2").text(""));
-    world.apply(&deleted).reply.outcome.unwrap();
-    assert_eq!(reserved(&world), json!({"cpu":0,"memory":0,"hdd":0,"ssd":10}));
+    world.accept(&account_of(43), Kind::DeleteWorkload, Body::default().text("1-2").text(""));
+    assert_eq!(reserved(&world), json!({"cpu":0,"memory":0,"disk":10}));
 }
 
 #[test]
 fn lists_are_read_in_pages() {
-    let world = World::with_tids_to_44(&genesis());
+    let world = World::with_a_farmer(&genesis());
     let mut path = "accounts?limit=7".to_owned();
     let mut rows = Vec::new();
     loop {
@@ -423,14 +411,14 @@ fn lists_are_read_in_pages() {
         assert_eq!(rows.len() % 7, 0);
         path = format!("accounts?limit=7&after={next}");
     }
-    assert_eq!((rows.len(), Value::Array(rows)), (44, shown(&world, "accounts")));
+    assert_eq!((rows.len(), Value::Array(rows)), (43, shown(&world, "accounts")));
     // A full page without further rows is the last one.
-    assert_eq!(view(&world, "accounts?limit=44").next, None);
+    assert_eq!(view(&world, "accounts?limit=43").next, None);
 }
 
 #[test]
 fn pages_are_limited_in_bytes() {
-    let mut world = World::with_tids_to_44(&genesis());
+    let mut world = World::with_a_farmer(&genesis());
     for letter in ["a", "b", "c"] {
         let container = format!(
             r#""containers":[{{"entrypoint":"{}","farmer_tid":43,"flist":"redis","node_id":"{NODE}","workload_id":1}}]"#,
@@ -514,14 +502,14 @@ fn invalid_paths_and_parameters_are_rejected() {
         ("reservations/workloads/07-3", "gwid_invalid"),
         ("reservations/workloads/7-3", "reservation_unknown"),
         ("reservations/workloads?after=7", "gwid_invalid"),
-        ("farms/nodes/x", "farm_unknown"),
+        ("market/quote", "field_invalid"),
         ("events?after=x", "field_invalid"),
     ] {
         assert_eq!(refusal(&world, path), code, "{path}");
     }
     // Keys after the last possible one give empty pages.
     let last = "zzzzzzzzzzzzj";
-    for path in ["accounts", "market/workers", "accounts/alice/grants"] {
+    for path in ["accounts", "accounts/alice/grants"] {
         assert_eq!(shown(&world, &format!("{path}?after={last}")), json!([]), "{path}");
     }
     for path in ["contracts/jobs/workers", "contracts/jobs/dispatchers", "protocols?owner=alice"] {

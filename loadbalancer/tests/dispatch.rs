@@ -307,7 +307,15 @@ fn a_placed_job_runs_only_on_its_nodes_even_if_they_serve_another_account() {
     own.account = "ann".parse().ok();
     assert_eq!(balancer.log(&[LogEvent::NodeRegistered { node: own }]), [""; 0]);
     assert_eq!(balancer.submit(j(1), 4), [""; 0]);
-    assert_eq!(balancer.log(&[LogEvent::JobPlaced { job: j(1), nodes: vec![w(2)], is_exclusive: false }]), [""; 0]);
+    assert_eq!(
+        balancer.log(&[LogEvent::JobPlaced {
+            job: j(1),
+            nodes: vec![w(2)],
+            is_exclusive: false,
+            admitted: Vec::new()
+        }]),
+        [""; 0]
+    );
     assert_eq!(balancer.submit(j(2), 4), [""; 0]);
     (one.credit, two.credit) = (8, 8);
     assert_eq!(
@@ -326,7 +334,7 @@ fn an_exclusive_job_has_its_node_to_itself_until_it_ends() {
     balancer.accept(&mut one, 1, 4, j(1), r(0, 4));
     assert_eq!(balancer.submit(j(2), 1), [""; 0]);
     // The other job's unstarted chunks are retracted.
-    let placed = || LogEvent::JobPlaced { job: j(2), nodes: vec![w(1)], is_exclusive: true };
+    let placed = || LogEvent::JobPlaced { job: j(2), nodes: vec![w(1)], is_exclusive: true, admitted: Vec::new() };
     assert_eq!(balancer.log(&[placed()]), ["w1: retract #3 j1 0+8"]);
     // A newly started load balancer gets the exclusive placement from a snapshot.
     let (first, second) = (submit(j(1), 8, &JobSpec::default()), submit(j(2), 1, &JobSpec::default()));
@@ -358,7 +366,7 @@ fn a_reserved_container_starts_before_other_jobs_and_its_resources_stay_free() {
     let reserved =
         JobSpec { limits: ChunkLimits { cpus_milli: 1_500, ..ChunkLimits::default() }, ..JobSpec::default() };
     balancer.submit_service(j(1), &reserved, service);
-    balancer.log(&[LogEvent::JobPlaced { job: j(1), nodes: vec![w(1)], is_exclusive: false }]);
+    balancer.log(&[LogEvent::JobPlaced { job: j(1), nodes: vec![w(1)], is_exclusive: false, admitted: Vec::new() }]);
     balancer.submit_with(
         j(2),
         1,

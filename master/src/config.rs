@@ -211,6 +211,9 @@ pub struct Timings {
     /// Time between two blocks of the ledger.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub ledger_tick_ms: Duration,
+    /// Time after which a running chunk is added to the usage. Paid chunks are added five times as often.
+    #[serde(deserialize_with = "node::settings::milliseconds")]
+    pub meter_ms: Duration,
     /// Silence towards one leader after which a guest worker and its key are forgotten.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub guest_silence_ms: Duration,
@@ -227,6 +230,7 @@ impl Default for Timings {
             results_interval_ms: Duration::from_millis(5),
             snapshot_entries: 10_000,
             ledger_tick_ms: Duration::from_secs(1),
+            meter_ms: Duration::from_secs(50),
             guest_silence_ms: Duration::from_secs(600),
         }
     }

@@ -21,13 +21,16 @@ pub struct Replica {
     pub outcomes: Vec<RequestOutcome>,
     /// The events as text, for comparison.
     pub events: Vec<String>,
+    /// Time that has passed between entries, in microseconds.
+    pub waited_us: u64,
 }
 
 impl Replica {
     /// Applies an entry with these requests. Entry n has the timestamp n milliseconds.
     pub fn apply(&mut self, requests: &[Vec<u8>]) -> &mut Self {
         let index = self.state.index + 1;
-        let entry = log::encode_entry(WallTime(index * 1_000), requests.iter().map(|frame| &frame[..]));
+        let entry =
+            log::encode_entry(WallTime(index * 1_000 + self.waited_us), requests.iter().map(|frame| &frame[..]));
         let applied = self.state.apply(index, &entry);
         self.outcomes = applied.outcomes;
         self.events = applied.events.iter().map(word).collect();

@@ -155,7 +155,7 @@ fn late_requests_do_not_change_archived_chunks() {
     let mut replica = a_replica_with_ends();
     let archived = replica.archived(0, 4);
     replica.apply(archived.frame());
-    let (jobs, records) = (replica.state.jobs.clone(), replica.records());
+    let (mut jobs, records) = (replica.state.jobs.clone(), replica.records());
     for late in [
         succeeded(W2, J1, &[a_run(0, &[a_result(), a_result(), a_result(), a_result()])]).frame(),
         failed(W2, J1, 1, &[a_run(0, &[exit(1), exit(1)])]).frame(),
@@ -163,6 +163,8 @@ fn late_requests_do_not_change_archived_chunks() {
         cancel(2, J1, 0, 4),
     ] {
         assert_eq!(replica.apply(late), RequestOutcome::Changed { changed: 0 });
+        // The runs of another worker are still metered.
+        jobs.get_mut(&J1).expect("it exists").used = replica.state.jobs[&J1].used;
         assert!(replica.state.jobs == jobs);
     }
     // Canceling the rest of the job does not affect archived chunks.

@@ -64,9 +64,8 @@ fn copies_run_on_workers_of_different_owners_instead_of_the_job() {
     let held = "held, priority 0, cap 0, begin 0";
     let free = "priority 0, cap 0, begin 0";
     // All copies have the number of the original job, because programs can read it.
-    let expected =
-        ["accepted 1", "accepted 1", "on w11", free, "accepted 1", "on w12", free, "accepted 1", "on w13", free];
-    assert_eq!(replica.events, [&expected[..], &[held]].concat());
+    let expected = [&["accepted 1"][..], &["accepted 1", "on ", free].repeat(3), &["on w11", "on w12", "on w13", held]];
+    assert_eq!(replica.events, expected.concat());
     assert!(copies.iter().all(|copy| replica.state.jobs[copy].is_hidden));
 
     let mut replica = Replica::default();
@@ -77,24 +76,42 @@ fn copies_run_on_workers_of_different_owners_instead_of_the_job() {
         refusal.contains("--redundancy 2 needs workers of 2 different owners, but the maximum here is 1"),
         "{refusal}"
     );
-    let copy = JobCopy { original: J2, original_number: 2, number: 1, seller: None, after: Vec::new() };
+    let copy =
+        JobCopy { original: J2, original_number: 2, number: 1, seller: None, after: Vec::new(), is_check: false };
     let forged = submit_with_additions(J1, &a_spec(1), &JobAdditions { copy: Some(copy), service: None });
     assert!(matches!(replica.one(forged).0, RequestOutcome::Refused(_)));
 }
 
 #[test]
-fn a_chunk_ends_when_all_copies_have_run_it_and_equal_copies_are_deleted() {
+fn a_chunk_ends_when_most_copies_agree_and_its_other_copies_are_canceled() {
     let (mut replica, copies) = three_copies(2);
     assert_eq!(reports(&mut replica, 0, &copies, 0, &[7, 8]), ["finished 0+2", "job finished at 6000"]);
-    assert_eq!(reports(&mut replica, 1, &copies, 1, &[8]), ["finished 1+1"]);
-    assert_eq!(reports(&mut replica, 2, &copies, 1, &[8]), ["finished 1+1", "finished 1+1"]);
+    assert_eq!(reports(&mut replica, 1, &copies, 1, &[8]), ["finished 1+1", "finished 1+1", "canceled 1+1"]);
     assert_eq!(replica.state.jobs[&J1].ended_state(1), Some(ChunkState::Finished));
     assert_eq!(replica.state.jobs[&J1].ended_state(0), None);
     reports(&mut replica, 1, &copies, 0, &[7]);
-    reports(&mut replica, 2, &copies, 0, &[7]);
     let job = &replica.state.jobs[&J1];
     assert_eq!((job.counts().job_state(), job.files.len()), (JobState::Finished, 2));
     assert!(replica.state.jobs.keys().eq([&J1]) && job.copies.is_empty());
+}
+
+#[test]
+fn without_a_majority_a_further_owner_runs_the_chunk_once() {
+    for (output, state) in [(7, JobState::Finished), (9, JobState::Failed)] {
+        let mut replica = Replica::default();
+        replica.apply(&WORKERS.map(|worker| hello(1, &a_node(worker, Role::Worker, 1))));
+        replica.apply(&[submit(1, J1, &JobSpec { redundancy: Some(2), ..a_spec(1) })]);
+        let first = by_worker(&replica);
+        reports(&mut replica, 0, &first, 0, &[7]);
+        reports(&mut replica, 1, &first, 0, &[8]);
+        let added = replica.state.jobs[&J1].copies.iter().copied().find(|copy| !first.contains(copy)).expect("a copy");
+        assert!(
+            replica.state.jobs[&added].placement.as_ref().is_some_and(|placement| placement.nodes.iter().eq([&W3]))
+        );
+        reports(&mut replica, 2, &[added; 3], 0, &[output]);
+        let job = &replica.state.jobs[&J1];
+        assert_eq!((job.counts().job_state(), job.kept_copies.len()), (state, if output == 7 { 1 } else { 3 }));
+    }
 }
 
 #[test]
@@ -111,7 +128,7 @@ fn the_majority_decides_and_a_differing_copy_stays_visible() {
     assert!(replica.state.jobs.keys().all(|job| [J1, copies[1]].contains(job)));
     assert!(!replica.state.jobs[&copies[1]].is_hidden);
     let event = replica.state.admin_events.iter().last().expect("an event");
-    assert!(event.text.contains("differ from those of the other copies of job 1 in 1 chunks"), "{}", event.text);
+    assert!(event.text.contains("differ from those of other copies of job 1"), "{}", event.text);
 }
 
 #[test]
@@ -126,11 +143,10 @@ fn a_chunk_without_a_majority_fails() {
 }
 
 #[test]
-fn failures_and_lost_workers_count_towards_the_majority() {
+fn failures_count_towards_the_majority_and_lost_workers_do_not() {
     let (mut replica, copies) = three_copies(2);
     let fails = |worker: usize| failed(WORKERS[worker], copies[worker], 1, &[a_run(0, &[exit(4)])]).frame();
     replica.apply(&[fails(0), fails(1)]);
-    reports(&mut replica, 2, &copies, 0, &[7]);
     let job = &replica.state.jobs[&J1];
     assert_eq!(job.results.read(job.range())[0].result.exit_code, Some(4));
     // More chunks have failed than the job tolerates, so the copies stop too.
@@ -145,7 +161,7 @@ fn failures_and_lost_workers_count_towards_the_majority() {
     }
     reports(&mut replica, 2, &copies, 0, &[7]);
     let job = &replica.state.jobs[&J1];
-    assert!(job.lost.contains(0) && job.counts().failed == 1);
+    assert!(job.is_live(), "one output is no majority of three, so another owner runs the chunk");
 }
 
 #[test]
@@ -195,10 +211,10 @@ proptest! {
         let job = &replica.state.jobs[&J1];
         for chunk in 0..4 {
             let made: Vec<u8> = outputs.iter().filter_map(|of| of[chunk as usize]).collect();
-            let expected = match ledger::majority(&made) {
+            let expected = match ledger::majority(&made, 3) {
                 _ if is_canceled[chunk as usize] => Some(ChunkState::Canceled),
-                _ if made.len() < 3 => None,
                 Some(_) => Some(ChunkState::Finished),
+None if made.len() < 3 => None,
                 None => Some(ChunkState::Failed),
             };
             // A failure ends the whole job.

@@ -3,13 +3,14 @@
 //! A panic while an entry is applied stops every master, and again at each restart. So no order of requests may cause
 //! one, or leave a state that cannot be restored from its snapshot. `Replica` checks the state after each entry.
 
-use ledger::{Genesis, Kind, Name, Reply};
+use ledger::{Genesis, Kind, Reply};
 use master::core::entry::{EpochGrant, Expiry, founding_frame, from_account, tick_frame};
 use master::core::state::{AcceptedJob, RequestOutcome};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use wire::change::JobStep;
 use wire::job::{Dependency, JobInputs, JobSpec, RetryPolicy, StartRules};
+use wire::record::NodeRecord;
 use wire::result::{Bundle, ChunkResult};
 use wire::{
     Audience, Cause, ClientKey, DependencyKind, FixedPart, Hash, JobId, LedgerCommand, NodeId, Role, WallTime, hex,
@@ -20,9 +21,11 @@ use crate::ledger::name;
 use crate::scenario::frames::*;
 
 /// Ledger accounts that sell the time of one worker each.
-const SELLERS: [(&str, NodeId); 3] = [("bob", W1), ("carol", W2), ("dave", NodeId([0x13; 16]))];
+pub const SELLERS: [(&str, NodeId); 3] = [("bob", W1), ("carol", W2), ("dave", NodeId([0x13; 16]))];
+/// The workers of the cluster.
+pub const OF_CLUSTER: [NodeId; 3] = [NodeId([0x21; 16]), NodeId([0x22; 16]), NodeId([0x23; 16])];
 /// The key of the account "ann".
-const ANN: ClientKey = ClientKey([1; 32]);
+pub const ANN: ClientKey = ClientKey([1; 32]);
 const CHUNKS: u32 = 3;
 
 /// The secret key of a ledger account.
@@ -31,13 +34,13 @@ fn secret(account: &str) -> [u8; 32] {
 }
 
 /// A cluster with a user and a market.
-struct Cluster {
-    replica: Replica,
+pub struct Cluster {
+    pub replica: Replica,
     nonce: u64,
 }
 
 impl Cluster {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut cluster = Self { replica: Replica::default(), nonce: 0 };
         let public = |account| ledger::action::public_key(&secret(account));
         cluster.apply(EpochGrant { load_balancer: BALANCER, boot: boot(1), epoch: 1 }.frame());
@@ -46,24 +49,32 @@ impl Cluster {
         let invitation = ClientKey([2; 32]);
         cluster.apply(invite(invitation, "ann", Role::Client));
         cluster.apply(from_account(invitation, &join(ANN, NodeId([7; 16]))));
-        let token = json!({"contract":"zgtoken","issuer":"operator","maximum_supply":"9.0000 ZIG"});
+        let token = json!({"contract":"zgtoken","issuer":"operator","maximum_supply":"1000000.0000 ZIG"});
         cluster.does("operator", Kind::CreateToken, token);
         for (seller, node) in SELLERS {
-            cluster.apply(hello(1, &a_node(node, Role::Worker, 1)));
+            let (invitation, key) = (ClientKey([node.0[0] + 100; 32]), ClientKey([node.0[0]; 32]));
+            cluster.apply(invite(invitation, seller, Role::Worker));
+            cluster.apply(from_account(invitation, &join(key, node)));
+            let mut record = NodeRecord { public_key: key, ..a_node(node, Role::Worker, 1) };
+            record.offer.isolates = true;
+            cluster.apply(from_account(key, &hello(1, &record)));
             cluster.does(seller, Kind::RegisterAccount, json!({"account":seller,"pubkey":hex(&public(seller))}));
-            cluster.does("operator", Kind::BindNode, json!({"account":seller,"node_uuid":node.to_string()}));
+
             cluster.does(seller, Kind::RegisterMarketWorker, json!({"max_length":99,"price":0,"name":"w"}));
+        }
+        for node in OF_CLUSTER {
+            cluster.apply(hello(1, &a_node(node, Role::Worker, 1)));
         }
         cluster.tick(1, 0b111);
         cluster
     }
 
-    fn apply(&mut self, request: Vec<u8>) -> RequestOutcome {
+    pub fn apply(&mut self, request: Vec<u8>) -> RequestOutcome {
         self.replica.one(request).0
     }
 
     /// Sends a ledger command. Returns its result, or the reason why it is refused.
-    fn asks(&mut self, signer: &str, kind: Kind, arguments: Value) -> Result<Vec<u8>, String> {
+    pub fn asks(&mut self, signer: &str, kind: Kind, arguments: Value) -> Result<Vec<u8>, String> {
         self.nonce += 1;
         let body = ledger::action::encode(kind, arguments.as_object().expect("an object")).expect("valid arguments");
         let command =
@@ -76,14 +87,14 @@ impl Cluster {
         }
     }
 
-    fn does(&mut self, signer: &str, kind: Kind, arguments: Value) {
+    pub fn does(&mut self, signer: &str, kind: Kind, arguments: Value) {
         self.asks(signer, kind, arguments).unwrap_or_else(|why| panic!("{kind:?}: {why}"));
     }
 
     /// Adds blocks to the ledger. `alive` has a bit for each seller whose worker is up.
-    fn tick(&mut self, blocks: usize, alive: u8) {
+    pub fn tick(&mut self, blocks: usize, alive: u8) {
         let is_alive = |position: &usize| alive >> position & 1 == 1;
-        let alive: Vec<Name> = (0..SELLERS.len()).filter(is_alive).map(|position| name(SELLERS[position].0)).collect();
+        let alive: Vec<NodeId> = (0..SELLERS.len()).filter(is_alive).map(|position| SELLERS[position].1).collect();
         self.replica.apply(&vec![tick_frame(&alive, &[]); blocks]);
     }
 
@@ -116,7 +127,7 @@ impl Cluster {
         (0..CHUNKS).for_each(|chunk| self.ends(job, chunk, 1));
     }
 
-    fn job(&self, job: JobId) -> &AcceptedJob {
+    pub fn job(&self, job: JobId) -> &AcceptedJob {
         &self.replica.state.jobs[&job]
     }
 

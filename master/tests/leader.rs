@@ -91,9 +91,11 @@ fn repeated_results_are_confirmed_without_an_entry() {
     assert_eq!(master.receives(W1_PEER, batch.frame()), ["3: confirmed 7"]);
     assert_eq!(master.core.state().index, index);
 
-    // A failure of a finished chunk is confirmed too.
-    assert_eq!(master.receives(W2_PEER, failed(W2, J1, 1, &[a_run(1, &[exit(1)])]).frame()), ["4: confirmed 1"]);
-    assert_eq!(master.core.state().index, index);
+    // Another run of a finished chunk is metered, once.
+    for _ in 0..2 {
+        assert_eq!(master.receives(W2_PEER, failed(W2, J1, 1, &[a_run(1, &[exit(1)])]).frame()), ["4: confirmed 1"]);
+        assert_eq!(master.core.state().index, index + 1);
+    }
 }
 
 #[test]

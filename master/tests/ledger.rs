@@ -85,10 +85,17 @@ fn packed(kind: Kind, arguments: &serde_json::Value) -> Vec<u8> {
 
 /// Commands after which the operator can pay for work: issue tokens and register a protocol and a worker.
 fn research() -> [(Kind, serde_json::Value); 4] {
+    research_at("180000 ZIG/cpu-hour")
+}
+
+/// A worker and the cluster together earn 10,000 units for a minute of a CPU.
+const CHEAP: &str = "30 ZIG/cpu-hour";
+
+fn research_at(rate: &str) -> [(Kind, serde_json::Value); 4] {
     let operator = || json!("operator");
     let protocol = json!({
         "title":"Pi", "owner":operator(), "researcher":operator(), "fundaccount":operator(), "fund":"5.0000 ZIG",
-        "tokencontract":"zgtoken", "dispatcher_pay":"180000 ZIG/cpu-hour", "pay":"180000 ZIG/cpu-hour",
+        "tokencontract":"zgtoken", "dispatcher_pay":rate, "pay":rate, "pay_by_hand":true,
     });
     [
         (Kind::IssueToken, json!({"contract":"zgtoken","to":operator(),"quantity":"9.0000 ZIG"})),
@@ -265,7 +272,7 @@ fn mailbox_messages_are_lost_when_the_leader_changes() {
 fn cpu_time_is_credited_to_workers_when_the_job_ends() {
     let mut master = a_master_with_money();
     (2..).zip(research()).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
-    does(&mut master, 6, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
 
     let spec = paid(3, 3_600_000);
     master.receives(CLIENT_PEER, submit(7, J1, &spec));
@@ -284,9 +291,9 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
     assert_eq!(total(&master), 0, "the job has not ended");
     let mut master = master.crash_and_restart();
     master.wait(Duration::from_millis(100));
-    // Chunk 1 has a result already. Unmeasured work counts as the minimum.
+    // The run of chunk 1 is counted already.
     master.receives(W1_PEER, succeeded(W1, J1, &[a_run(1, &[used(9), used(50)])]).number(3).frame());
-    assert_eq!(total(&master), 151);
+    assert_eq!(total(&master), 150);
 
     for (spec, word) in [
         (
@@ -303,7 +310,6 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
             },
             "'nobody' has no protocol",
         ),
-        (paid(1, 0), "--time-limit"),
     ] {
         let replies = master.receives(CLIENT_PEER, submit(8, J2, &spec));
         assert!(replies[0].contains(word), "{replies:?}");
@@ -314,7 +320,7 @@ fn cpu_time_is_credited_to_workers_when_the_job_ends() {
 fn work_is_counted_in_full_while_the_time_of_the_log_stands_still() {
     let mut master = a_master_with_money();
     (2..).zip(research()).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
-    does(&mut master, 6, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     master.set_back_us = 3_600_000_000;
     master.receives(CLIENT_PEER, submit(7, J1, &paid(1, 10)));
     master.wait(Duration::from_secs(1));
@@ -343,13 +349,13 @@ const J3: wire::JobId = wire::JobId([3; 16]);
 #[test]
 fn paid_chunks_start_only_if_the_fund_covers_them() {
     let mut master = a_master_with_money();
-    (2..).zip(research()).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
-    does(&mut master, 6, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
+    (2..).zip(research_at(CHEAP)).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
     let running_max = |master: &Scenario, job| {
         let control = master.core.state().jobs[&job].dispatch_control();
         if control.is_held { None } else { Some(control.running_max.unwrap_or(0)) }
     };
-    // The worker and the dispatcher together earn one unit per microsecond, and the fund holds 50,000 units.
+    // The fund holds 50,000 units, so it covers the next minute of five chunks.
     master.receives(CLIENT_PEER, submit(7, J1, &paid(4, 10)));
     master.receives(CLIENT_PEER, submit(8, J2, &paid(8, 10)));
     assert_eq!((running_max(&master, J1), running_max(&master, J2)), (Some(0), Some(1)), "the first job has no limit");
@@ -358,9 +364,8 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
     let told = master.receives(PeerId(8), watch(1, index, None, false));
     assert!(told[0].contains("accepted 3; changed"), "load balancers must not start it: {told:?}");
     assert_eq!(running_max(&master, J3), None, "nothing is left for it");
-    master.wait(Duration::from_secs(1));
-    // The worker claims more than the time limit allows.
-    master.receives(W1_PEER, succeeded(W1, J1, &[a_run(0, &[used(4_000), used(90_000)])]).number(1).frame());
+    master.wait(Duration::from_secs(40));
+    master.receives(W1_PEER, succeeded(W1, J1, &[a_run(0, &[used(20_000_000), used(30_000_000)])]).number(1).frame());
     assert_eq!((running_max(&master, J1), running_max(&master, J2)), (Some(0), Some(2)));
     let mut master = master.crash_and_restart();
     master.wait(Duration::from_millis(100));
@@ -378,6 +383,8 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
     }
     assert_eq!(running_max(&master, J3), Some(0));
     master.receives(CLIENT_PEER, cancel(12, J3, 0, u32::MAX));
+    // Stopped chunks may still have to be paid.
+    master.wait(2 * LONG);
     does(&mut master, 9, Kind::DeleteProtocol, protocol());
     assert_eq!(money(&master), 90_000, "all of it went to the operator");
 }
@@ -385,7 +392,7 @@ fn paid_chunks_start_only_if_the_fund_covers_them() {
 #[test]
 fn a_job_that_may_run_keeps_its_share_of_the_fund() {
     let mut master = a_master_with_money();
-    (2..).zip(research()).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
+    (2..).zip(research_at(CHEAP)).for_each(|(nonce, (kind, arguments))| does(&mut master, nonce, kind, arguments));
     let covered = |master: &Scenario| [J1, J2].map(|job| master.core.state().jobs[&job].covered_count());
     master.receives(
         CLIENT_PEER,
@@ -466,25 +473,35 @@ fn a_shard_with_too_many_rows_is_archived_permanently() {
 }
 
 #[test]
-fn an_offer_binds_the_sellers_own_worker() {
+fn a_seller_offers_only_an_own_worker_that_can_build_the_sandbox() {
     let mut master = a_master_with_money();
     let (invitation, key) = (ClientKey([120; 32]), ClientKey([20; 32]));
     assert_eq!(master.receives(CLIENT_PEER, invite(invitation, "bob", Role::Worker)), ["1: committed #1 changed 1"]);
     master.receives_from(invitation, join(key, W1));
-    let frame = hello(1, &NodeRecord { public_key: key, ..a_node(W1, Role::Worker, 1) });
-    master.step(Event::Received { from: W1_PEER, role: Some(Role::Worker), key, frame: &frame });
-    master.tick();
+    master.registers(W2_PEER, &a_node(W2, Role::Worker, 1));
     let secret = [3; 32];
-    for (nonce, kind, arguments) in [
-        (1, Kind::RegisterAccount, json!({"account":"bob","pubkey":hex(&ledger::action::public_key(&secret))})),
-        (2, Kind::RegisterMarketWorker, json!({"max_length":9,"price":0,"name":"w"})),
-    ] {
+    let sends = |master: &mut Scenario, nonce, kind, arguments| {
         let cluster = master.core.state().cluster();
         let command = ledger::action::sign(cluster, name("bob"), nonce, kind, &packed(kind, &arguments), &secret);
-        let command = LedgerCommand { request: nonce, ..LedgerCommand::DEFAULT }.frame(CLIENT, &command);
-        assert_eq!(master.receives(CLIENT_PEER, command), [format!("1: reply #{nonce} done")]);
+        master
+            .receives(CLIENT_PEER, LedgerCommand { request: nonce, ..LedgerCommand::DEFAULT }.frame(CLIENT, &command))
+            .concat()
+    };
+    sends(
+        &mut master,
+        1,
+        Kind::RegisterAccount,
+        json!({"account":"bob","pubkey":hex(&ledger::action::public_key(&secret))}),
+    );
+    for (start, node, words) in [(1, W1, "cannot build the sandbox"), (2, W2, "owns no worker"), (3, W1, "done")] {
+        let mut record = NodeRecord { public_key: key, ..a_node(W1, Role::Worker, start) };
+        record.offer.isolates = start > 1;
+        master.step(Event::Received { from: W1_PEER, role: Some(Role::Worker), key, frame: &hello(1, &record) });
+        master.tick();
+        let reply = sends(&mut master, 1 + u64::from(start), Kind::OfferNode, json!({"node":node.to_string()}));
+        assert!(reply.contains(words), "{reply}");
     }
-    assert_eq!(ledger_of(&master).account_of_node(W1.0), Some(name("bob")));
+    assert_eq!(ledger_of(&master).offer(W1.0).map(|offer| offer.seller), Some(name("bob")));
 }
 
 #[test]
@@ -502,7 +519,7 @@ fn the_journal_is_read_in_parts() {
 fn the_uptime_of_market_workers_comes_from_their_heartbeats() {
     let mut master = a_master_with_money();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
-    does(&mut master, 2, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
+
     does(&mut master, 3, Kind::RegisterMarketWorker, json!({"max_length":9,"price":"0","name":"w"}));
     let mut work = |seconds, is_up: bool| {
         for _ in 0..seconds {
@@ -511,7 +528,7 @@ fn the_uptime_of_market_workers_comes_from_their_heartbeats() {
             }
             master.wait(Duration::from_secs(1));
         }
-        ledger_of(&master).uptime(name("operator")).expect("it is registered")
+        ledger_of(&master).uptime(ledger_of(&master).offer(W1.0).expect("it is offered"))
     };
     assert_eq!(work(200, true), 1000);
     // The worker counts as up for a minute after its last heartbeat.
@@ -584,7 +601,7 @@ fn an_oversized_answer_is_reported_to_the_client_as_an_error() {
     let volume = json!({ "workload_id": 1, "node_id": node, "farmer_tid": 1, "size": 1, "stats_aggregator": vec![json!({}); 80_000] });
     let order = json!({
         "volumes": [volume],
-        "expiration_provisioning": 4_000_000_000_u64,
+        "expiration_provisioning": WALL / 1_000_000 + 600,
         "expiration_reservation": 4_000_000_000_u64,
     });
     let arguments = json!({ "customer_tid": 1, "data_reservation": order });
@@ -596,18 +613,11 @@ fn an_oversized_answer_is_reported_to_the_client_as_an_error() {
 
 /// Offers W1 for reservations, as the operator. Returns its node id in the ledger.
 fn offer_node(master: &mut Scenario) -> String {
-    let node = NodeRecord { cpus_milli: 4_000, memory: 1 << 30, ..a_node(W1, Role::Worker, 1) };
+    let mut node = NodeRecord { cpus_milli: 4_000, memory: 1 << 30, ..a_node(W1, Role::Worker, 1) };
+    node.offer.host = "127.0.0.1".into();
     master.registers(W1_PEER, &node);
-    does(master, 4, Kind::RegisterFarm, json!({"name":"north"}));
-    does(master, 5, Kind::BindNode, json!({"account":"operator","node_uuid":W1.to_string()}));
-    let offer = |cpus: u32, memory: u32| json!({"account":"operator","farm_id":1,"node_uuid":W1.to_string(),"cpu":cpus,"memory":memory,"hdd":10,"ssd":10});
-    for (cpus, memory) in [(5, 1_024), (4, 1_025)] {
-        let body = packed(Kind::RegisterNode, &offer(cpus, memory));
-        let refusal = master.receives(CLIENT_PEER, command(master, 6, 6, Kind::RegisterNode, &body));
-        assert!(refusal[0].contains("has 4 CPUs and 1024 MiB of memory: offer at most that"), "{refusal:?}");
-    }
-    does(master, 6, Kind::RegisterNode, offer(4, 1_024));
-    ledger::node_id(&ledger::action::public_key(&OPERATOR))
+    does(master, 6, Kind::OfferNode, json!({"disk":10,"sign_orders":true}));
+    ledger::node_id(&W1.0)
 }
 
 /// The operator reserves a container on its own node W1. Also returns the signature that ends the reservation.
@@ -622,7 +632,7 @@ fn a_master_with_a_reservation() -> (Scenario, String) {
             "volumes":[{"volume_id":"-2","mountpoint":"/data"}]}],
         "volumes":[{"workload_id":2,"node_id":node,"size":1}],
         "signing_request_delete":{"signers":[1],"quorum_min":1},
-        "expiration_provisioning":4_000_000_000_u64,"expiration_reservation":4_000_000_000_u64,
+        "expiration_provisioning":WALL / 1_000_000 + 600,"expiration_reservation":4_000_000_000_u64,
     });
     let json = json.to_string();
     let signature =

@@ -23,4 +23,5 @@ mod reuse;
 mod scenario;
 mod shell_master;
 mod succession;
+mod usage;
 mod watch;

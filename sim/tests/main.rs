@@ -13,3 +13,4 @@ mod segments;
 mod storages;
 mod take_over;
 mod two_load_balancers;
+mod usage;

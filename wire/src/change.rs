@@ -5,6 +5,7 @@ use crate::allocator::AllocatorPlan;
 use crate::job::JobControl;
 use crate::quota::QuotaChange;
 use crate::secret::NewSecret;
+use crate::usage::{Budget, BudgetUnit, ProjectStep};
 use crate::{AccountId, Audience, ClientKey, NodeId, Role, Scope, WallTime, choice_record};
 
 /// The body of `change_job`: a change of how the chunks of a job are started.
@@ -175,9 +176,14 @@ pub enum AccessChange {
     SetSecret(NewSecret),
     #[bilrost(tag(12), message)]
     RemoveSecret { name: String },
+    /// Sets a budget of an account or a project. `None` removes it.
+    #[bilrost(tag(13), message)]
+    SetBudget { holder: AccountId, unit: BudgetUnit, budget: Option<Budget> },
+    #[bilrost(tag(14), message)]
+    ChangeProject { name: AccountId, step: ProjectStep },
 }
 
-choice_record!(AccessChange, 1 - 12);
+choice_record!(AccessChange, 1 - 14);
 
 /// An invitation to create.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]

@@ -82,9 +82,10 @@ pub enum LogEvent<'a> {
     /// The job's scheduling settings have changed.
     #[bilrost(tag(10), message)]
     JobChanged { job: JobId, control: JobControl },
-    /// The job runs only on these nodes. If `is_exclusive`, they start nothing else meanwhile.
+    /// The job runs only on these nodes. If `is_exclusive`, they start nothing else meanwhile. See
+    /// `JobShape::admitted`. Other nodes lose the chunks that they hold.
     #[bilrost(tag(12), message)]
-    JobPlaced { job: JobId, nodes: Vec<NodeId>, is_exclusive: bool },
+    JobPlaced { job: JobId, nodes: Vec<NodeId>, is_exclusive: bool, admitted: Vec<(NodeId, u64)> },
     /// The limits of accounts or the pools of the cluster have changed.
     #[bilrost(tag(13), message)]
     QuotasChanged { quotas: Quotas },
@@ -159,7 +160,7 @@ mod tests {
                 owner: JobOwner::default(),
                 frame: b"frame".into(),
             },
-            LogEvent::JobPlaced { job, nodes: vec![node], is_exclusive: true },
+            LogEvent::JobPlaced { job, nodes: vec![node], is_exclusive: true, admitted: Vec::new() },
             LogEvent::GraphAccepted {
                 number: 2,
                 submitted_at: WallTime(5),

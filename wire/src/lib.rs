@@ -50,6 +50,7 @@ mod text;
 mod time;
 mod timer;
 pub mod tree;
+pub mod usage;
 pub mod variables;
 mod writer;
 mod z85;

@@ -50,6 +50,8 @@ messages! {
         behind: u32;
         /// Name of the job's account, padded with zeros; empty for the operators.
         account: [u8; 32];
+        /// The worker belongs to another account than the job, so the job sees neither its files nor its network.
+        is_foreign: bool;
     } body "The job body (see below): program, input uuids, spec. Omitted if `is_known` is set, or if `count` is 0."
 
     /// Reports the state of a node (`job_uuid` zero) or of chunks of a job. With `num_runs` > 0 it carries a batch of results to the masters; all results of a batch have the same job, state and attempt. A batch in the state canceled or writing_back only records outputs, and does not change the state of any chunk; writing_back marks the output that a running program has written so far.

@@ -9,7 +9,8 @@ use crate::record::{
 };
 use crate::secret::{AssignmentProof, RegistryLogin, SecretRecord, SecretsAnswer};
 use crate::segment::SegmentRecord;
-use crate::{ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record, choice_record};
+use crate::usage::{BudgetRecord, ProjectRecord, UsageGroup, UsageRecord};
+use crate::{AccountId, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeId, Query, Record, choice_record};
 
 /// Maximum number of items in a page.
 pub const PAGE_ITEMS_MAX: u32 = 10_000;
@@ -375,6 +376,35 @@ pub struct GetRegistryLogin {
     pub registry: String,
 }
 
+/// Sums the usage that the sender may see: all for an operator, otherwise that of its own jobs, of the projects that it
+/// owns, and on its own nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ListUsage {
+    #[bilrost(1)]
+    pub by: UsageGroup,
+    /// The first day, counted from 1970. A month that is no longer kept by days counts as a whole.
+    #[bilrost(2)]
+    pub since: u32,
+    /// Only the jobs of this account or project.
+    #[bilrost(3)]
+    pub of: Option<AccountId>,
+    #[bilrost(4)]
+    pub page: Paging,
+}
+
+/// Lists all budgets for an operator, and for others those of their accounts and projects.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListBudgets {
+    #[bilrost(1)]
+    pub page: Paging,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct ListProjects {
+    #[bilrost(1)]
+    pub page: Paging,
+}
+
 /// Reads a view of the ledger.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct ViewLedger {
@@ -491,4 +521,7 @@ questions! {
     31 GetJobSecrets "job secrets" -> SecretsAnswer;
     32 GetRegistryLogin "registry login" -> RegistryLogin;
     33 CheckStored "stored" -> FileVerdicts;
+    34 ListUsage "usage" -> [UsageRecord];
+    35 ListBudgets "budgets" -> [BudgetRecord];
+    36 ListProjects "projects" -> [ProjectRecord];
 }

@@ -137,7 +137,14 @@ fn a_cache_secrets_and_objects_keep_their_bytes() {
 
 #[test]
 fn the_additions_of_the_masters_keep_their_bytes() {
-    let copy = JobCopy { original: JOB, original_number: 7, number: 2, seller: "bob".parse().ok(), after: Vec::new() };
+    let copy = JobCopy {
+        is_check: false,
+        original: JOB,
+        original_number: 7,
+        number: 2,
+        seller: "bob".parse().ok(),
+        after: Vec::new(),
+    };
     let volumes = vec![Volume { workload: 1, size: 9, path: b"/d".to_vec() }];
     let service =
         Service { reservation: 7, workload: 2, port: 31_000, until: WallTime(5), volumes, secrets: [].into() };

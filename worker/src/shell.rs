@@ -141,7 +141,11 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     if serves_one_account {
         tracing::info!("this worker cannot change its user, so it runs only the jobs of those who invited it");
     }
-    let settings = CoreConfig { sandbox: runs.level, serves_one_account, left, ..settings };
+    let announced = if control.is_empty() { announcer.endpoint(None, "tcp://0.0.0.0:0") } else { control.clone() };
+    let host =
+        announced.strip_prefix("tcp://").and_then(|address| address.rsplit_once(':')).map_or("", |(host, _)| host);
+    let offer = wire::record::WorkerOffer { isolates: runs.isolates, host: host.into(), ..settings.offer.clone() };
+    let settings = CoreConfig { sandbox: runs.level, serves_one_account, left, offer, ..settings };
 
     tracing::info!(node = %identity.node, slots = settings.slots, dir = %config.dir.display(), "worker is up");
     println!("ready: {}", if control.is_empty() { "this worker has no port" } else { &control });
@@ -217,6 +221,8 @@ fn offer(config: &Config, gpus: &Gpus, groups: &Groups, now: WallTime) -> Result
         labels.entry("gpu".into()).or_insert(model);
     }
     let offer = WorkerOffer {
+        isolates: false,
+        host: String::new(),
         gpus: gpus.count(),
         pools: config.resources.clone(),
         labels,

@@ -192,10 +192,12 @@ fn a_kill_is_answered_when_its_chunks_have_stopped() {
     assert_eq!(worker.worker.queued_count(), 0);
     assert_eq!(worker.kill(77, job(J1), 0, 100, 30), [""; 0]);
     assert_eq!(worker.ends(job(J1), 1, RunEnd::Signal(15)), ["collect 1 Remains"]);
-    assert_eq!(worker.wait_quietly(Duration::from_secs(30)), ["kill 0", "save j1.0 as 3"]);
+    // A canceled run is reported for the meter, and repeated until that is confirmed.
+    let report = "master: batch 1 j1 attempt 1: 1+1 canceled with 0 files";
+    assert_eq!(worker.wait_quietly(Duration::from_secs(30)), [report, report, "kill 0", "save j1.0 as 3"]);
     assert_eq!(worker.ends(job(J1), 0, RunEnd::Signal(9)), ["release run 3", "collect 0 Remains", "lb1: killed 77"]);
     assert_eq!(worker.kill(78, job(J1), 0, 100, 31), ["lb1: killed 78"]);
-    // No result is sent, and the confirmed log index advances to that of the cancellation.
+    // The confirmed log index advances to that of the cancellation.
     assert_eq!(worker.ask_inventory(LB1, 1), ["lb1: inventory epoch 1 seen 1 confirmed 31"]);
 }
 

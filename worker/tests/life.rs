@@ -476,5 +476,6 @@ fn a_requeued_program_is_terminated_once_and_reported_as_requeued_unless_it_is_c
     worker.kill(1, job(J1), 1, 1, 5);
     worker.receives(MASTER, requeue(1, 1));
     worker.ends(job(J1), 1, RunEnd::Signal(15));
-    assert_eq!(worker.tick().iter().filter(|word| word.contains("batch")).count(), 0);
+    let sent = worker.tick();
+    assert!(sent.contains(&"master: batch 2 j1 attempt 1: 1+1 canceled with 0 files".to_owned()), "{sent:?}");
 }

@@ -49,7 +49,13 @@ impl Sandboxed {
         }
         let path = |path: &Path| string(path.as_os_str().as_encoded_bytes());
         let directory = path(dir.directory.path());
-        let settings = SlotSettings { level, directory, hidden: vec![path(&dir.path("keys"))], group: Vec::new() };
+        let settings = SlotSettings {
+            level,
+            directory,
+            is_foreign: false,
+            hidden: vec![path(&dir.path("keys"))],
+            group: Vec::new(),
+        };
         let mut slot = SlotLink::spawn(&executable, settings).expect("the worker's executable is there");
         assert!(
             slot.wait_until_ready().expect("the link is readable"),

@@ -1,4 +1,4 @@
-//! `zg ledger`: show the state of the ledger, and verify its history.
+//! `zg ledger`: show the state of the ledger, verify its history, and reach its contracts.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -31,6 +31,13 @@ pub enum AuditCommand {
     ///
     /// The hash covers every record since the beginning.
     Show,
+    /// Show what an account has, has locked, has earned and has spent
+    Statement {
+        /// Name of the account [default: your own]
+        account: Option<wire::AccountId>,
+    },
+    #[command(flatten)]
+    Contracts(super::ledger::LedgerSubcommand<super::ledger::BelowLedger>),
     /// Verify the ledger's history
     ///
     /// Replays the ledger's whole journal on this machine, and checks every signature, sum and hash. The last hash must
@@ -51,6 +58,8 @@ impl AuditCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         match self {
             Self::Show => show(context),
+            Self::Statement { account } => super::usage::statement(context, account),
+            Self::Contracts(command) => command.execute(context),
             Self::Audit { dirs, at } if dirs.is_empty() => audit_masters(context, at),
             Self::Audit { dirs, at } => audit(context, &dirs, at.unwrap_or(u64::MAX)),
         }

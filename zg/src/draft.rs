@@ -199,7 +199,7 @@ impl<'a> DraftBuilder<'a> {
         self.import_urls(&mut request, &rows)?;
         let is_paid = request.protocol.is_some() || request.researcher.is_some() || request.redundancy.is_some();
         // A printed definition has its directory, and everything else that it needs.
-        let is_final = request.submit_dir.is_some() || request.project.is_some() || has_folder(&request);
+        let is_final = request.submit_dir.is_some() || request.places.is_some() || has_folder(&request);
         let has_defaults = self.defaults == Defaults::Project && !is_paid && !is_final && !request.noop;
         project::settle_variables(&mut request, &rows.names())?;
         replace_local_values(&mut request, &here.path)?;
@@ -442,7 +442,7 @@ impl<'a> DraftBuilder<'a> {
     /// Hashes the local files of a job, and makes them its inputs.
     fn add_plan(&mut self, request: &mut JobRequest, plan: ProjectPlan) -> Result<(), Failure> {
         let ProjectPlan { project, trees, remarks, notes, lacks_folder, row_files: _ } = plan;
-        let has_own = request.project.is_some() && project != Project::default();
+        let has_own = request.places.is_some() && project != Project::default();
         if has_own || has_folder(request) && trees.iter().any(|tree| tree.paths.contains(&Vec::new())) {
             let hint = "Store them with zg file put, and add them as --input UUID:PATH";
             return Err(
@@ -450,7 +450,7 @@ impl<'a> DraftBuilder<'a> {
             );
         }
         if project != Project::default() {
-            request.project = Some(project.into());
+            request.places = Some(project.into());
         }
         let mut titles = Vec::new();
         for planned in trees {

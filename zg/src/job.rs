@@ -299,6 +299,10 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
         if let Some(reuse) = &reuse {
             value["reuse"] = reuse.json();
         }
+        let difference = super::difference::of_job(connection, &job)?;
+        if let Some(difference) = &difference {
+            value["difference"] = difference.as_str().into();
+        }
         values.push(value);
         let why = reason.as_ref().map_or_else(String::new, |reason| format!(": {}", printable(reason.text.as_bytes())));
         let verb = if job.state.is_terminal() { "" } else { "is " };
@@ -320,6 +324,7 @@ fn explain(connection: &mut Connection, output: &Output, selector: &JobSelector)
                     &format!("  all of them on {worker}, which finished none; to avoid it: --exclude-node {worker}\n");
             }
         }
+        text.extend(difference.map(|difference| difference + "\n"));
         if job.state.is_terminal() && job.counts.failed > 0 {
             let command = format!("zg job resubmit {}.failed --with-dependents", job.number);
             text += &format!("to rerun the failed chunks and the jobs that depend on them: {command}\n");
@@ -486,6 +491,9 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
         ("submitted", Some(local_time(job.submitted_at))),
         ("started", Some(local_time(job.started_at.unwrap_or_default()))),
         ("finished", Some(local_time(job.finished_at.unwrap_or_default()))),
+        ("project", job.project.map(|project| project.to_string())),
+        ("usage", client::usage::summary(&job.used)),
+        ("cost", (job.used.cost_nanos > 0).then(|| client::usage::cost_text(job.used.cost_nanos))),
         ("reused", job.reused.map(|count| format!("{count} chunks"))),
         ("lost files", (job.files_lost != 0).then(|| format!("{}. See: zg file fsck", job.files_lost))),
     ];

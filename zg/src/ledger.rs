@@ -1,4 +1,4 @@
-//! The ledger commands: `zg task`, `account`, `protocol`, `contract`, `market` and `reservation`.
+//! The ledger commands: `zg task`, those below `zg ledger`, and the offers of `zg node`.
 //!
 //! Each command is a line in `table.rs`; its arguments are those of its action in `ledger::action`.
 
@@ -8,8 +8,11 @@ mod meet;
 mod signing_account;
 mod table;
 
+use std::marker::PhantomData;
+
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Command, FromArgMatches, Subcommand};
+use client::usage::name_in_ledger;
 use client::{ClientError, Cluster, Connection, Submitted, escaped, key};
 use ledger::action::text::hex;
 use ledger::{Kind, Name, Reply, action};
@@ -22,17 +25,40 @@ use super::failure::Failure;
 use super::json_text::{self, plain};
 use super::layout::OPERATOR;
 pub use signing_account::SigningAccount;
-use table::{CommandGroup, CommandSpec, GROUPS, Operation};
+use table::{CommandGroup, CommandSpec, GROUPS, OF_NODES, Operation, TASK};
 
 /// Interval at which a waiting client checks whether its agreement has ended.
 const SERVED_INTERVAL: Duration = Duration::from_secs(2);
 /// The environment variable that names the account that signs.
 const ACCOUNT_VARIABLE: &str = "ZG_ACCOUNT";
 
-/// A ledger command as given on the command line.
-pub struct LedgerSubcommand {
+/// A ledger command as given on the command line. `P` is where it stands.
+pub struct LedgerSubcommand<P> {
     spec: &'static CommandSpec,
     matches: ArgMatches,
+    place: PhantomData<P>,
+}
+
+/// A place in the tree of commands, with the ledger commands that it has.
+pub trait CommandPlace {
+    const GROUPS: &[CommandGroup] = &[];
+    const COMMANDS: &[CommandSpec] = &[];
+}
+
+pub struct BelowZg;
+pub struct BelowLedger;
+pub struct BelowNode;
+
+impl CommandPlace for BelowZg {
+    const GROUPS: &[CommandGroup] = &[TASK];
+}
+
+impl CommandPlace for BelowLedger {
+    const GROUPS: &[CommandGroup] = &GROUPS;
+}
+
+impl CommandPlace for BelowNode {
+    const COMMANDS: &[CommandSpec] = &OF_NODES;
 }
 
 impl CommandGroup {
@@ -59,9 +85,11 @@ impl CommandSpec {
     }
 }
 
-impl Subcommand for LedgerSubcommand {
+impl<P: CommandPlace> Subcommand for LedgerSubcommand<P> {
     fn augment_subcommands(command: Command) -> Command {
-        command.subcommands(GROUPS.iter().map(CommandGroup::command))
+        command.subcommands(
+            P::GROUPS.iter().map(CommandGroup::command).chain(P::COMMANDS.iter().map(CommandSpec::command)),
+        )
     }
 
     fn augment_subcommands_for_update(command: Command) -> Command {
@@ -69,17 +97,21 @@ impl Subcommand for LedgerSubcommand {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        GROUPS.iter().any(|group| group.name == name)
+        P::GROUPS.iter().any(|group| group.name == name) || P::COMMANDS.iter().any(|spec| spec.name == name)
     }
 }
 
-impl FromArgMatches for LedgerSubcommand {
+impl<P: CommandPlace> FromArgMatches for LedgerSubcommand<P> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let found = matches.subcommand().and_then(|(group, matches)| {
-            let group = GROUPS.iter().find(|known| known.name == group)?;
-            let (command, matches) = matches.subcommand()?;
-            let spec = group.commands.iter().find(|known| known.name == command)?;
-            Some(Self { spec, matches: matches.clone() })
+        let (commands, matches) = match matches.subcommand() {
+            Some((name, inner)) if let Some(group) = P::GROUPS.iter().find(|group| group.name == name) => {
+                (group.commands, inner)
+            }
+            _ => (P::COMMANDS, matches),
+        };
+        let found = matches.subcommand().and_then(|(name, matches)| {
+            let spec = commands.iter().find(|known| known.name == name)?;
+            Some(Self { spec, matches: matches.clone(), place: PhantomData })
         });
         found.ok_or_else(|| clap::Error::new(ErrorKind::MissingSubcommand))
     }
@@ -90,7 +122,7 @@ impl FromArgMatches for LedgerSubcommand {
     }
 }
 
-impl LedgerSubcommand {
+impl<P> LedgerSubcommand<P> {
     pub fn execute(self, context: &Context) -> CommandResult {
         let signer = self.signer(context);
         let arguments = self.spec.values(&self.matches, &signer);
@@ -99,9 +131,7 @@ impl LedgerSubcommand {
             Operation::Act(Kind::SetRoles) if !arguments.contains_key("roles") => {
                 show(context, "accounts/{account}", &arguments)
             }
-            Operation::Act(Kind::BindNode) if !arguments.contains_key("node_uuid") => {
-                show(context, "accounts/{account}", &arguments)
-            }
+            Operation::Quote => quote(context, parse_name(&signer)?, &arguments),
             Operation::Act(kind) => act(context, kind, parse_name(&signer)?, arguments),
             Operation::Meet => meet::meet(context, parse_name(&signer)?, &arguments),
             Operation::Show(path) => show(context, path, &arguments),
@@ -175,7 +205,7 @@ fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, 
                 return Err(Failure::of_ledger("account_exists", message).hint("Choose another name"));
             }
             Err(_) if rejection.code == "registration_closed" => {
-                let hint = format!("An operator can register it: zg account register {name} {pubkey}");
+                let hint = format!("An operator can register it: zg ledger account register {name} {pubkey}");
                 return Err(Failure::from(rejection).hint(hint));
             }
             Err(_) => return Err(rejection.into()),
@@ -187,7 +217,7 @@ fn register(connection: &mut Connection, name: Name, mut arguments: Map<String, 
 /// Authorizes the signing key of a new login, so that its account can be paid. Errors are ignored: the cluster may have
 /// no ledger yet, and the first signed command tries again.
 pub fn register_person(connection: &mut Connection, account: AccountId) {
-    let _ = SigningAccount::open(connection, signing_account::name_in_ledger(account));
+    let _ = SigningAccount::open(connection, name_in_ledger(account));
 }
 
 fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>) -> CommandResult {
@@ -203,20 +233,25 @@ fn act(context: &Context, kind: Kind, name: Name, arguments: Map<String, Value>)
     });
     context.output.object(value, || match &result {
         result if *result == json!({}) => "done".into(),
-        result if *result == json!({ "paid": [] }) => {
-            "nothing is due, or the funds are empty: see zg account earnings".into()
-        }
         result => json_text::lines(result),
     });
     if kind == Kind::BuyContract && !is_refused {
         let agreement = plain(&result["address"]);
         // Ask the workers for their endpoints. The purchase is valid even if these requests are lost, and
-        // `zg market meet` sends them again.
+        // `zg ledger market meet` sends them again.
         let _ = meet::endpoint_requests(&mut connection, &account, &agreement)
             .and_then(|requests| meet::send(&mut connection, &requests));
-        context.output.note(&format!("to get the workers' endpoints: zg market meet {agreement} --as {name}"));
+        context.output.note(&format!("to get the workers' endpoints: zg ledger market meet {agreement} --as {name}"));
     }
     Ok(is_refused.into())
+}
+
+/// Signs an action as the account of this login, and returns its result. `arguments` is an object.
+pub fn perform(connection: &mut Connection, kind: Kind, arguments: Value) -> Result<Value, Failure> {
+    let name = name_in_ledger(connection.own_account()?);
+    let Value::Object(arguments) = arguments else { unreachable!("arguments have names") };
+    let reply = SigningAccount::open(connection, name)?.act(connection, kind, arguments)?;
+    Ok(action::result(kind, &reply.outcome?)?)
 }
 
 /// Returns the account that bought an agreement. Fails if its key is not on this machine.
@@ -224,7 +259,7 @@ pub fn client_of(connection: &mut Connection, agreement: &str) -> Result<Signing
     let found = connection.view(&format!("market/agreements/{}", escaped(agreement)))?.body;
     if found["state"] == "SETTLED" {
         let message = format!("agreement {agreement} has ended");
-        return Err(Failure::of_ledger("state_invalid", message).hint("To buy time again: zg market buy"));
+        return Err(Failure::of_ledger("state_invalid", message).hint("To buy time again: zg ledger market buy"));
     }
     let name = parse_name(&plain(&found["client"]))?;
     SigningAccount::open(connection, name)
@@ -267,7 +302,7 @@ pub fn check_served(connection: &mut Connection, agreement: &str, submitted: Sub
     let number = submitted.number;
     let message = format!("the agreement ended before job {number} did; the job is now held");
     let hint = format!(
-        "Buy time again, then: zg market attach ADDRESS {number}. Or run it without an agreement: \
+        "Buy time again, then: zg ledger market attach ADDRESS {number}. Or run it without an agreement: \
          zg job release {number}"
     );
     Err(Failure::new(ErrorCode::AgreementEnded, message).hint(hint))
@@ -282,14 +317,27 @@ fn show(context: &Context, path: &str, arguments: &Map<String, Value>) -> Comman
 }
 
 fn list(context: &Context, path: &str, columns: &str, arguments: &Map<String, Value>) -> CommandResult {
-    let filters = arguments.iter().filter(|(name, _)| !path.contains(&format!("{{{name}}}")));
-    let filters: Vec<String> = filters.map(|(name, value)| format!("{name}={}", escaped(&plain(value)))).collect();
-    let query = if filters.is_empty() { String::new() } else { format!("?{}", filters.join("&")) };
-    let rows = context.connect()?.view_all(&format!("{}{query}", fill(path, arguments)))?;
+    let rows = context.connect()?.view_all(&with_filters(path, arguments))?;
     let what = path.rsplit('/').next().unwrap_or(path);
     let columns: Vec<&str> = columns.split_whitespace().collect();
     context.output.value(what, rows.clone().into(), || json_text::table(&context.output, &columns, &rows));
     Ok(0)
+}
+
+fn quote(context: &Context, client: Name, arguments: &Map<String, Value>) -> CommandResult {
+    let mut arguments = arguments.clone();
+    arguments.insert("client".into(), client.to_string().into());
+    let value = context.connect()?.view(&with_filters("market/quote", &arguments))?.body;
+    context.output.value("quote", value.clone(), || json_text::lines(&value));
+    Ok(0)
+}
+
+/// Fills in a path, and adds the other arguments as its parameters.
+fn with_filters(path: &str, arguments: &Map<String, Value>) -> String {
+    let filters = arguments.iter().filter(|(name, _)| !path.contains(&format!("{{{name}}}")));
+    let filters: Vec<String> = filters.map(|(name, value)| format!("{name}={}", escaped(&plain(value)))).collect();
+    let query = if filters.is_empty() { String::new() } else { format!("?{}", filters.join("&")) };
+    format!("{}{query}", fill(path, arguments))
 }
 
 /// Replaces the names in braces by the values of the arguments.
@@ -308,11 +356,11 @@ mod tests {
     #[derive(Parser)]
     struct TestCli {
         #[command(subcommand)]
-        command: LedgerSubcommand,
+        command: LedgerSubcommand<BelowLedger>,
     }
 
     /// Parses a line in which single quotes protect spaces.
-    fn parse(line: &str) -> Result<LedgerSubcommand, clap::Error> {
+    fn parse(line: &str) -> Result<LedgerSubcommand<BelowLedger>, clap::Error> {
         let parts = line.split('\'').enumerate();
         let words = parts.flat_map(|(place, part)| match place % 2 {
             0 => part.split_whitespace().collect(),
@@ -323,17 +371,17 @@ mod tests {
 
     /// The arguments of a line that alice signs.
     fn arguments_of(line: &str) -> Value {
-        let LedgerSubcommand { spec, matches } = parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
+        let LedgerSubcommand { spec, matches, .. } = parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
         spec.values(&matches, "alice").into()
     }
 
     #[test]
     fn every_action_has_a_command() {
-        let commands = || GROUPS.iter().flat_map(|group| group.commands);
+        let commands = || GROUPS.iter().chain([&TASK]).flat_map(|group| group.commands).chain(&OF_NODES);
         for (kind, name) in Kind::ALL {
             let count = commands().filter(|spec| matches!(spec.operation, Operation::Act(own) if own == kind)).count();
             // `PayProtocol` has no command, because only the jobs contract calls it.
-            assert_eq!(count, usize::from(kind != Kind::PayProtocol), "{name}");
+            assert_eq!(count > 0, kind != Kind::PayProtocol, "{name}");
         }
     }
 
@@ -347,7 +395,6 @@ mod tests {
             ("account grant clusterreg", json!({"account":"alice","code":"clusterreg"})),
             ("account roles bob worker storage", json!({"account":"bob","roles":["worker","storage"]})),
             ("account roles bob", json!({"account":"bob"})),
-            ("account bind bob", json!({"account":"bob"})),
             ("account info", json!({"account":"alice"})),
             ("account token ZIG", json!({"contract":"zgtoken","symbol":"ZIG"})),
             (

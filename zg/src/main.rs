@@ -4,16 +4,19 @@
 mod alloc;
 mod attend;
 mod audit;
+mod charge;
 mod chunk;
 mod cluster;
 mod command;
 mod context;
 mod dev;
+mod difference;
 mod draft;
 mod failure;
 mod file;
 mod get;
 mod graph_file;
+mod hosting;
 mod job;
 mod join;
 mod json_text;
@@ -51,6 +54,7 @@ mod token;
 mod top;
 mod transfer;
 mod unread;
+mod usage;
 mod user;
 mod wait;
 
@@ -110,7 +114,7 @@ enum TopLevelCommand {
     /// Store, read and delete files
     #[command(subcommand)]
     File(file::FileCommand),
-    /// Manage nodes: list, drain and remove them
+    /// Manage nodes: list, drain, remove and offer them
     #[command(subcommand)]
     Node(node::NodeCommand),
     /// Manage the users of the cluster
@@ -126,6 +130,16 @@ enum TopLevelCommand {
     /// Manage passwords and keys that jobs get as variables
     #[command(subcommand)]
     Secret(secret::SecretCommand),
+    Usage(usage::UsageCommand),
+    /// Limit what accounts and projects may use in a month
+    #[command(subcommand)]
+    Budget(usage::BudgetCommand),
+    /// Manage projects: their members, their funds, and the workers that they pay
+    #[command(subcommand)]
+    Project(charge::ProjectCommand),
+    /// Run a container with an open port for a long time
+    #[command(subcommand)]
+    Service(hosting::ServiceCommand),
     /// Found a cluster on this machine, or run its server again
     #[command(subcommand)]
     Server(server::ServerCommand),
@@ -137,7 +151,7 @@ enum TopLevelCommand {
     /// Print the account of this client
     Whoami,
     #[command(flatten)]
-    Account(ledger::LedgerSubcommand),
+    Task(ledger::LedgerSubcommand<ledger::BelowZg>),
     /// Show and stop the runs of tasks
     ///
     /// Each run of a task creates a result, which consists of one or more executions.
@@ -146,7 +160,7 @@ enum TopLevelCommand {
     /// Choose among your clusters, and set the pools of one
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Show the ledger, and verify its history
+    /// Manage money, funds, the market and reservations, and verify their history
     #[command(subcommand)]
     Ledger(audit::AuditCommand),
     Slurm(slurm::SlurmCommand),
@@ -204,6 +218,10 @@ fn main() -> ExitCode {
         TopLevelCommand::Login(command) => command.execute(&context),
         TopLevelCommand::Token(command) => command.execute(&context),
         TopLevelCommand::Secret(command) => command.execute(&context),
+        TopLevelCommand::Usage(command) => command.execute(&context),
+        TopLevelCommand::Budget(command) => command.execute(&context),
+        TopLevelCommand::Project(command) => command.execute(&context),
+        TopLevelCommand::Service(command) => command.execute(&context),
         TopLevelCommand::Whoami => user::whoami(&context),
         TopLevelCommand::Invite(command) => command.execute(&context),
         TopLevelCommand::Server(command) => command.execute(&context),
@@ -211,7 +229,7 @@ fn main() -> ExitCode {
         TopLevelCommand::Alloc(command) => command.execute(&context),
         TopLevelCommand::Events => user::events(&context),
         TopLevelCommand::Node(command) => command.execute(&context),
-        TopLevelCommand::Account(command) => command.execute(&context),
+        TopLevelCommand::Task(command) => command.execute(&context),
         TopLevelCommand::Result(command) => command.execute(&context),
         TopLevelCommand::Cluster(command) => command.execute(&context),
         TopLevelCommand::Ledger(command) => command.execute(&context),

@@ -55,11 +55,14 @@ pub enum NodeCommand {
         /// Name of the node, or the beginning of its ID
         node: String,
     },
+    #[command(flatten)]
+    Selling(super::ledger::LedgerSubcommand<super::ledger::BelowNode>),
 }
 
 impl NodeCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         match self {
+            Self::Selling(command) => command.execute(context),
             Self::List => list(context),
             Self::Info { node } => info(context, &node),
             Self::Drain { node, wait } => drain(context, &node, wait),

@@ -139,7 +139,7 @@ impl RemoteRows for DryRun {
 pub struct SubmitCommand {
     #[command(flatten)]
     pub job: JobCommandLine,
-    /// Run the job on the workers of an agreement; see `zg market buy`
+    /// Run the job on the workers of an agreement; see `zg ledger market buy`
     #[arg(long, value_name = "ADDRESS", conflicts_with = "file", help_heading = "Payment and verification")]
     agreement: Option<String>,
     /// Store the job's files and print its definition, for --file or the REST API; submit nothing

@@ -46,7 +46,7 @@ impl Accounts {
         let pubkey = text::hex(&action::public_key(&RESEARCHERS_KEY));
         let protocol = json!({
             "title": "Pi", "owner": RESEARCHER, "researcher": RESEARCHER, "fundaccount": RESEARCHER, "fund": FUND,
-            "tokencontract": "zgtoken", "dispatcher_pay": PAY, "pay": PAY,
+            "tokencontract": "zgtoken", "dispatcher_pay": PAY, "pay": PAY, "pay_by_hand": true,
         });
         let token = json!({ "contract": "zgtoken", "issuer": OPERATOR, "maximum_supply": FUND });
         for (signer, kind, arguments) in [

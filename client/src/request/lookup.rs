@@ -114,7 +114,7 @@ impl Connection {
         Ok(draft)
     }
 
-    /// Adds what a request takes from elsewhere, unless it has that: the `datadir` of the protocol that pays for it, and
+    /// Adds what a request takes from elsewhere, unless it has that: the fund of its project, the `datadir` of the protocol that pays for it, and
     /// with `cache`, the table of the job that it follows chunk by chunk.
     pub fn completed(&mut self, mut request: JobRequest, referents: &mut Referents) -> Result<JobRequest, ClientError> {
         // Without a table, `replace` stands for the number of the chunk.
@@ -125,6 +125,11 @@ impl Connection {
                     break;
                 }
             }
+        }
+        if let Some(project) = request.project.filter(|_| request.researcher.is_none())
+            && (request.protocol.is_some() || self.fund_of(project.0)?.is_some())
+        {
+            request.researcher = Some(project);
         }
         let is_datadir = |word: &super::Text| {
             let stored = StoredSource::parse(word).map(|source| source.path);
@@ -158,15 +163,17 @@ impl Connection {
         let referents = Referents { sender: self.own_account()?, ..Referents::default() };
         let Some(payment) = super::payment(request.researcher, request.protocol, &referents) else { return Ok(None) };
         let researcher = Name::of(payment.researcher);
+        let of_project = if payment.protocol.is_none() { self.fund_of(payment.researcher)? } else { None };
         let protocols = match self.view_all(&format!("protocols?researcher={researcher}")) {
             Err(error) if error.affects_all() => return Err(error),
             // The masters refuse the job, and say why.
             found => found.unwrap_or_default(),
         };
-        // As in `Ledger::protocol_for`: the named one, or else the researcher's own, or else the first.
+        // As in `Ledger::protocol_for`: the named one, or else the project's or the researcher's own, or else the only one.
         let owner = payment.protocol.map_or(researcher, Name::of).to_string();
         let first = protocols.first().filter(|_| payment.protocol.is_none());
-        let Some(protocol) = protocols.iter().find(|it| it["owner"] == owner).or(first) else { return Ok(None) };
+        let found = of_project.as_ref().or_else(|| protocols.iter().find(|it| it["owner"] == owner)).or(first);
+        let Some(protocol) = found else { return Ok(None) };
         let is_input = |text: &&str| is_url(text.as_bytes()) || text.parse::<FileAddress>().is_ok();
         Ok(protocol["datadir"].as_str().filter(is_input).map(str::to_owned))
     }

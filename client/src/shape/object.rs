@@ -74,10 +74,16 @@ pub struct JobJson {
     pub after: Vec<String>,
     /// Number of the graph that the job is part of
     pub graph: Option<u64>,
+    /// Numbers of the copies of `redundancy` that were kept, because their outputs differed
+    pub kept_copies: Vec<u64>,
     /// For a graph, the number of its jobs
     pub jobs: Option<u64>,
     /// Owner of the research protocol that pays
     pub protocol: Option<String>,
+    /// The project that it is charged to
+    pub project: Option<String>,
+    /// What its runs have held and used so far, whatever their outcome
+    pub usage: UsageJson,
     /// The request that submits the same job. Only get_job returns it
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<crate::JobRequest>")]
@@ -485,6 +491,55 @@ pub struct WrongClockJson {
     pub ahead_s: i32,
 }
 
+/// What runs have held from their start to their end, and how much of it they have used
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Usage")]
+pub struct UsageJson {
+    /// CPUs held, multiplied by hours. Budgets and pay count this
+    pub cpu_hours: f64,
+    /// User and system time, in hours
+    pub cpu_hours_used: f64,
+    /// GiB of memory held, multiplied by hours
+    pub memory_gib_hours: f64,
+    /// Peak memory in GiB, multiplied by hours
+    pub memory_gib_hours_used: f64,
+    /// GPUs held, multiplied by hours
+    pub gpu_hours: f64,
+    /// Number of chunks that have finished
+    pub chunks_finished: u64,
+    /// What funds pay for it, in ZIG
+    pub cost: f64,
+}
+
+/// The usage of one user, project, node or day
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "UsageRow")]
+pub struct UsageRowJson {
+    /// Its name, a day such as 2026-12-27, or an old month such as 2026-09. Empty for work without a project, and for
+    /// nodes that are not counted by name
+    pub name: String,
+    /// The owner of a node; null for the cluster's nodes
+    pub owner: Option<String>,
+    /// The sums
+    pub usage: UsageJson,
+}
+
+/// The most that an account or a project may hold in each period
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Budget")]
+pub struct BudgetJson {
+    /// The account or project
+    pub name: String,
+    /// cpu-hours or gpu-hours
+    pub unit: String,
+    /// day, week, month or year
+    pub per: String,
+    /// The budget, in its unit
+    pub limit: f64,
+    /// What was held in the current period
+    pub used: f64,
+}
+
 macro_rules! into_value {
     ($($object:ident),*) => { $(
         impl From<$object> for Value {
@@ -497,6 +552,8 @@ macro_rules! into_value {
 
 into_value!(
     JobJson,
+    UsageRowJson,
+    BudgetJson,
     ExplanationJson,
     ChunkJson,
     OutputFileJson,

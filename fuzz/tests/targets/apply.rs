@@ -18,7 +18,7 @@ pub(crate) fn requests() -> Vec<Vec<u8>> {
         let before = WallTime(sample::WALL + 100 - age);
         frames.push(Expiry { jobs_before: before, remains_before: before, files_before: before }.frame());
     }
-    frames.extend([founding_frame(&sample::genesis()), tick_frame(&[ledger::Name(7)], &[wire::JobId([3; 16])])]);
+    frames.extend([founding_frame(&sample::genesis()), tick_frame(&[sample::WORKER], &[wire::JobId([3; 16])])]);
     let running = |first, count, attempt, worker| {
         let (range, started_at) = (ChunkRange::new(first, count), Some(WallTime(sample::WALL)));
         RunningRange { range, attempt, worker, started_at }

@@ -7,7 +7,7 @@ import { beforeEvents, feed, nodeNames, throttled } from './feed.js';
 import { showGraph } from './graph.js';
 import { completedChunks, progressBar, stateLabel, timeAgo } from './jobs.js';
 import { gallery } from './preview.js';
-import { count, duration, elapsed, plural, size } from './text.js';
+import { count, duration, elapsed, plural, size, usageHours, usagePart } from './text.js';
 import { timeline } from './timeline.js';
 import { STATES, wall } from './wall.js';
 
@@ -79,6 +79,12 @@ function head(job, task) {
       [
         'Estimated time left',
         isRunning && done > 0 && duration((elapsed(job.started_at) * (chunks.total - done)) / done),
+      ],
+      ['Project', job.project],
+      [
+        'Usage',
+        job.usage.cpu_hours > 0 &&
+          `${usageHours(job.usage.cpu_hours)} CPU hours, ${usagePart(job.usage.cpu_hours_used, job.usage.cpu_hours)} used`,
       ],
       ['Run of', task && a({ href: `#/tasks/${task}` }, `task ${task}`)],
       ['Part of graph', job.graph !== null && jobLink(job.graph)],

@@ -9,50 +9,51 @@ const { a, code, div, h1, h2, nav, p, pre, span, strong } = html;
 
 /** `[path, label, columns, command that creates an entry]`; a column is the name of a field. */
 const LISTS = [
-  ['accounts', 'Accounts', ['account', 'roles', 'host', 'description', 'created'], 'zg account new NAME'],
+  ['accounts', 'Accounts', ['account', 'roles', 'host', 'description', 'created'], 'zg ledger account new NAME'],
   [
     'protocols',
     'Protocols',
     ['title', 'owner', 'researcher', 'fund', 'pay', 'dispatcher_pay'],
-    "zg protocol add TITLE '500.0000 ZIG' --pay '1 ZIG/cpu-hour'",
+    "zg ledger protocol add TITLE '500.0000 ZIG' --pay '1 ZIG/cpu-hour'",
   ],
   [
     'contracts/jobs/workers',
     'Contributions',
     ['worker', 'researcher', 'total_time', 'unpaid_time'],
-    'zg submit --protocol ACCOUNT --time-limit 1h -- echo hi',
+    'zg submit --protocol ACCOUNT -- echo hi',
   ],
   [
     'earnings',
     'Who worked for whom',
     ['customer', 'account', 'protocols', 'agreements', 'reservations', 'sum', 'due'],
-    'zg submit --protocol ACCOUNT --time-limit 1h -- echo hi',
+    'zg submit --protocol ACCOUNT -- echo hi',
   ],
   [
     'market/workers',
     'Workers for sale',
-    ['account', 'name', 'price', 'max_length', 'busy', 'uptime', 'reputation'],
-    "zg market register NAME --price '0.001 ZIG' --max-length 100",
+    ['account', 'node', 'cpus', 'memory', 'cpu_price', 'to', 'busy', 'uptime', 'reputation'],
+    "zg node offer NODE --price '1 ZIG/cpu-hour'",
   ],
   [
     'market/agreements',
     'Agreements',
     ['address', 'client', 'workers', 'price', 'escrow', 'state', 'end'],
-    "zg market buy 40 '0.1 ZIG'",
+    "zg ledger market buy 40 '0.1 ZIG'",
   ],
   [
     'reservations',
     'Reservations',
     ['id', 'customer_tid', 'next_action', 'epoch', 'results'],
-    'zg reservation create ORDER.json',
+    'zg ledger reservation create ORDER.json',
   ],
 ];
 const TIMES = ['created', 'epoch'];
-/** The columns of an account's earnings. */
+/** The columns of what an account has earned and paid. */
 const HISTORY = [
   ['time', ({ epoch }) => localTime(epoch * 1000)],
   ['work', ({ job, work }) => (job ? a({ href: `#/jobs/${job}` }, work) : work)],
   ['for', ({ customer }) => a({ href: `#/ledger/accounts/${customer}` }, customer)],
+  ['by', ({ account }) => a({ href: `#/ledger/accounts/${account}` }, account)],
   ['quantity', ({ quantity }) => quantity],
   ['rate', ({ rate }) => rate],
   ['sum', ({ sum }) => sum],
@@ -82,7 +83,7 @@ async function showAccount(main, name, signal) {
       { class: 'figures' },
       balances.map(({ contract, balance }) => div(strong(balance), span(`issued by ${contract}`))),
     ),
-    ...(history.length ? [h2('Recent earnings'), table('Recent earnings', HISTORY, history)] : []),
+    ...(history.length ? [h2('Recent payments'), table('Recent payments', HISTORY, history)] : []),
     pre(JSON.stringify(account, null, 2)),
   );
 }

@@ -16,6 +16,7 @@ const VIEWS = {
   run: 'run',
   files: 'files',
   tasks: 'tasks',
+  usage: 'usage',
   ledger: 'ledger',
 };
 /** Views by the key that follows `g`. */

@@ -69,3 +69,7 @@ export const lines = (text) => text.match(/\S.*\S|\S/g) ?? [];
 
 /** An object from lines of the form `NAME=value`. */
 export const pairs = (text) => Object.fromEntries(lines(text).map((line) => line.split(/=(.*)/, 2)));
+
+/** Hours with three significant digits, or as a whole number. */
+export const usageHours = (hours) => (hours < 100 ? `${Number(hours.toPrecision(3))}` : count(Math.round(hours)));
+export const usagePart = (used, held) => (held > 0 ? `${Math.round((100 * used) / held)} %` : '');

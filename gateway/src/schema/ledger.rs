@@ -41,12 +41,10 @@ objects! {
         "tid": Integer, "Number";
         "pubkey": Nullable(&Text), "Its newest valid key, in hex. Null if it has none";
         "keys": List(&ACCOUNT_KEY), "The keys that can sign for it";
-        "node_id": Nullable(&Text), "Its first key, in base58";
         "roles": List(&Word(&ROLES)), "Roles";
         "email": Text, "Email address; may be empty";
         "host": Text, "Host name; may be empty";
         "description": Text, "Description; may be empty";
-        "node_uuid": Nullable(&Text), "The node that is bound to it";
         "created": Integer, "Time of the registration, in seconds since 1970";
         "last_nonce": LARGE, "The highest nonce of its keys";
     }
@@ -63,11 +61,37 @@ objects! {
         "epoch": Integer, "Time, in seconds since 1970";
         "work": Text, "The job, agreement or reservation";
         "job": Nullable(&Integer), "Number of the job";
-        "role": Text, "worker or dispatcher";
+        "role": Text, "worker, dispatcher or tester";
+        "account": Text, "The account that earns";
         "customer": Text, "The account that pays";
-        "quantity": Text, "CPU time or blocks";
+        "quantity": Text, "CPU time, or the time of a lease";
         "rate": Text, "Price for a unit";
-        "sum": Text, "Amount; negative for a lost deposit";
+        "sum": Text, "Amount; negative if this account has paid it";
+    }
+    pub STATEMENT "Statement" {
+        "account": Text, "Name";
+        "balances": List(&Text), "The amounts that it can spend";
+        "locked": List(&LOCKED), "Its money in funds and leases";
+        "earned": List(&STATEMENT_ROW), "What it has earned, by customer";
+        "spent": List(&STATEMENT_ROW), "What it has spent, by seller";
+        "earned_total": List(&Text), "The sums of what it has earned, by token";
+        "spent_total": List(&Text), "The sums of what it has spent, by token";
+    }
+    LOCKED "LockedMoney" {
+        "for": Text, "The fund or lease";
+        "sum": Text, "Amount";
+    }
+    STATEMENT_ROW "StatementRow" {
+        "with": Text, "The other account";
+        "sum": Text, "Amount";
+        "due": Text, "The part that is not paid yet";
+    }
+    pub QUOTE "Quote" {
+        "workers": List(&Text), "The sellers";
+        "work": Text, "Cost of the workers";
+        "testers": Integer, "Number of testers";
+        "testing": Text, "The most that they can cost";
+        "cost": Text, "The sum of both";
     }
     pub EARNINGS "Earnings" {
         "customer": Text, "The account that pays";
@@ -124,6 +148,16 @@ objects! {
         "tokencontract": Text, "Contract of the token";
         "pay": Text, "Pay of workers, such as 1 ZIG/cpu-hour";
         "dispatcher_pay": Text, "Pay of dispatchers";
+        "pay_by_hand": Flag, "True if it pays only when payout is called";
+        "owed": Text, "The part of the fund that is due";
+        "admitted": List(&ADMITTED), "The nodes of others that its owner has chosen";
+    }
+    ADMITTED "AdmittedWorker" {
+        "node": Text, "Name of the node";
+        "node_id": Text, "Its id in offers";
+        "account": Text, "Its owner";
+        "cpus": Integer, "Number of CPUs that are used and paid for";
+        "state": Text, "admitted, or why it gets no work: dismissed, suspect, too_dear or not_offered";
     }
     pub OFFER "Offer" {
         "account": Text, "Account of the worker";
@@ -134,10 +168,21 @@ objects! {
         "max_length": LARGE, "Maximum length of an agreement, in blocks";
         "app_type": Text, "Kind of work; empty = any";
         "tester": Flag, "True if it also tests other workers";
-        "deposit": Text, "Deposit that the worker can forfeit";
-        "busy": Flag, "True if it is in an agreement";
-        "agreement": Nullable(&Text), "Address of that agreement";
-        "uptime": Nullable(&Integer), "Share of the time that it was up, from 0 to 1000";
+        "node": Text, "Name of the node";
+        "node_id": Text, "Its name in orders";
+        "node_uuid": Text, "Its UUID";
+        "to": List(&Text), "The projects and accounts that it serves; empty = all";
+        "cpus": Integer, "Number of CPUs";
+        "memory": LARGE, "Memory in MiB";
+        "disk": Integer, "Room for volumes in GiB";
+        "reserved": Map(&Integer), "The reserved part of cpu, memory and disk";
+        "cpu_price": Text, "Price of a CPU, such as 1 ZIG/cpu-hour";
+        "memory_price": Text, "Price of memory, such as 0.1 ZIG/gib-hour";
+        "disk_price": Text, "Price of volumes";
+        "sign_orders": Flag, "True if its owner signs each order";
+        "busy": Flag, "True if a part of it is leased";
+        "agreement": Nullable(&Text), "Address of the agreement that holds all of it";
+        "uptime": Integer, "Share of the time that it was up, from 0 to 1000";
         "reputation": Map(&Integer), "Counters of its past agreements, and a score from 0 to 1000";
     }
     pub AGREEMENT_ROW "Agreement" {
@@ -164,16 +209,19 @@ objects! {
         "port": Integer, "Port of the endpoint";
         "acked_at": Nullable(&Integer), "Block in which it accepted the agreement";
         "blocks_up": Integer, "Number of blocks in which it was up";
-        "chunks_agreed": Integer, "Chunks whose outputs matched the majority";
-        "chunks_differed": Integer, "Chunks whose outputs differed from the majority";
+        "node_uuid": Text, "UUID of its node";
+        "paid": Text, "Amount that it has received";
+        "checks_passed": Integer, "Number of checks that it has passed";
+        "check_failed": Flag, "True if it has failed a check that the testers passed";
         "verdict": Nullable(&Text), "pass or fail";
     }
     TESTER "AgreementTester" {
         "account": Text, "Account of the tester";
         "pubkey": Nullable(&Text), "Its public key, in hex";
         "since": Integer, "Block in which it was chosen";
-        "chunks_agreed": Integer, "Chunks whose outputs matched the majority";
-        "chunks_differed": Integer, "Chunks whose outputs differed from the majority";
+        "paid": Text, "Amount that it has received";
+        "reports": Integer, "Number of checks that it has answered";
+        "agreed": Integer, "Number of these in which its output was right";
     }
     pub LETTER "Letter" {
         "id": Text, "Hash of the letter, in hex";
@@ -198,6 +246,9 @@ objects! {
         "signatures_delete": List(&SIGNED), "Signatures that approve deletion";
         "epoch": Integer, "Time of the registration, in seconds since 1970";
         "escrow": Text, "Amount that is locked";
+        "end": LARGE, "Time of its end, in seconds since 1970";
+        "price": Text, "Amount for an hour";
+        "paid": Text, "Amount that the sellers have received";
         "results": List(&WORKLOAD_RESULT), "The state of each workload on each node";
     }
     SIGNED "ReservationSignature" {
@@ -208,7 +259,7 @@ objects! {
     WORKLOAD_RESULT "WorkloadResult" {
         "category": Word(&Category::WORDS), "Kind of workload";
         "workload_id": Text, "RESERVATION-NUMBER";
-        "node_id": Text, "The node: the public key of its account, in base58";
+        "node_id": Text, "The node, as in its offer";
         "data_json": Text, "Further data as JSON text, such as the endpoint of a container";
         "signature": Text, "The node's signature in hex. Empty if the masters reported the result";
         "state": Word(&ResultState::WORDS), "State";
@@ -224,22 +275,5 @@ objects! {
         "duration": LARGE, "Seconds until the end of the reservation";
         "signature": Text, "Always empty";
         "to_delete": Flag, "True if the node must delete the workload";
-    }
-    pub FARM "Farm" {
-        "farm_id": Integer, "Number";
-        "name": Text, "Name";
-        "owner_tid": Integer, "Number of the farmer's account";
-    }
-    pub FARM_NODE "FarmNode" {
-        "node_id": Text, "The public key of its account, in base58";
-        "account": Text, "Its account";
-        "farm_id": Integer, "Number of the farm";
-        "node_uuid": Nullable(&Text), "UUID of the worker";
-        "cpu": Integer, "Number of cores";
-        "memory": Integer, "Memory in MiB";
-        "hdd": Integer, "Hard disks in GiB";
-        "ssd": Integer, "SSDs in GiB";
-        "rate": Text, "Price of a reserved CPU, such as 0.1 ZIG/cpu-hour";
-        "reserved": Map(&Integer), "The reserved part of cpu, memory, hdd and ssd";
     }
 }

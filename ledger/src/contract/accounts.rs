@@ -1,4 +1,4 @@
-//! Accounts: registration, roles, grants to contracts, and the binding of nodes to accounts (ledger spec §2.2).
+//! Accounts: registration, roles, and grants to contracts (ledger spec §2.2).
 
 use crate::arguments::unpack;
 use crate::crypto::is_usable;
@@ -7,14 +7,9 @@ use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::{ensure, reject};
 use crate::table::accounts::{Account, OPERATOR, ROLES};
-use crate::{Kind, Name, Result, SignedCommand};
+use crate::{Name, Result};
 
 impl Ledger {
-    /// The account to which a node is bound.
-    pub fn account_of_node(&self, node: [u8; 16]) -> Option<Name> {
-        self.accounts.by_node.get(&node).copied()
-    }
-
     pub fn account(&self, name: Name) -> Option<&Account> {
         self.accounts.by_name.get(&name)
     }
@@ -77,6 +72,18 @@ impl Ledger {
         Ok(tid)
     }
 
+    /// Opens an account without a key, as which a project is funded. Does nothing if the name is taken.
+    pub fn open_project(&mut self, name: Name, epoch_us: u64) -> Applied {
+        if self.account(name).is_some() {
+            return self.unchanged(Ok(()));
+        }
+        self.advance_time(epoch_us);
+        let account = Account { created: self.epoch(), description: "a project".into(), ..Account::default() };
+        let tid = self.accounts.open(name, account);
+        emit!(self, "account.registered", account = name, tid = u64::from(tid));
+        self.finish(LedgerInput::ProjectOpened(name))
+    }
+
     pub(crate) fn set_roles(&mut self, sender: Name, body: &[u8]) -> Result<()> {
         let (name, roles) = unpack(body, |from| (from.name(), from.u16()))?;
         self.expect_operator(sender)?;
@@ -114,46 +121,6 @@ impl Ledger {
         let may_grant = sender == account || is_contract && self.is_operator(sender);
         ensure!(may_grant, "not_authorized", "'{sender}' may not change the grants of '{account}'");
         Ok((account, code))
-    }
-
-    /// If this command offers a machine (in the market or in a farm) for an account with no bound node, returns that
-    /// account.
-    pub fn seller_without_node(&self, command: &[u8]) -> Option<Name> {
-        let command = SignedCommand::decode(command).ok()?;
-        // A farmer may offer the node of another account.
-        let of_farm = (command.kind == Kind::RegisterNode as u16).then(|| command.body.first_chunk()).flatten();
-        let seller = of_farm.map_or(command.account, |name| Name(u64::from_le_bytes(*name)));
-        if of_farm.is_none() && command.kind != Kind::RegisterMarketWorker as u16 {
-            return None;
-        }
-        self.account(seller).filter(|account| account.node.is_none()).map(|_| seller)
-    }
-
-    /// Binds an account to a node that joined the cluster with the account's invitation.
-    pub fn bind_own_node(&mut self, name: Name, node: [u8; 16], epoch_us: u64) -> Applied {
-        let is_free = self.account(name).is_some_and(|account| account.node.is_none());
-        if !is_free || self.accounts.by_node.contains_key(&node) {
-            return self.unchanged(Ok(()));
-        }
-        self.advance_time(epoch_us);
-        self.accounts.by_name.get_mut(&name).expect("checked above").node = Some(node);
-        self.accounts.by_node.insert(node, name);
-        emit!(self, "account.node", account = name, is_bound = true);
-        self.finish(LedgerInput::NodeJoined(name, node))
-    }
-
-    pub(crate) fn bind_node(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (name, node) = unpack(body, |from| (from.name(), from.optional(|from| from.uuid())))?;
-        self.expect_operator(sender)?;
-        self.accounts.expect(name)?;
-        let owner = node.and_then(|node| self.accounts.by_node.get(&node)).copied().unwrap_or(name);
-        ensure!(owner == name, "node_bound", "the node is already bound to '{owner}'");
-        let account = self.accounts.by_name.get_mut(&name).expect("checked above");
-        let before = std::mem::replace(&mut account.node, node);
-        before.map(|before| self.accounts.by_node.remove(&before));
-        node.map(|node| self.accounts.by_node.insert(node, name));
-        emit!(self, "account.node", account = name, is_bound = node.is_some());
-        Ok(())
     }
 }
 

@@ -1,30 +1,28 @@
-//! Agreements from their purchase to the settlement: acknowledgement, testing, payment (ledger spec §4.4 to §4.6).
+//! Agreements from their purchase to the settlement: acknowledgement, the end of leases, and reputation.
 //!
-//! An agreement is a purchase of worker time. The masters run the client's job on the purchased workers, and a random
-//! sample of its chunks on testers, which are other workers drawn at random. The masters compare the outputs and report
-//! here which accounts agreed with the majority. An account whose outputs differ is not paid, and forfeits its deposit
-//! up to the amount that the worker could have earned. That money is destroyed, so a false accusation earns nothing.
+//! The masters run the client's job on the bought workers. What that job does changes neither pay nor reputation.
 
+use super::leases::BLOCK_US;
 use crate::arguments::unpack;
-use crate::crypto::sha256;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::{ensure, require};
-use crate::table::agreement::{Address, Agreement, AgreementState, AgreementWorker, ComparedChunks, Tester};
-use crate::table::earnings::Work;
-use crate::table::market::MarketWorker;
-use crate::{Digest, Kind, Name, Result, SignedCommand};
+use crate::table::agreement::{Address, Agreement, AgreementState, AgreementWorker};
+use crate::table::lease::LeaseId;
+use crate::{Kind, Name, Result, SignedCommand};
 
 impl Ledger {
     pub fn agreement(&self, address: Address) -> Option<&Agreement> {
         self.market.agreements.get(&address)
     }
 
-    /// The active agreements that have a job.
+    /// The agreements that have a job, and whose first check has ended.
     pub fn served_agreements(&self) -> impl Iterator<Item = (Address, [u8; 16], &Agreement)> {
         let open = self.market.open.values().map(|address| (*address, &self.market.agreements[address]));
-        let active = open.filter(|(_, agreement)| agreement.state == AgreementState::Active);
+        let active = open.filter(|(_, agreement)| {
+            agreement.state == AgreementState::Active && (agreement.check.is_none() || agreement.checks > 0)
+        });
         active.filter_map(|(address, agreement)| Some((address, agreement.job?, agreement)))
     }
 
@@ -35,25 +33,13 @@ impl Ledger {
         attached.filter(|_| command.kind == Kind::AttachJob as u16).map(|(_, job)| job)
     }
 
-    /// Records, for each account, how many outputs agreed with the majority.
-    pub fn compare(&mut self, address: Address, chunks: &[ComparedChunks], epoch_us: u64) -> Applied {
-        let Some(agreement) = self.market.agreements.get_mut(&address).filter(|agreement| agreement.is_open()) else {
-            return self.unchanged(Ok(()));
-        };
-        chunks.iter().for_each(|chunks| agreement.add_compared(chunks));
-        self.advance_time(epoch_us);
-        for ComparedChunks { account, differed, .. } in chunks.iter().filter(|chunks| chunks.differed > 0) {
-            emit!(self, "market.outputs_differ", agreement = address, account = *account, chunks = *differed);
-        }
-        self.finish(LedgerInput::Compared(address, chunks.to_vec()))
-    }
-
     /// Settles an agreement whose job has ended.
     pub fn end_agreement(&mut self, address: Address, epoch_us: u64) -> Applied {
-        let open = self.market.open.iter().find(|(_, open)| **open == address);
-        let Some(number) = open.map(|(number, _)| *number) else { return self.unchanged(Ok(())) };
+        if !self.agreement(address).is_some_and(Agreement::is_open) {
+            return self.unchanged(Ok(()));
+        }
         self.advance_time(epoch_us);
-        self.settle(number, address);
+        self.settle(address);
         self.finish(LedgerInput::AgreementEnded(address))
     }
 
@@ -67,7 +53,7 @@ impl Ledger {
         let is_open = agreement.is_open();
         let worker = agreement.worker(sender);
         let worker = require!(worker, "not_authorized", "'{sender}' is not a worker of this agreement");
-        ensure!(is_open && !worker.is_no_show, "state_invalid", "the agreement has ended for '{sender}'");
+        ensure!(is_open && !worker.has_left, "state_invalid", "the agreement has ended for '{sender}'");
         Ok(worker)
     }
 
@@ -86,10 +72,11 @@ impl Ledger {
     /// Activates an agreement once every worker has acknowledged or missed its deadline.
     fn activate(&mut self, address: Address) {
         let agreement = self.market.agreement(address);
-        let is_settled = |worker: &AgreementWorker| worker.acked_at.is_some() || worker.is_no_show;
+        let is_settled = |worker: &AgreementWorker| worker.acked_at.is_some() || worker.has_left;
         if agreement.state == AgreementState::Created && agreement.workers.iter().all(is_settled) {
             agreement.state = AgreementState::Active;
             emit!(self, "market.active", agreement = address);
+            self.start_check(address);
         }
     }
 
@@ -102,15 +89,14 @@ impl Ledger {
         Ok(())
     }
 
-    /// Counts one block of uptime for a worker of an agreement. The first block also acknowledges the agreement.
-    pub(super) fn count_service(&mut self, account: Name) {
-        let Some(address) = self.market.workers.get(&account).and_then(|worker| worker.agreement) else { return };
+    /// Acknowledges an agreement for the worker with this lease, in the first block in which its node is up.
+    pub(super) fn on_worker_up(&mut self, address: Address, lease: LeaseId) {
         let height = self.height();
-        let worker = self.market.agreement(address).worker(account).expect("the worker is assigned to it");
-        worker.blocks_up += 1;
-        if worker.acked_at.is_none() {
+        let mut workers = self.market.agreement(address).workers.iter_mut();
+        if let Some(worker) = workers.find(|worker| worker.lease == lease && worker.acked_at.is_none()) {
             worker.acked_at = Some(height);
-            emit!(self, "market.acknowledged", agreement = address, worker = account);
+            let worker = worker.account;
+            emit!(self, "market.acknowledged", agreement = address, worker);
             self.activate(address);
         }
     }
@@ -127,182 +113,118 @@ impl Ledger {
         Ok(())
     }
 
-    /// Handles missed acknowledgements, then draws new testers, then settles expired agreements. Each step processes
-    /// the agreements in the order of purchase.
-    pub(crate) fn tick_market(&mut self) {
-        let (height, ack_blocks) = (self.height(), self.market.rules.ack_blocks);
-        let open: Vec<(u64, Address)> = self.market.open.iter().map(|(number, address)| (*number, *address)).collect();
-        for (number, address) in &open {
-            let Agreement { start, end, state, .. } = *self.market.agreement(*address);
-            if state == AgreementState::Created && height >= end.min(start.saturating_add(ack_blocks)) {
-                self.drop_no_shows(*number, *address);
-            }
-        }
-        let every = self.market.rules.rotate_testers_every;
-        for (_, address) in open.iter().filter(|_| every > 0) {
-            let agreement = &self.market.agreements[address];
-            let is_running = agreement.is_open() && height < agreement.end;
-            if is_running && (height - agreement.start).is_multiple_of(every) {
-                let mut testers = self.draw_testers(*address, agreement);
-                // Earlier testers stay in the list: they may still be running chunks, and their deposits are at stake.
-                testers.retain(|drawn| agreement.testers.iter().all(|known| known.account != drawn.account));
-                self.market.agreement(*address).testers.extend(testers);
-            }
-        }
-        for (number, address) in open {
-            let agreement = self.market.agreement(address);
-            if agreement.is_open() && height >= agreement.end {
-                self.settle(number, address);
-            }
-        }
+    pub(crate) fn end_agreement_early(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let address = unpack(body, |from| from.array())?;
+        ensure!(self.expect_agreement(address)?.is_open(), "state_invalid", "the agreement has ended");
+        let has_left = self.leave_agreement(address, sender);
+        ensure!(has_left, "not_authorized", "'{sender}' neither holds nor sells a lease of this agreement");
+        Ok(())
     }
 
-    /// Releases the workers that have not acknowledged in time, and refunds their share.
-    fn drop_no_shows(&mut self, number: u64, address: Address) {
+    /// Ends an account's part in an open agreement: all of it for the client, otherwise its own lease. Returns false if
+    /// it has none.
+    pub(super) fn leave_agreement(&mut self, address: Address, account: Name) -> bool {
+        let agreement = &self.market.agreements[&address];
+        if agreement.is_open() && agreement.client == account {
+            self.settle(address);
+            return true;
+        }
+        let is_own = |lease: &LeaseId| self.leases.open.contains(lease) && self.leases.all[*lease].seller == account;
+        let Some(lease) = agreement.leases().find(is_own) else { return false };
+        self.close_lease(lease);
+        emit!(self, "market.lease_ended", agreement = address, account);
         let agreement = self.market.agreement(address);
-        let (client, length) = (agreement.client, agreement.length());
-        let mut missing = Vec::new();
-        for worker in agreement.workers.iter_mut().filter(|worker| worker.acked_at.is_none()) {
-            worker.is_no_show = true;
-            agreement.price -= worker.price;
-            missing.push((worker.account, worker.price * length));
+        if let Some(worker) = agreement.worker(account) {
+            worker.has_left = true;
         }
-        let are_all_missing = missing.len() == agreement.workers.len();
-        let refunded = missing.iter().map(|(_, share)| share).sum();
-        for (worker, share) in missing {
-            self.market.reputation.entry(worker).or_default().no_show += 1;
-            self.release_worker(address, worker, client, share);
-            emit!(self, "market.no_show", agreement = address, worker, refunded = self.market.money(share));
-        }
-        if are_all_missing {
-            self.close(number, address, 0, refunded);
+        // The others can no longer be a majority for any chunk.
+        if agreement.serving().count() * 2 <= agreement.redundancy as usize {
+            self.settle(address);
         } else {
             self.activate(address);
         }
+        true
     }
 
-    /// Ends a worker's service, and pays its share of the escrow to `payee`.
-    fn release_worker(&mut self, address: Address, worker: Name, payee: Name, share: u64) {
-        if let Some(worker) = self.market.workers.get_mut(&worker) {
-            worker.agreement = None;
-        }
-        let agreement = self.market.agreement(address);
-        agreement.escrow = agreement.escrow.checked_sub(share).expect("escrow holds the share of each worker");
-        self.tokens.unlock(self.market.rules.token.0, payee, self.market.money(share));
-    }
-
-    /// Pays the workers for accepted outputs, refunds the rest to the client, and updates reputations.
-    fn settle(&mut self, number: u64, address: Address) {
-        let agreement = self.market.agreements[&address].clone();
-        let length = agreement.length();
-        let (mut paid, mut refunded) = (0, 0);
-        for (position, worker) in agreement.workers.iter().enumerate().filter(|(_, worker)| !worker.is_no_show) {
-            let blocks = agreement.paid_blocks(worker);
-            let reputation = self.market.reputation.entry(worker.account).or_default();
-            reputation.passed += u64::from(blocks > 0);
-            reputation.failed += u64::from(blocks == 0);
-            reputation.blocks_served += blocks;
-            let (pay, rest) = (worker.price * blocks, worker.price * (length - blocks));
-            (paid, refunded) = (paid + pay, refunded + rest);
-            self.release_worker(address, worker.account, worker.account, pay);
-            self.release_worker(address, worker.account, agreement.client, rest);
-            self.market.agreement(address).workers[position].has_passed = Some(blocks > 0);
-            if pay > 0 {
-                let work = Work::Agreement { agreement: address, blocks, price: worker.price, lost: 0 };
-                self.earn(worker.account, agreement.client, work, self.market.rules.token.1);
+    /// Handles missed acknowledgements, then draws new testers, then settles expired agreements. Each step processes
+    /// the agreements in the order of purchase.
+    pub(crate) fn tick_market(&mut self) {
+        let (height, rules) = (self.height(), self.market.rules.clone());
+        let open: Vec<Address> = self.market.open.values().copied().collect();
+        for address in &open {
+            let Agreement { start, end, state, .. } = *self.market.agreement(*address);
+            if state == AgreementState::Created && height >= end.min(start.saturating_add(rules.ack_blocks)) {
+                self.drop_no_shows(*address);
             }
-            self.punish(address, agreement.client, &worker.chunks, worker.price * length);
+        }
+        for address in open.iter().filter(|_| rules.rotate_testers_every > 0) {
+            let Agreement { start, end, state, check, .. } = *self.market.agreement(*address);
+            let is_due = height < end && (height - start).is_multiple_of(rules.rotate_testers_every);
+            if is_due && state == AgreementState::Active && check.is_none() {
+                self.rotate_testers(*address);
+                self.start_check(*address);
+            }
+        }
+        for address in open {
+            let agreement = self.market.agreement(address);
+            if agreement.is_open() && height >= agreement.end {
+                self.settle(address);
+            }
+        }
+    }
+
+    /// Ends the leases of the workers that have not acknowledged in time.
+    fn drop_no_shows(&mut self, address: Address) {
+        let mut missing = Vec::new();
+        for worker in &mut self.market.agreement(address).workers {
+            if worker.acked_at.is_none() && !worker.has_left {
+                worker.is_no_show = true;
+                missing.push((worker.account, worker.lease));
+            }
+        }
+        for (worker, lease) in &missing {
+            self.market.reputation.entry(*worker).or_default().no_show += 1;
+            let refunded = self.market.money(self.leases.all[*lease].escrow);
+            emit!(self, "market.no_show", agreement = address, worker = *worker, refunded);
+        }
+        for (worker, _) in missing {
+            self.leave_agreement(address, worker);
+        }
+    }
+
+    /// Ends all leases of an agreement, and turns its reports into reputation.
+    fn settle(&mut self, address: Address) {
+        let mut agreement = self.market.agreements[&address].clone();
+        let (mut paid, mut refunded) = (0, 0);
+        for id in agreement.leases() {
+            self.settle_lease(id);
+            paid += self.leases.all[id].paid;
+            refunded += self.leases.all[id].escrow;
+            self.close_lease(id);
+        }
+        let has_expired = self.height() >= agreement.end;
+        let mut verdicts = Vec::new();
+        for worker in &mut agreement.workers {
+            let blocks = self.leases.all[worker.lease].held_us / BLOCK_US;
+            // A client who ends an agreement at once must not cost the worker its reputation.
+            let is_judged = !worker.is_no_show && (blocks > 0 || has_expired && !worker.has_left);
+            worker.has_passed = if worker.has_failed_check { Some(false) } else { is_judged.then_some(blocks > 0) };
+            worker.has_left = true;
+            let Some(has_passed) = worker.has_passed else { continue };
+            let reputation = self.market.reputation.entry(worker.account).or_default();
+            reputation.passed += u64::from(has_passed);
+            reputation.failed += u64::from(!has_passed);
+            reputation.blocks_served += blocks;
+            verdicts.push(format!("{} {}", worker.account, if has_passed { "pass" } else { "fail" }));
         }
         for tester in &agreement.testers {
-            let ComparedChunks { agreed, differed, .. } = tester.chunks;
             let reputation = self.market.reputation.entry(tester.account).or_default();
-            reputation.reports += agreed + differed;
-            reputation.agreed_with_majority += agreed;
-            self.punish(address, agreement.client, &tester.chunks, agreement.share_max());
+            reputation.reports += tester.reports;
+            reputation.agreed_with_majority += tester.agreed;
         }
-        self.close(number, address, paid, refunded);
-    }
-
-    /// Destroys up to `gain` of an account's deposit if its outputs differed from the majority.
-    fn punish(&mut self, address: Address, client: Name, chunks: &ComparedChunks, gain: u64) {
-        let account = chunks.account;
-        let Some(worker) = self.market.workers.get_mut(&account).filter(|_| chunks.differed > 0) else { return };
-        let lost = worker.deposit.min(gain);
-        worker.deposit -= lost;
-        let work = Work::Agreement { agreement: address, blocks: 0, price: worker.price, lost };
-        self.earn(account, client, work, self.market.rules.token.1);
-        let lost = self.market.money(lost);
-        self.tokens.destroy_locked(self.market.rules.token.0, lost);
-        emit!(self, "market.deposit_lost", agreement = address, account, quantity = lost);
-    }
-
-    fn close(&mut self, number: u64, address: Address, paid: u64, refunded: u64) {
-        let agreement = self.market.agreement(address);
-        assert_eq!(agreement.escrow, 0, "all escrow was paid or refunded");
-        agreement.state = AgreementState::Settled;
-        let verdict = |worker: &AgreementWorker| {
-            let word = if worker.has_passed? { "pass" } else { "fail" };
-            Some(format!("{} {word}", worker.account))
-        };
-        let verdicts = agreement.workers.iter().filter_map(verdict).collect::<Vec<_>>().join(", ");
-        self.market.open.remove(&number);
-        emit!(
-            self,
-            "market.settled",
-            agreement = address,
-            verdicts = &*verdicts,
-            paid = self.market.money(paid),
-            refunded = self.market.money(refunded)
-        );
-    }
-
-    /// Draws testers for an agreement, excluding its client and workers. Testers must be up and idle, and have as much
-    /// at stake as the workers. Volunteers are preferred to other workers.
-    pub(super) fn draw_testers(&self, address: Address, agreement: &Agreement) -> Vec<Tester> {
-        let can_test = |name: &Name, worker: &MarketWorker| {
-            *name != agreement.client
-                && agreement.workers.iter().all(|assigned| assigned.account != *name)
-                && worker.agreement.is_none()
-                && worker.deposit >= agreement.share_max()
-                && self.is_market_worker_up(worker)
-        };
-        let others = self.market.workers.iter().filter(|(name, worker)| can_test(name, worker));
-        let mut others: Vec<_> = others.map(|(name, worker)| (worker.index, worker.is_tester, *name)).collect();
-        others.sort();
-        if others.iter().any(|(_, is_tester, _)| *is_tester) {
-            others.retain(|(_, is_tester, _)| *is_tester);
-        }
-        let candidates = others.into_iter().map(|(.., name)| name).collect();
-        let drawn = draw(self.chance(), address, candidates, self.market.rules.tester_count);
-        let (since, chunks) = (self.height(), |account| ComparedChunks { account, ..ComparedChunks::default() });
-        drawn.into_iter().map(|account| Tester { account, since, chunks: chunks(account) }).collect()
-    }
-}
-
-/// Draws up to `count` candidates. The result depends only on the arguments.
-fn draw(chance: Digest, address: Address, mut candidates: Vec<Name>, count: usize) -> Vec<Name> {
-    let key = sha256(&[b"ZGT1", &chance, &address]);
-    let count = count.min(candidates.len()) as u32;
-    let draw_one = |number: u32| {
-        let digest = sha256(&[&key, &number.to_le_bytes()]);
-        let random = u64::from_le_bytes(*digest.first_chunk().expect("a hash has 32 bytes"));
-        candidates.remove((random % candidates.len() as u64) as usize)
-    };
-    (0..count).map(draw_one).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn h8_testers_are_drawn_by_the_block() {
-        let bytes = |text| crate::text::from_hex(text).unwrap();
-        let names = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<Name>>();
-        let candidates = names(&["carol", "dave", "erin", "frank", "gina", "hank"]);
-        let block = bytes("1b1cc336b0d67b05d047aae9c06e4535d533ad4b341c8b459744c4dfa8521ff6");
-        let address = crate::text::from_hex("e703775d0ecd2094821d47f4859c7a92ec7b4009").unwrap();
-        assert_eq!(draw(block, address, candidates.clone(), 3), names(&["erin", "gina", "carol"]));
-        assert_eq!(draw(block, address, candidates, 9).len(), 6);
+        self.market.agreements.insert(address, Agreement { state: AgreementState::Settled, check: None, ..agreement });
+        self.market.open.retain(|_, open| *open != address);
+        let (paid, refunded) = (self.market.money(paid), self.market.money(refunded));
+        emit!(self, "market.settled", agreement = address, verdicts = &*verdicts.join(", "), paid, refunded);
     }
 }

@@ -1,7 +1,6 @@
-//! Reserved containers: which ones the masters must run, their results, and the payment of farmers (the nodes' owners).
+//! Reserved containers: which ones the masters must run, and their results.
 //!
-//! The masters run each container as a job on its node, and report its state here. The customer's money is locked when
-//! the reservation is registered. Farmers are paid for the time that the containers ran, and the rest is refunded.
+//! The masters run each container as a job on its node, and report its state here. That state does not change the pay.
 
 use serde_json::Value;
 
@@ -12,20 +11,16 @@ use crate::kind::Kind;
 use crate::ledger::{Applied, Ledger};
 use crate::record::{LedgerInput, WorkloadId};
 use crate::reply::require;
-use crate::table::earnings::Work;
 use crate::table::reservation_data::{Category, Workload, secret_fields};
-use crate::table::reservations::{Charge, NextAction, Purpose, Reservation, ResultState, WorkloadResult};
+use crate::table::reservations::{NextAction, ResultState, WorkloadResult};
 use crate::table::tasks::service_id;
 use crate::{Name, Result};
-
-/// A longer gap between two reports of a container counts as downtime.
-const SILENCE_MAX_US: u64 = 10_000_000;
 
 /// A workload that nodes have to provide or delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ActiveWorkload {
     pub id: WorkloadId,
-    /// Uuid of the container's job. It is unpredictable until all farmers have signed, so no other job can take it
+    /// Uuid of the container's job. It is unpredictable until the last signature, so no other job can take it
     /// first.
     pub job: [u8; 16],
     pub category: Category,
@@ -63,19 +58,6 @@ pub struct ReservedVolume {
 }
 
 impl Ledger {
-    /// The uuid, CPUs and memory (MiB) of a node that a command offers for reservations.
-    pub fn registered_node(&self, command: &[u8]) -> Option<([u8; 16], u32, u32)> {
-        let command = SignedCommand::decode(command).ok()?;
-        let registered = unpack(command.body, |from| {
-            let (account, _, uuid, cpu, memory) = (from.name(), from.u32(), from.uuid(), from.u32(), from.u32());
-            let _ = (from.u32(), from.u32(), from.rate());
-            (account, uuid, cpu, memory)
-        });
-        let (account, uuid, cpu, memory) = registered.ok().filter(|_| command.kind == Kind::RegisterNode as u16)?;
-        let bound = self.account(account)?.node;
-        Some((if uuid == [0; 16] { bound? } else { uuid }, cpu, memory))
-    }
-
     /// The images of the containers in a `register_reservation`.
     pub(super) fn reserved_images(body: &[u8]) -> Vec<String> {
         let (order, _) = order_in(body);
@@ -101,7 +83,7 @@ impl Ledger {
             let workloads = reservation.data.workloads.iter();
             workloads.map(move |workload| ActiveWorkload {
                 id: (id, workload.id),
-                job: service_id((id, workload.id), &reservation.signatures[Purpose::Farmer as usize]),
+                job: service_id((id, workload.id), &reservation.seed),
                 category: workload.category,
                 is_ending,
             })
@@ -112,8 +94,7 @@ impl Ledger {
     pub fn reserved_container(&self, (id, number): WorkloadId) -> Result<ReservedContainer> {
         let (reservation, workload) = self.reservations.find_workload((id, number))?;
         let content = reservation.contents(|workload| workload.id == number).remove(0).1;
-        let node = self.farm_node(text(&content["node_id"])).and_then(|node| self.account(node.account)?.node);
-        let node = require!(node, "node_unknown", "the node is no longer bound to an account");
+        let node = reservation.nodes[&workload.nodes[0]].uuid;
         let customer = self.accounts.name_of(reservation.customer_tid);
         let volumes = content["volumes"].as_array().into_iter().flatten().map(|mount| {
             let own = text(&mount["volume_id"]).strip_prefix('-').and_then(|own| own.parse::<u32>().ok());
@@ -134,28 +115,14 @@ impl Ledger {
             customer: customer.unwrap_or_default(),
             node,
             image: text(&content["flist"]).to_owned(),
-            command: text(&content["entrypoint"]).split_whitespace().map(str::to_owned).collect(),
+            command: words_of(text(&content["entrypoint"])),
             environment: pairs("environment"),
             secrets: pairs("secret_environment"),
             cpus: content["capacity"]["cpu"].as_u64().unwrap_or(1) as u32,
             memory: content["capacity"]["memory"].as_u64().unwrap_or(0),
             volumes: volumes.collect::<Result<_>>()?,
-            until_us: reservation.data.expiration_reservation.saturating_mul(1_000_000),
+            until_us: reservation.end.saturating_mul(1_000_000),
         })
-    }
-
-    /// Records that these containers are running.
-    pub fn on_container_heartbeats(&mut self, running: &[WorkloadId], epoch_us: u64) -> Applied {
-        self.advance_time(epoch_us);
-        let now = self.epoch_us;
-        for (id, number) in running {
-            let Some(reservation) = self.reservations.by_id.get_mut(id) else { continue };
-            if let Some(charge) = reservation.charges.get_mut(number) {
-                let since = now.saturating_sub(std::mem::replace(&mut charge.heartbeat_us, now));
-                charge.served_us += if since <= SILENCE_MAX_US { since } else { 0 };
-            }
-        }
-        self.finish(LedgerInput::ContainerHeartbeats(running.to_vec()))
     }
 
     /// Records the result of a workload on all its nodes, as the masters report it.
@@ -190,46 +157,17 @@ impl Ledger {
         self.advance(at.0, false);
         self.finish(LedgerInput::WorkloadReported(at, state, message.into(), data_json.into()))
     }
-
-    /// The cost of the containers of a new reservation until its end.
-    pub(super) fn charges_of(&self, reservation: &Reservation) -> Vec<(u32, Charge)> {
-        let containers = reservation.contents(|workload| workload.category == Category::Container);
-        let charge = |(workload, content): (&Workload, Value)| {
-            let node = self.farm_node(workload.nodes.first()?)?;
-            let farmer = self.accounts.name_of(self.reservations.farms[&node.farm].owner_tid)?;
-            let cpus = content["capacity"]["cpu"].as_u64().unwrap_or(1);
-            Some((workload.id, Charge { farmer, cpus, price: node.price, heartbeat_us: 0, served_us: 0 }))
-        };
-        containers.into_iter().filter_map(charge).collect()
-    }
-
-    /// Pays the farmers of a reservation that has ended, and returns the rest to its customer.
-    pub(super) fn settle_reservation(&mut self, id: u32) {
-        let reservation = self.reservations.existing(id);
-        let mut rest = std::mem::take(&mut reservation.escrow);
-        let (customer_tid, charges) = (reservation.customer_tid, reservation.charges.clone());
-        let customer = self.accounts.name_of(customer_tid).expect("accounts are never deleted");
-        let contract = self.market.rules.token.0;
-        for charge in charges.values() {
-            let pay = (charge.cost(charge.served_us) as u64).min(rest);
-            rest -= pay;
-            let pay = self.market.money(pay);
-            self.tokens.unlock(contract, charge.farmer, pay);
-            if pay.amount > 0 {
-                emit!(self, "reservation.paid", reservation = u64::from(id), farmer = charge.farmer, quantity = pay);
-                let time = charge.served_us.saturating_mul(charge.cpus);
-                let work = Work::Reservation { reservation: id, time, rate: charge.price, paid: pay.amount };
-                self.earn(charge.farmer, customer, work, pay.symbol);
-            }
-        }
-        self.tokens.unlock(contract, customer, self.market.money(rest));
-    }
 }
 
 /// The order in a `register_reservation`, and the tid of its customer. Null and 0 if it is malformed.
 fn order_in(body: &[u8]) -> (Value, u32) {
     let fields = unpack(body, |from| (from.long_text(256 << 10), from.u32(), from.optional(|from| from.array::<64>())));
     fields.ok().and_then(|(json, tid, _)| Some((serde_json::from_str(json).ok()?, tid))).unwrap_or_default()
+}
+
+/// The words of an entry point: a list in JSON, as in a Dockerfile, or else a text with spaces between them.
+fn words_of(entrypoint: &str) -> Vec<String> {
+    serde_json::from_str(entrypoint).unwrap_or_else(|_| entrypoint.split_whitespace().map(str::to_owned).collect())
 }
 
 fn text(value: &Value) -> &str {

@@ -26,7 +26,7 @@ impl Ledger {
         self.jobs.contributions.range(first..=last).map(|((_, who, researcher), it)| (*who, *researcher, *it))
     }
 
-    /// Fails unless `sender` may act for the jobs contract and a registry is connected (precondition J of contracts.md
+    /// Fails unless `sender` may act for the jobs contract and a registry is connected (precondition J of ledger spec
     /// §3.2).
     pub(crate) fn expect_jobs_authority(&self, sender: Name) -> Result<()> {
         self.expect_authority(sender, self.jobs_contract)?;
@@ -38,7 +38,7 @@ impl Ledger {
         ensure!(
             self.jobs.is_connected,
             "not_connected",
-            "no registry is connected: run zg contract connect {registry}"
+            "no registry is connected: run zg ledger contract connect {registry}"
         );
         Ok(())
     }
@@ -58,11 +58,15 @@ impl Ledger {
         Ok(())
     }
 
-    pub(crate) fn register_contributor(&mut self, sender: Name, body: &[u8], role: ContributorRole) -> Result<()> {
-        let (contributor, researcher) = unpack(body, |from| (from.name(), from.name()))?;
+    pub(crate) fn register_dispatcher(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let (dispatcher, researcher) = unpack(body, |from| (from.name(), from.name()))?;
         self.expect_jobs_authority(sender)?;
         self.expect_researcher(researcher)?;
-        self.accounts.expect(contributor)?;
+        self.accounts.expect(dispatcher)?;
+        self.add_contributor(ContributorRole::Dispatcher, dispatcher, researcher)
+    }
+
+    pub(super) fn add_contributor(&mut self, role: ContributorRole, contributor: Name, researcher: Name) -> Result<()> {
         let (is_new, word) = (self.contribution(role, contributor, researcher).is_none(), role.word());
         ensure!(is_new, "already_registered", "'{contributor}' is already a {word} of '{researcher}'");
         self.jobs.contributions.insert((role, contributor, researcher), Contribution::default());
@@ -71,16 +75,29 @@ impl Ledger {
         Ok(())
     }
 
-    pub(crate) fn delete_contributor(&mut self, sender: Name, body: &[u8], role: ContributorRole) -> Result<()> {
-        let (contributor, researcher) = unpack(body, |from| (from.name(), from.name()))?;
+    pub(crate) fn delete_dispatcher(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let (dispatcher, researcher) = unpack(body, |from| (from.name(), from.name()))?;
         self.expect_jobs_authority(sender)?;
+        self.remove_contributor(ContributorRole::Dispatcher, dispatcher, researcher)
+    }
+
+    pub(super) fn remove_contributor(
+        &mut self,
+        role: ContributorRole,
+        contributor: Name,
+        researcher: Name,
+    ) -> Result<()> {
         self.jobs.find(role, contributor, researcher)?;
         let word = role.word();
         let metered = |of: &Metered| (of.role, of.contributor, of.protocol.1) == (role, contributor, researcher);
         let due = self.registry.due_to(role, contributor, researcher);
         let is_settled = due.is_none() && !self.jobs.metered.keys().any(metered);
         let due = due.map_or_else(|| "time".into(), |due| due.to_string());
-        ensure!(is_settled, "unpaid_remaining", "'{contributor}' is still owed {due}: run zg contract payout first");
+        ensure!(
+            is_settled,
+            "unpaid_remaining",
+            "'{contributor}' is still owed {due}: run zg ledger contract payout first"
+        );
         self.jobs.contributions.remove(&(role, contributor, researcher));
         self.emit(format!("jobs.{word}_deleted"), [(word, contributor.into()), ("researcher", researcher.into())]);
         Ok(())
@@ -148,7 +165,8 @@ impl Ledger {
         let payer = self.registry.protocols.get_mut(&protocol).expect("a protocol stays while it owes something");
         let rate = payer.rate(role);
         payer.debts.entry((role, contributor)).or_default().add(time, rate.earned(time));
-        self.earn(contributor, protocol.1, Work::Job { job, role, time, rate }, rate.hourly().symbol);
+        let customer = payer.fundaccount;
+        self.earn(contributor, customer, Work::Job { job, role, time, rate });
     }
 
     /// Pays a contributor the amount due, up to the fund's balance. Returns the amount, and whether it went to another
@@ -172,24 +190,6 @@ impl Ledger {
         ensure!(fund.amount > 0, "fund_exhausted", "{due} is due, but the fund is empty: add money to it");
         let quantity = self.pay((owner, researcher), role, contributor);
         Ok((quantity, contributor != fundaccount))
-    }
-
-    /// Pays the sender everything it is owed, up to each fund's balance. Returns one payment per role and protocol.
-    pub(crate) fn claim(&mut self, sender: Name, body: &[u8]) -> Result<Vec<Asset>> {
-        unpack(body, |_| ())?;
-        self.expect_connected()?;
-        self.expect_registry_grant()?;
-        self.flush_metered(|of| of.contributor == sender);
-        let protocols = self.registry.protocols.iter();
-        let debts = protocols.flat_map(|(key, protocol)| {
-            let is_payable = |role: &ContributorRole| {
-                let debt = protocol.debts.get(&(*role, sender));
-                protocol.fund.amount > 0 && debt.is_some_and(|debt| debt.due.units() > 0)
-            };
-            ContributorRole::ALL.into_iter().filter(is_payable).map(|role| (*key, role))
-        });
-        let debts: Vec<_> = debts.collect();
-        Ok(debts.into_iter().map(|(key, role)| self.pay(key, role, sender)).collect())
     }
 }
 

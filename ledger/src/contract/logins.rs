@@ -36,7 +36,7 @@ impl Ledger {
             Some(known) => known.login = Some(login),
             None => account.keys.push(AccountKey { pubkey, login: Some(login), last_nonce: 0 }),
         }
-        account.first_key.get_or_insert(pubkey);
+        account.has_had_key = true;
         let tid = account.tid;
         self.accounts.by_key.insert(pubkey, name);
         emit!(self, "account.key_added", account = name, pubkey = &*hex(&pubkey));
@@ -77,7 +77,7 @@ impl Ledger {
         }
     }
 
-    /// Revokes all keys of an account, and ends its protocols and its offer. `heir` gets its money, also what is paid
+    /// Revokes all keys of an account, and ends its protocols, offers and leases. `heir` gets its money, also what is paid
     /// or refunded to it later.
     pub fn close_account(&mut self, name: Name, heir: Option<Name>, epoch_us: u64) -> Applied {
         if self.account(name).is_none() || self.is_contract(name) {
@@ -89,7 +89,14 @@ impl Ledger {
         for key in protocols.copied().collect::<Vec<_>>() {
             self.end_protocol(key);
         }
-        self.withdraw_offer(name);
+        let offers = self.market.offers.values().filter(|offer| offer.seller == name);
+        for node in offers.map(|offer| offer.machine.uuid).collect::<Vec<_>>() {
+            self.withdraw_offer(node);
+        }
+        for address in self.market.open.clone().into_values() {
+            self.leave_agreement(address, name);
+        }
+        self.end_reservations_of(name);
         // An heir that has an heir could close a cycle.
         if let Some(heir) = heir.filter(|heir| *heir != name && !self.tokens.heirs.contains_key(heir)) {
             if self.account(heir).is_none() {

@@ -1,6 +1,7 @@
-//! Metering: collects the CPU time of chunks, and records it in the jobs contract (ledger spec §7, K-2 and K-3).
+//! Pay for metered time: collects what the masters report, records it in the jobs contract, and pays it out.
 //!
-//! Times are recorded when a job ends and every `meter_flush_ticks`, so that a job of a million chunks is one row, not a million.
+//! Times are recorded when a job ends and every `meter_flush_ticks`, so that a job of a million chunks is one row, not a
+//! million.
 
 use crate::Result;
 use crate::event::emit;
@@ -10,45 +11,66 @@ use crate::table::jobs::{ContributorRole, Metered, MeteredWork, TIME_MAX};
 use crate::table::shards::JobRow;
 
 impl Ledger {
-    /// Credits a chunk's CPU time to the accounts of its worker and its dispatcher. The accounts need not be registered
-    /// as contributors.
+    /// The part of reported time that is paid. A node of another account gets at most its admitted CPUs multiplied by
+    /// the time on the masters' clock, and nothing if it was never admitted.
+    pub fn paid_time(&self, work: &MeteredWork, epoch_us: u64) -> u64 {
+        let Some(protocol) = self.protocol(work.owner, work.researcher) else { return 0 };
+        let Some(node) = work.node else { return work.time };
+        let now = self.epoch_us.max(epoch_us);
+        protocol.admitted.get(&node).map_or(0, |admitted| admitted.allowance(work.since_us, now).min(work.time))
+    }
+
+    /// Credits time to the owner of the node, and to the cluster as its dispatcher.
     pub fn meter(&mut self, work: &MeteredWork, epoch_us: u64) -> Applied {
-        let MeteredWork { job, owner, researcher, worker, worker_owner, dispatcher, cpu_us } = *work;
-        let Some(payer) = self.protocol(owner, researcher) else { return self.unchanged(Ok(())) };
-        let account_of = |node: &[u8; 16]| self.accounts.by_node.get(node).copied();
-        let worker_owner = worker_owner.filter(|name| self.account(*name).is_some());
-        let contributors = [
-            (ContributorRole::Worker, account_of(&worker).or(worker_owner)),
-            (ContributorRole::Dispatcher, account_of(&dispatcher)),
-        ];
-        let credited = contributors.into_iter().filter_map(|(role, contributor)| {
-            let contributor = contributor?;
-            let is_registered = self.contribution(role, contributor, researcher).is_some();
-            let is_paid = is_registered || payer.rate(role).hourly().amount > 0;
-            is_paid.then_some(Metered { role, protocol: (owner, researcher), contributor, job })
-        });
-        let credited: Vec<Metered> = credited.collect();
-        if credited.is_empty() {
+        let time = self.paid_time(work, epoch_us);
+        if time == 0 {
             return self.unchanged(Ok(()));
         }
         self.advance_time(epoch_us);
-        for key in credited {
-            let before = self.jobs.metered.get(&key).copied().unwrap_or(0);
-            match before.checked_add(cpu_us).filter(|sum| *sum <= TIME_MAX) {
-                Some(sum) => drop(self.jobs.metered.insert(key, sum)),
-                None => emit!(self, "jobs.meter_dropped", time = cpu_us, code = "time_overflow"),
+        let (key, cluster) = ((work.owner, work.researcher), self.cluster_account());
+        let protocol = self.registry.protocols.get_mut(&key).expect("it pays for the time");
+        let worker = work.node.and_then(|node| protocol.admitted.get_mut(&node)).map_or(cluster, |admitted| {
+            admitted.count(work.since_us, time);
+            admitted.seller
+        });
+        for (role, contributor) in [(ContributorRole::Worker, worker), (ContributorRole::Dispatcher, cluster)] {
+            let is_registered = self.contribution(role, contributor, work.researcher).is_some();
+            if !is_registered && self.registry.protocols[&key].rate(role).hourly().amount == 0 {
+                continue;
+            }
+            let of = Metered { role, protocol: key, contributor, job: work.job };
+            let before = self.jobs.metered.get(&of).copied().unwrap_or(0);
+            match before.checked_add(time).filter(|sum| *sum <= TIME_MAX) {
+                Some(sum) => drop(self.jobs.metered.insert(of, sum)),
+                None => emit!(self, "jobs.meter_dropped", time, code = "time_overflow"),
             }
         }
         self.finish(LedgerInput::Work(*work))
     }
 
-    /// Records the metered time of a job that has ended.
+    /// Pays what the protocols owe, except those that pay by hand.
+    pub(crate) fn pay_debts(&mut self) {
+        if !self.jobs.is_connected || self.expect_registry_grant().is_err() {
+            return;
+        }
+        let mut debts = Vec::new();
+        for (key, protocol) in self.registry.protocols.iter().filter(|(_, it)| !it.pays_by_hand && it.fund.amount > 0) {
+            let payable = protocol.debts.iter().filter(|(_, debt)| debt.due.units() > 0);
+            debts.extend(payable.map(|((role, contributor), _)| (*key, *role, *contributor)));
+        }
+        for (key, role, contributor) in debts {
+            self.pay(key, role, contributor);
+        }
+    }
+
+    /// Records and pays the metered time of a job that has ended.
     pub fn settle_work(&mut self, job: u64, epoch_us: u64) -> Applied {
         if !self.jobs.metered.keys().any(|of| of.job == job) {
             return self.unchanged(Ok(()));
         }
         self.advance_time(epoch_us);
         self.flush_metered(|of| of.job == job);
+        self.pay_debts();
         self.finish(LedgerInput::WorkEnded(job))
     }
 

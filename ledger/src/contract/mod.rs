@@ -1,17 +1,21 @@
 //! The contracts: every action, with its permissions, preconditions and effects.
 //!
-//! An action unpacks its arguments, checks the preconditions in the order of contracts.md, and only then changes the tables and
+//! An action unpacks its arguments, checks the preconditions in the order of the ledger spec, and only then changes the tables and
 //! emits events. So it never has to undo anything.
 
 mod accounts;
+mod admission;
 mod agreement;
+mod checks;
 pub(crate) mod containers;
 mod jobs;
+pub(crate) mod leases;
 mod logins;
-mod market;
+pub(crate) mod market;
 mod metering;
+mod offers;
 mod registry;
 mod reservations;
 mod shards;
-mod tasks;
+pub(crate) mod tasks;
 mod tokens;

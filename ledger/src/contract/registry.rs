@@ -14,10 +14,24 @@ impl Ledger {
         self.registry.protocols.get(&(owner, researcher))
     }
 
-    /// The protocol that pays for a researcher's job, and its owner. `owner` = `None` selects the main protocol.
+    /// The protocol that pays for a researcher's job, and its owner. `owner` = `None` selects the researcher's own, or
+    /// else the only one.
     pub fn protocol_for(&self, owner: Option<Name>, researcher: Name) -> Result<(Name, &Protocol)> {
         self.expect_connected()?;
-        let owner = owner.map_or_else(|| self.registry.main_of(researcher).map(|key| key.0), Ok)?;
+        let owner = match owner {
+            Some(owner) => owner,
+            None => {
+                // Anybody can add a protocol for a researcher, and its owner chooses the nodes that get the inputs.
+                let (main, _) = self.registry.main_of(researcher)?;
+                let is_clear = main == researcher || self.registry.owners[&researcher].len() == 1;
+                ensure!(
+                    is_clear,
+                    "protocol_ambiguous",
+                    "several accounts fund '{researcher}': name one with --protocol"
+                );
+                main
+            }
+        };
         Ok((owner, self.registry.find(owner, researcher)?))
     }
 
@@ -44,7 +58,7 @@ impl Ledger {
     }
 
     /// A protocol's total debt, including time that is not recorded yet.
-    fn owed(&self, key: ProtocolKey) -> Due {
+    pub(crate) fn owed(&self, key: ProtocolKey) -> Due {
         let protocol = &self.registry.protocols[&key];
         let metered = self.jobs.metered.iter().filter(|(of, _)| of.protocol == key);
         let metered = metered.map(|(of, time)| protocol.rate(of.role).earned(*time));
@@ -63,6 +77,8 @@ impl Ledger {
                 dispatcher_pay: from.rate(),
                 pay: from.rate(),
                 debts: Default::default(),
+                pays_by_hand: from.appended_flag(),
+                admitted: Default::default(),
             };
             ((owner, researcher), protocol)
         })?;

@@ -1,21 +1,25 @@
-//! Reservations: workloads for specific nodes, signed by the customer, the signers and the farmers (ledger spec §5).
+//! Reservations: workloads for specific nodes, signed by the customer, the signers and the farmers.
+//!
+//! An order holds neither capacity nor money until its last signature. Then both are checked, and its nodes are leased.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::leases::NewLease;
+use super::market::total;
 use crate::arguments::unpack;
-use crate::asset::AMOUNT_MAX;
 use crate::crypto::SignatureBytes;
 use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::reply::{ensure, reject, require};
 use crate::table::accounts::{GATEWAY, OPERATOR};
+use crate::table::lease::LeaseUse;
 use crate::table::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 use crate::table::reservations::{
-    Farm, FarmNode, NextAction, Purpose, Reservation, ReservationSignature, ResultState, WorkloadResult, digest_of,
-    node_id, parse_gwid, parse_gwid_or_integer, plain_number,
+    NextAction, Purpose, Reservation, ReservationSignature, ReservedNode, ResultState, WorkloadResult, digest_of,
+    parse_gwid, parse_gwid_or_integer, plain_number,
 };
 use crate::table::workload::NodeCapacity;
-use crate::{Name, Result, text};
+use crate::{Name, Offer, Result, text};
 
 impl Ledger {
     pub fn reservation(&self, id: u32) -> Option<&Reservation> {
@@ -25,10 +29,6 @@ impl Ledger {
     /// The reservations with ids from `id` upwards.
     pub(crate) fn reservations_from(&self, id: u32) -> impl Iterator<Item = (u32, &Reservation)> {
         self.reservations.by_id.range(id..).map(|(id, reservation)| (*id, reservation))
-    }
-
-    pub fn farm_node(&self, node: &str) -> Option<&FarmNode> {
-        self.reservations.nodes.get(node)
     }
 
     fn has_signed(&self, tid: u32, message: &[u8], signature: &SignatureBytes) -> bool {
@@ -44,53 +44,7 @@ impl Ledger {
         Ok(())
     }
 
-    pub(crate) fn register_farm(&mut self, sender: Name, body: &[u8]) -> Result<u32> {
-        let name = unpack(body, |from| from.text(1..=64))?;
-        self.reservations.expect_started()?;
-        Ok(self.open_farm(sender, name))
-    }
-
-    fn open_farm(&mut self, owner: Name, name: String) -> u32 {
-        let id = self.reservations.farms.len() as u32 + 1;
-        let owner_tid = self.accounts.by_name[&owner].tid;
-        self.reservations.farms.insert(id, Farm { name, owner_tid });
-        emit!(self, "farm.registered", owner, farm = u64::from(id));
-        id
-    }
-
-    /// Registers a node. If no farm is given, the node joins the sender's first farm, which is created if necessary.
-    pub(crate) fn register_node(&mut self, sender: Name, body: &[u8]) -> Result<()> {
-        let (uuid, node) = unpack(body, |from| {
-            let (account, farm, uuid) = (from.name(), from.u32(), from.uuid());
-            let (cpu, memory, hdd, ssd) = (from.u32(), from.u32(), from.u32(), from.u32());
-            (uuid, FarmNode { account, farm, cpu, memory, hdd, ssd, price: from.rate() })
-        })?;
-        let node = FarmNode { price: node.price.of(self.market.rules.token.1)?, ..node };
-        let FarmNode { account, farm, .. } = node;
-        self.reservations.expect_started()?;
-        let tid = self.accounts.by_name[&sender].tid;
-        let own = self.reservations.farms.iter().find(|(_, known)| known.owner_tid == tid).map(|(id, _)| *id);
-        if farm != 0 {
-            let known = require!(self.reservations.farms.get(&farm), "farm_unknown", "there is no farm {farm}");
-            ensure!(known.owner_tid == tid, "not_authorized", "farm {farm} does not belong to '{sender}'");
-        }
-        let pubkey = self.accounts.expect(account)?.first_key;
-        // Only an operator binds nodes to accounts. Otherwise the owner of a farm could claim anybody's node.
-        let bound = self.accounts.by_name[&account].node;
-        let is_bound = bound.is_some_and(|node| [node, [0; 16]].contains(&uuid));
-        ensure!(is_bound, "node_bound", "the node is not bound to '{account}': ask an operator to bind it");
-        let id = pubkey.map(|key| node_id(&key));
-        let id = require!(id, "not_authorized", "'{account}' has no key to sign results with");
-        let is_free =
-            self.farm_node(&id).is_none_or(|node| node.farm == if farm == 0 { own.unwrap_or(0) } else { farm });
-        ensure!(is_free, "node_exists", "the node of '{account}' belongs to another farm");
-        let farm = if farm == 0 { own.unwrap_or_else(|| self.open_farm(sender, sender.to_string())) } else { farm };
-        self.reservations.nodes.insert(id, FarmNode { farm, ..node });
-        emit!(self, "node.registered", account, farm = u64::from(farm));
-        Ok(())
-    }
-
-    /// Registers a reservation and locks its cost. Returns its id, its time of registration, and its next action.
+    /// Registers an order. Returns its id, its time of registration, and its next action.
     pub(crate) fn register_reservation(&mut self, sender: Name, body: &[u8]) -> Result<(u32, u64, NextAction)> {
         let (json, customer_tid, customer_signature) =
             unpack(body, |from| (from.long_text(256 << 10), from.u32(), from.optional(|from| from.array())))?;
@@ -105,7 +59,9 @@ impl Ledger {
             // Without listed signers, the customer alone can delete the reservation.
             data.delete = SigningRequest { signers: BTreeSet::from([customer_tid]), quorum_min: 1 };
         }
-        let farmers = self.farmers_of(&data)?;
+        for node in data.workloads.iter().flat_map(|workload| &workload.nodes) {
+            self.offer_for(customer, node)?;
+        }
         for tid in data.provision.signers.iter().chain(&data.delete.signers) {
             ensure!(self.accounts.name_of(*tid).is_some(), "signer_unknown", "there is no account {tid}");
         }
@@ -126,59 +82,137 @@ impl Ledger {
         let is_valid = customer_signature.as_ref().is_none_or(is_signed);
         ensure!(is_valid, "signature_invalid", "the signature of '{customer}' does not match the reservation");
 
-        let json = json.to_owned();
-        let reservation =
-            Reservation { json, data, customer_tid, customer_signature, epoch, farmers, ..Reservation::default() };
+        let (json, end) = (json.to_owned(), data.expiration_reservation);
+        let mut reservation =
+            Reservation { json, data, customer_tid, customer_signature, epoch, end, ..Reservation::default() };
+        for (node, needs) in reservation.needs(|_, _| true) {
+            let offer = self.offer_for(customer, &node)?;
+            if offer.signs_orders || self.reservations.needs_payment_proof {
+                reservation.farmers.insert(self.accounts.by_name[&offer.seller].tid);
+            }
+            let (uuid, seller, price) = (offer.machine.uuid, offer.seller, offer.price_of(needs));
+            reservation.nodes.insert(node, ReservedNode { uuid, seller, price, lease: None });
+        }
         self.check_room(&reservation)?;
-        let charges = self.charges_of(&reservation);
-        let time_us = (reservation.data.expiration_reservation - epoch).saturating_mul(1_000_000);
-        let cost = charges.iter().map(|(_, charge)| charge.cost(time_us)).fold(0, i64::saturating_add);
-        let escrow = self.market.money(cost.min(AMOUNT_MAX) as u64);
-        let token = self.market.rules.token.0;
-        self.tokens.expect_balance(token, customer, escrow)?;
+        self.check_complete(&reservation)?;
 
-        self.tokens.lock(token, customer, escrow);
         self.reservations.digests.insert(digest);
         let id = self.reservations.by_id.last_key_value().map_or(0, |(id, _)| *id) + 1;
-        let ReservationData { expiration_provisioning, expiration_reservation, .. } = reservation.data;
-        self.reservations.due.extend([(expiration_provisioning, id), (expiration_reservation, id)]);
-        let charges = charges.into_iter().collect();
-        self.reservations.by_id.insert(id, Reservation { escrow: escrow.amount as u64, charges, ..reservation });
+        self.reservations.due.extend([(reservation.data.expiration_provisioning, id), (end, id)]);
+        self.reservations.by_id.insert(id, reservation);
         emit!(self, "reservation.registered", customer, reservation = u64::from(id));
         self.advance(id, false);
         Ok((id, epoch, self.reservations.by_id[&id].next_action))
     }
 
-    /// The owners of the reserved nodes.
-    fn farmers_of(&self, data: &ReservationData) -> Result<BTreeSet<u32>> {
-        let nodes = data.workloads.iter().flat_map(|workload| &workload.nodes);
-        let owner = |node: &String| {
-            let known =
-                require!(self.farm_node(node), "node_unknown", "no farm has a node '{node}': see zg reservation nodes");
-            Ok(self.reservations.farms[&known.farm].owner_tid)
-        };
-        nodes.map(owner).collect()
+    fn customer_of(&self, reservation: &Reservation) -> Name {
+        self.accounts.name_of(reservation.customer_tid).expect("accounts are never deleted")
+    }
+
+    /// The offer of a node that a customer may reserve.
+    fn offer_for(&self, customer: Name, node: &str) -> Result<&Offer> {
+        let offer = self.market.offer_by_id(node);
+        let offer = require!(offer, "node_unknown", "nobody offers a node '{node}': see zg ledger market workers");
+        ensure!(offer.serves(customer), "not_offered", "node {node} is not offered to '{customer}'");
+        Ok(offer)
     }
 
     /// Refuses a reservation that exceeds the free capacity of its nodes.
     fn check_room(&self, new: &Reservation) -> Result<()> {
         for (id, asked) in new.needs(|_, _| true) {
-            let node = self.farm_node(&id).expect("its owner was found");
-            let [cpu, memory, hdd, ssd] = [node.cpu, node.memory, node.hdd, node.ssd].map(u64::from);
+            let offer = self.offer_for(self.customer_of(new), &id)?;
             let reserved = self.reserved(|node| node == id).remove(&id).unwrap_or_default();
-            let short = NodeCapacity { cpu, memory, hdd, ssd }.shortage(reserved.plus(asked));
-            if let Some(why) = short {
-                reject!("capacity_exceeded", "node {id} of '{}' has no room: {why}", node.account);
+            let is_bought = self.leases.agreement_on(offer.machine.uuid).is_some();
+            let short = is_bought.then(|| "an agreement holds all of it".into());
+            if let Some(why) = short.or_else(|| offer.capacity().shortage(reserved.plus(asked))) {
+                reject!("capacity_exceeded", "node {} of '{}' has no room: {why}", offer.machine.name, offer.seller);
             }
         }
         Ok(())
     }
 
-    /// Resources reserved on the selected nodes. A workload counts from its registration until its node reports it
+    /// If an order has all its signatures, checks capacity, prices and the customer's money.
+    fn check_complete(&self, order: &Reservation) -> Result<()> {
+        let mut order = order.clone();
+        while order.next_action != NextAction::Deploy {
+            let Some(next) = order.next(self.epoch(), false, false) else { return Ok(()) };
+            order.next_action = next;
+        }
+        self.check_room(&order)?;
+        self.check_cost(&order, order.end - self.epoch()).map(drop)
+    }
+
+    /// Checks that the sellers still accept the prices of a reservation, and that its customer can pay for so many
+    /// seconds. Returns their cost.
+    fn check_cost(&self, reservation: &Reservation, seconds: u64) -> Result<u64> {
+        let customer = self.customer_of(reservation);
+        for (id, needs) in reservation.needs(|_, _| true) {
+            let offer = self.offer_for(customer, &id)?;
+            let is_same = offer.price_of(needs).hourly().amount <= reservation.nodes[&id].price.hourly().amount;
+            ensure!(is_same, "price_too_high", "'{}' has raised the price: make a new order", offer.seller);
+        }
+        let cost = total(reservation.nodes.values().map(|node| node.price.cost(microseconds(seconds))));
+        let cost = require!(cost, "amount_overflow", "the cost exceeds 2^62 - 1 units");
+        self.tokens.expect_balance(self.market.rules.token.0, customer, self.market.money(cost))?;
+        Ok(cost)
+    }
+
+    /// Leases the nodes of an order that has passed `check_complete`.
+    fn lease_nodes(&mut self, id: u32) {
+        let reservation = &self.reservations.by_id[&id];
+        let (buyer, time) = (self.customer_of(reservation), microseconds(reservation.end - self.epoch()));
+        for (node_id, ReservedNode { uuid, price, .. }) in reservation.nodes.clone() {
+            let (offer, escrow) = (self.market.offers[&uuid].clone(), price.cost(time).expect("it was checked"));
+            let lease = self.open_lease(&offer, NewLease { buyer, usage: LeaseUse::Reservation(id), price, escrow });
+            self.reservations.existing(id).nodes.get_mut(&node_id).expect("listed above").lease = Some(lease);
+        }
+        self.reservations.existing(id).seed = self.chance();
+    }
+
+    /// Moves the end of a reservation, at the prices of its order. Returns the cost, and the new end.
+    pub(crate) fn extend_reservation(&mut self, sender: Name, body: &[u8]) -> Result<(u64, u64)> {
+        let (id, seconds) = unpack(body, |from| (from.u32(), from.u64()))?;
+        self.reservations.expect_started()?;
+        let reservation = self.reservations.find(id)?;
+        ensure!(
+            sender == self.customer_of(reservation),
+            "not_authorized",
+            "'{sender}' is not the customer of reservation {id}"
+        );
+        self.expect_next(reservation, reservation.end, &[NextAction::Deploy])?;
+        let end = reservation.end.checked_add(seconds).filter(|_| seconds > 0);
+        let end = require!(end, "length_invalid", "cannot extend a reservation by {seconds} seconds");
+        let cost = self.check_cost(reservation, seconds)?;
+
+        for node in reservation.nodes.clone().into_values() {
+            let escrow = node.price.cost(microseconds(seconds)).expect("it is a part of the cost");
+            self.extend_lease(node.lease.expect("the reservation is deployed"), escrow);
+        }
+        let before = std::mem::replace(&mut self.reservations.existing(id).end, end);
+        if before != self.reservations.by_id[&id].data.expiration_provisioning {
+            self.reservations.due.remove(&(before, id));
+        }
+        self.reservations.due.insert((end, id));
+        emit!(self, "reservation.extended", reservation = u64::from(id), cost = self.market.money(cost), end);
+        Ok((cost, end))
+    }
+
+    /// Ends the reservations that an account has bought or sold, and its open orders.
+    pub(super) fn end_reservations_of(&mut self, account: Name) {
+        let is_party =
+            |it: &Reservation| self.customer_of(it) == account || it.nodes.values().any(|node| node.seller == account);
+        let ids: Vec<u32> = self.reservations_from(0).filter(|(_, it)| is_party(it)).map(|(id, _)| id).collect();
+        for id in ids {
+            self.reservations.existing(id).is_withdrawn = true;
+            self.advance(id, false);
+        }
+    }
+
+    /// Resources reserved on the selected nodes. A workload counts from the last signature until its node reports it
     /// deleted (K-8).
     pub(crate) fn reserved(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, NodeCapacity> {
         let mut reserved = BTreeMap::<String, NodeCapacity>::new();
-        for (_, reservation) in self.reservations_from(0).filter(|(_, reservation)| !reservation.is_over()) {
+        for (_, reservation) in self.reservations_from(0).filter(|(_, reservation)| reservation.is_active()) {
             let is_held = |workload: &Workload, node: &str| {
                 let result = reservation.results.get(&(workload.id, node.to_owned()));
                 is_wanted(node) && result.is_none_or(|result| result.state != ResultState::Deleted)
@@ -201,6 +235,7 @@ impl Ledger {
         self.expect_next(reservation, reservation.data.expiration_provisioning, &[NextAction::Create])?;
         let is_signed = self.has_signed(reservation.customer_tid, reservation.json.as_bytes(), &signature);
         ensure!(is_signed, "signature_invalid", "the customer's signature does not match the reservation");
+        self.check_complete(&Reservation { customer_signature: Some(signature), ..reservation.clone() })?;
         self.reservations.existing(id).customer_signature = Some(signature);
         emit!(self, "reservation.signed", reservation = u64::from(id), role = "customer");
         self.advance(id, false);
@@ -227,14 +262,14 @@ impl Ledger {
         if before.is_some_and(|before| before.signature == signature) {
             return Ok(());
         }
-        let ReservationData { provision, delete, expiration_provisioning, expiration_reservation, .. } =
-            &reservation.data;
+        let ReservationData { provision, delete, expiration_provisioning, .. } = &reservation.data;
+        let sellers: BTreeSet<u32> =
+            reservation.nodes.values().map(|node| self.accounts.by_name[&node.seller].tid).collect();
         let (expiration, allowed, signers) = match purpose {
             Purpose::Provision => (*expiration_provisioning, &[NextAction::Sign][..], &provision.signers),
-            Purpose::Farmer => {
-                (*expiration_provisioning, &[NextAction::Sign, NextAction::Pay][..], &reservation.farmers)
-            }
-            Purpose::Delete => (*expiration_reservation, &[NextAction::Deploy][..], &delete.signers),
+            Purpose::Farmer => (*expiration_provisioning, &[NextAction::Sign, NextAction::Pay][..], &sellers),
+            Purpose::Delete if sellers.contains(&tid) => (reservation.end, &[NextAction::Deploy][..], &sellers),
+            Purpose::Delete => (reservation.end, &[NextAction::Deploy][..], &delete.signers),
         };
         self.expect_next(reservation, expiration, allowed)?;
         ensure!(signers.contains(&tid), "signer_not_listed", "account {tid} is not a listed signer for this step");
@@ -249,8 +284,13 @@ impl Ledger {
             "payment_missing",
             "the customer must first pay account {tid} by a transfer with memo 'reservation {id}'"
         );
-        let signed = ReservationSignature { tid, signature, epoch: self.epoch() };
-        self.reservations.existing(id).signatures[purpose as usize].push(signed);
+        let mut signed = reservation.clone();
+        signed.signatures[purpose as usize].push(ReservationSignature { tid, signature, epoch: self.epoch() });
+        match purpose {
+            Purpose::Provision | Purpose::Farmer => self.check_complete(&signed)?,
+            Purpose::Delete => signed.is_withdrawn |= sellers.contains(&tid),
+        }
+        *self.reservations.existing(id) = signed;
         emit!(self, "reservation.signed", reservation = u64::from(id), role = purpose.word());
         self.advance(id, false);
         Ok(())
@@ -270,10 +310,12 @@ impl Ledger {
         }
     }
 
-    /// The sender's node id, if the workload is for that node.
-    fn node_of(&self, sender: Name, workload: &Workload) -> Option<String> {
-        let id = node_id(&self.accounts.by_name[&sender].first_key?);
-        workload.nodes.contains(&id).then_some(id)
+    /// A node of the workload that the sender owns. One that has no result in `state` yet comes first.
+    fn node_of(sender: Name, reservation: &Reservation, workload: &Workload, state: ResultState) -> Option<String> {
+        let has_state =
+            |node: &String| reservation.results.get(&(workload.id, node.clone())).is_some_and(|it| it.state == state);
+        let own = workload.nodes.iter().filter(|node| reservation.nodes[*node].seller == sender);
+        own.min_by_key(|node| has_state(node)).cloned()
     }
 
     pub(crate) fn set_result(&mut self, sender: Name, body: &[u8]) -> Result<()> {
@@ -292,8 +334,8 @@ impl Ledger {
         self.reservations.expect_started()?;
         let at = parse_gwid(gwid)?;
         let (reservation, workload) = self.reservations.find_workload(at)?;
-        let node = self.node_of(sender, workload);
-        let node = require!(node, "not_authorized", "'{sender}' is not a node of workload {gwid}");
+        let node = Self::node_of(sender, reservation, workload, result.state);
+        let node = require!(node, "not_authorized", "'{sender}' owns no node of workload {gwid}");
         ensure!(
             reservation.is_active(),
             "state_invalid",
@@ -324,7 +366,7 @@ impl Ledger {
         let at = parse_gwid_or_integer(gwid)?;
         let (reservation, workload) = self.reservations.find_workload(at)?;
         let node = match node.is_empty() {
-            true => self.node_of(sender, workload),
+            true => Self::node_of(sender, reservation, workload, ResultState::Deleted),
             false => workload.nodes.iter().find(|of| *of == node && self.is_operator(sender)).cloned(),
         };
         let node = require!(node, "not_authorized", "'{sender}' may not report workload {gwid} as deleted");
@@ -359,9 +401,13 @@ impl Ledger {
         {
             let before = std::mem::replace(&mut reservation.next_action, next);
             emit!(self, "reservation.state", reservation = u64::from(id), from = before.word(), to = next.word());
-        }
-        if self.reservations.existing(id).is_over() {
-            self.settle_reservation(id);
+            if next == NextAction::Deploy {
+                self.lease_nodes(id);
+            } else if next == NextAction::Delete {
+                for node in self.reservations.by_id[&id].nodes.clone().into_values() {
+                    self.close_lease(node.lease.expect("the reservation was deployed"));
+                }
+            }
         }
     }
 
@@ -373,6 +419,10 @@ impl Ledger {
             self.advance(id, true);
         }
     }
+}
+
+fn microseconds(seconds: u64) -> u128 {
+    u128::from(seconds) * 1_000_000
 }
 
 /// Checks that a result's data is a JSON object. The ledger does not interpret it.

@@ -320,3 +320,14 @@ fn check_parameter(name: &str) -> Result<()> {
     ensure!(!name.starts_with("ZG_"), "parameter_invalid", "{name} is reserved");
     Ok(())
 }
+
+/// The arguments of a valid `task_run`, with an empty command line and no parameters.
+pub(crate) fn without_private_arguments(body: &[u8]) -> Vec<u8> {
+    let public = unpack(body, |from| {
+        let (task, times) = (from.u64(), from.u64());
+        from.list(4, |from| from.any_text());
+        from.list(8, |from| (from.any_text(), from.any_text()));
+        (task, times, 0_u32, 0_u32, from.optional(|from| from.name()), from.text(0..=64))
+    });
+    crate::packed::pack(&public.expect("the command was applied"))
+}

@@ -21,14 +21,12 @@ pub struct Account {
     pub tid: u32,
     /// The keys that can sign for it, the oldest first. A contract for which only operators act has none.
     pub keys: Vec<AccountKey>,
-    /// Its first key, even if that is revoked. The id of its node in reservations is made of it.
-    pub first_key: Option<PublicKey>,
+    /// True if it has ever had a key.
+    pub has_had_key: bool,
     pub roles: u16,
     pub email: String,
     pub host: String,
     pub description: String,
-    /// The node that is bound to this account.
-    pub node: Option<[u8; 16]>,
     /// Seconds since 1970.
     pub created: u64,
     /// The last commands, so that a client that lost a reply can ask again.
@@ -50,7 +48,7 @@ impl Account {
     /// An account with at most one key.
     pub(crate) fn with_key(key: Option<PublicKey>) -> Self {
         let keys = key.map(|pubkey| AccountKey { pubkey, login: None, last_nonce: 0 });
-        Self { keys: keys.into_iter().collect(), first_key: key, ..Self::default() }
+        Self { keys: keys.into_iter().collect(), has_had_key: key.is_some(), ..Self::default() }
     }
 
     /// The newest key that can sign.
@@ -82,7 +80,6 @@ pub(crate) struct Accounts {
     by_tid: Vec<Name>,
     /// Also the revoked keys. If one were added again, its old commands could be replayed.
     pub(crate) by_key: BTreeMap<PublicKey, Name>,
-    pub(crate) by_node: BTreeMap<[u8; 16], Name>,
     /// (account, contract): the contract may spend for the account.
     pub(crate) grants: BTreeSet<(Name, Name)>,
 }
@@ -115,10 +112,6 @@ impl Accounts {
         for (name, account) in &self.by_name {
             assert_eq!(self.name_of(account.tid), Some(*name));
             assert!(account.keys.iter().all(|key| self.by_key.get(&key.pubkey) == Some(name)));
-            assert!(account.node.is_none_or(|node| self.by_node.get(&node) == Some(name)));
         }
-        let count = |has: fn(&Account) -> bool| self.by_name.values().filter(|account| has(account)).count();
-
-        assert_eq!(count(|account| account.node.is_some()), self.by_node.len());
     }
 }

@@ -1,43 +1,27 @@
-//! Agreements between a client, workers and testers (ledger spec §4.2).
+//! Agreements between a client, workers and testers.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use super::lease::LeaseId;
+use super::market::NodeUuid;
 use crate::word::worded;
-use crate::{Name, PublicKey};
+use crate::{Digest, Name, PublicKey};
 
 pub type Address = [u8; 20];
 
 worded!(
     /// The state of an agreement.
     #[derive(Default)]
-    AgreementState {
-        #[default]
-        Created = "CREATED", Active = "ACTIVE", Settled = "SETTLED"
-    }
+    AgreementState { #[default] Created = "CREATED", Active = "ACTIVE", Settled = "SETTLED" }
 );
-
-/// Counts of an account's chunks in an agreement, by whether their outputs matched the majority.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub struct ComparedChunks {
-    pub account: Name,
-    pub agreed: u64,
-    pub differed: u64,
-}
-
-impl ComparedChunks {
-    fn add(&mut self, more: &Self) {
-        self.agreed = self.agreed.saturating_add(more.agreed);
-        self.differed = self.differed.saturating_add(more.differed);
-    }
-}
 
 /// A worker of an agreement.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub struct AgreementWorker {
     pub account: Name,
+    pub node: NodeUuid,
     pub pubkey: PublicKey,
-    /// Price per block at the time of purchase.
-    pub price: u64,
+    pub(crate) lease: LeaseId,
     pub endpoint: String,
     pub dtport: u16,
     pub port: u16,
@@ -45,21 +29,45 @@ pub struct AgreementWorker {
     pub acked_at: Option<u64>,
     /// True if the worker did not acknowledge in time.
     pub is_no_show: bool,
-    /// Number of blocks in which its node was up.
-    pub blocks_up: u64,
-    /// `blocks_up` when its last output was accepted.
-    pub blocks_worked: u64,
-    pub chunks: ComparedChunks,
-    /// Set when the agreement is settled: true if the worker was paid.
+    /// True once its lease has ended.
+    pub has_left: bool,
+    pub checks_passed: u64,
+    /// True if it has failed a check that the testers passed.
+    pub has_failed_check: bool,
+    /// Set when the agreement is settled, unless it was too short to tell.
     pub has_passed: Option<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct Tester {
     pub account: Name,
+    pub node: NodeUuid,
+    pub(crate) lease: LeaseId,
     /// Height at which the tester was drawn.
     pub since: u64,
-    pub chunks: ComparedChunks,
+    /// Number of checks that it has answered.
+    pub reports: u64,
+    /// Number of these in which its output was the right one.
+    pub agreed: u64,
+}
+
+/// A short job that the workers and the testers of an agreement all run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub struct Check {
+    /// The input of the job. Nobody knows it before the check starts.
+    pub seed: Digest,
+    /// Height at which it started.
+    pub start: u64,
+}
+
+/// How a check has ended on one node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub enum CheckResult {
+    /// It succeeded, and its output has this digest.
+    Output(Digest),
+    Failed,
+    /// It has not ended.
+    Missing,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -70,25 +78,21 @@ pub struct Agreement {
     pub workers: Vec<AgreementWorker>,
     /// All testers drawn so far, including replaced ones.
     pub testers: Vec<Tester>,
-    /// Total price of all workers per block.
-    pub price: u64,
     pub redundancy: u32,
     pub app_type: String,
     /// Height of the purchase.
     pub start: u64,
-    /// Height at which the agreement is settled, unless its job ends before.
+    /// Height at which the agreement is settled, unless it is ended before.
     pub end: u64,
-    /// Amount that is neither paid nor refunded yet.
-    pub escrow: u64,
     pub job: Option<[u8; 16]>,
     pub state: AgreementState,
+    /// The check that is running.
+    pub check: Option<Check>,
+    /// Number of checks that have ended.
+    pub checks: u64,
 }
 
 impl Agreement {
-    pub(crate) fn length(&self) -> u64 {
-        self.end - self.start
-    }
-
     pub fn is_open(&self) -> bool {
         self.state != AgreementState::Settled
     }
@@ -97,33 +101,18 @@ impl Agreement {
         self.workers.iter_mut().find(|worker| worker.account == account)
     }
 
-    /// The most that a worker can earn.
-    pub(crate) fn share_max(&self) -> u64 {
-        self.workers.iter().map(|worker| worker.price).max().unwrap_or(0) * self.length()
+    /// The workers whose leases have not ended.
+    pub fn serving(&self) -> impl Iterator<Item = &AgreementWorker> {
+        self.workers.iter().filter(|worker| !worker.has_left)
     }
 
-    /// Adds chunks that a worker or tester has run.
-    pub(crate) fn add_compared(&mut self, chunks: &ComparedChunks) {
-        if let Some(worker) = self.worker(chunks.account) {
-            worker.chunks.add(chunks);
-            if chunks.agreed > 0 {
-                // The current block counts too.
-                worker.blocks_worked = worker.blocks_up + 1;
-            }
-        } else if let Some(tester) = self.testers.iter_mut().find(|tester| tester.account == chunks.account) {
-            tester.chunks.add(chunks);
-        }
-    }
-
-    /// Number of blocks for which a worker is paid: up to its last accepted output or, without a job, all blocks in
-    /// which it was available. Zero if any output differed from the majority.
-    pub(crate) fn paid_blocks(&self, worker: &AgreementWorker) -> u64 {
-        let blocks = if self.job.is_some() { worker.blocks_worked } else { worker.blocks_up };
-        if worker.chunks.differed > 0 { 0 } else { blocks.min(self.length()) }
+    /// The leases of its workers and testers.
+    pub(crate) fn leases(&self) -> impl Iterator<Item = LeaseId> {
+        self.workers.iter().map(|worker| worker.lease).chain(self.testers.iter().map(|tester| tester.lease))
     }
 }
 
-/// The output produced by more than half of a chunk's runs, if any.
-pub fn majority<T: PartialEq>(outputs: &[T]) -> Option<&T> {
-    outputs.iter().find(|output| outputs.iter().filter(|other| other == output).count() * 2 > outputs.len())
+/// The output that more than half of `requested` runs have produced, if any.
+pub fn majority<T: PartialEq>(outputs: &[T], requested: usize) -> Option<&T> {
+    outputs.iter().find(|output| outputs.iter().filter(|other| other == output).count() * 2 > requested)
 }

@@ -1,11 +1,11 @@
-//! Table of earnings: the latest payments to each account, and the sums that each customer has paid it.
+//! Table of earnings: the latest payments to and from each account, and the sums that each customer has paid it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::agreement::Address;
 use super::jobs::ContributorRole;
+use super::lease::LeaseUse;
 use crate::rate::Due;
 use crate::word::worded;
 use crate::{Name, Rate, Symbol};
@@ -23,12 +23,8 @@ worded!(
 pub(crate) enum Work {
     /// CPU time in microseconds. `job` is the number of the job; 0 = recorded by hand.
     Job { job: u64, role: ContributorRole, time: u64, rate: Rate },
-    /// Blocks at a price in smallest units. Zero blocks = an output was wrong, and `lost` units of the deposit were
-    /// destroyed.
-    Agreement { agreement: Address, blocks: u64, price: u64, lost: u64 },
-    /// A container's CPU time in microseconds, and the amount paid in smallest units. The amount never exceeds the
-    /// reservation's escrow.
-    Reservation { reservation: u32, time: u64, rate: Rate, paid: i64 },
+    /// The time for which a lease was held in microseconds, its price for an hour, and the smallest units paid.
+    Lease { usage: LeaseUse, time: u64, price: Rate, paid: i64 },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
@@ -39,6 +35,8 @@ pub(crate) struct Earning {
     pub(crate) epoch: u64,
     /// The account that pays.
     pub(crate) customer: Name,
+    /// The account that is paid.
+    pub(crate) account: Name,
     pub(crate) work: Work,
 }
 
@@ -53,7 +51,7 @@ pub(crate) struct Relation {
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Earnings {
-    /// Recent earnings of each account, oldest first.
+    /// What each account has recently earned or paid, oldest first.
     pub(crate) recent: BTreeMap<Name, VecDeque<Earning>>,
     /// Lifetime earnings, indexed by `Payer`.
     pub(crate) totals: BTreeMap<Relation, [Due; 3]>,
@@ -63,28 +61,59 @@ impl Work {
     pub(crate) fn payer(&self) -> Payer {
         match self {
             Self::Job { .. } => Payer::Protocol,
-            Self::Agreement { .. } => Payer::Market,
-            Self::Reservation { .. } => Payer::Reservation,
+            Self::Lease { usage: LeaseUse::Agreement(_) | LeaseUse::Testing(_), .. } => Payer::Market,
+            Self::Lease { usage: LeaseUse::Reservation(_), .. } => Payer::Reservation,
         }
     }
 
     pub(crate) fn earned(&self) -> Due {
         match *self {
             Self::Job { time, rate, .. } => rate.earned(time),
-            Self::Reservation { paid, .. } => Due::of(paid),
-            Self::Agreement { blocks, price, .. } => Due::of((blocks * price) as i64),
+            Self::Lease { paid, .. } => Due::of(paid),
+        }
+    }
+
+    pub(crate) fn symbol(&self) -> Symbol {
+        let (Self::Job { rate, .. } | Self::Lease { price: rate, .. }) = self;
+        rate.hourly().symbol
+    }
+
+    /// The sum of two payments for the same job or lease. `None` if they are for different things.
+    fn plus(self, more: Self) -> Option<Self> {
+        match (self, more) {
+            (Self::Job { job, role, time, rate }, Self::Job { time: added, .. }) if job != 0 => {
+                let is_same = more == Self::Job { job, role, time: added, rate };
+                is_same.then_some(Self::Job { job, role, time: time.checked_add(added)?, rate })
+            }
+            (Self::Lease { usage, time, price, paid }, Self::Lease { time: added, paid: more_paid, .. }) => {
+                let is_same = more == Self::Lease { usage, time: added, price, paid: more_paid };
+                is_same.then_some(Self::Lease {
+                    usage,
+                    time: time.checked_add(added)?,
+                    price,
+                    paid: paid.checked_add(more_paid)?,
+                })
+            }
+            (Self::Job { .. } | Self::Lease { .. }, _) => None,
         }
     }
 }
 
 impl Earnings {
-    pub(crate) fn add(&mut self, account: Name, earning: Earning, symbol: Symbol) {
-        let recent = self.recent.entry(account).or_default();
-        if recent.len() == RECENT_MAX {
-            recent.pop_front();
+    /// Adds a payment to the histories of both sides. Those for the same job or lease are one entry.
+    pub(crate) fn add(&mut self, earning: Earning) {
+        let Earning { customer, account, work, .. } = earning;
+        for side in BTreeSet::from([customer, account]) {
+            let recent = self.recent.entry(side).or_default();
+            let is_between = |known: &Earning| (known.customer, known.account) == (customer, account);
+            let same = recent.iter().rposition(|known| is_between(known) && known.work.plus(work).is_some());
+            let sum = same.and_then(|position| recent.remove(position)?.work.plus(work));
+            if recent.len() == RECENT_MAX {
+                recent.pop_front();
+            }
+            recent.push_back(Earning { work: sum.unwrap_or(work), ..earning });
         }
-        recent.push_back(earning);
-        let relation = Relation { customer: earning.customer, account, symbol: symbol.raw() };
+        let relation = Relation { customer, account, symbol: work.symbol().raw() };
         let total = &mut self.totals.entry(relation).or_default()[earning.work.payer() as usize];
         *total = total.plus(earning.work.earned());
     }

@@ -7,7 +7,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::shards::Shards;
 use crate::reply::require;
 use crate::word::worded;
-use crate::{Name, Result};
+use crate::{Name, NodeUuid, Result};
 
 pub(crate) const TIME_MAX: u64 = i64::MAX as u64;
 
@@ -75,7 +75,7 @@ impl Jobs {
     }
 }
 
-/// CPU time of a chunk that ended successfully.
+/// The time for which runs of a paid job have held a node, whatever their outcome.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
 pub struct MeteredWork {
     /// Number of the job.
@@ -83,12 +83,10 @@ pub struct MeteredWork {
     /// Owner of the protocol that pays.
     pub owner: Name,
     pub researcher: Name,
-    /// Uuid of the worker in text order.
-    pub worker: [u8; 16],
-    /// The owner of the worker's machine, used if no account is bound to the worker.
-    pub worker_owner: Option<Name>,
-    /// Uuid of the load balancer that assigned the chunk.
-    pub dispatcher: [u8; 16],
-    /// User and system time in microseconds.
-    pub cpu_us: u64,
+    /// `None` = a node of the cluster, for which its first operator is paid.
+    pub node: Option<NodeUuid>,
+    /// The protocol had no work for any node before this time, in microseconds since 1970.
+    pub since_us: u64,
+    /// CPUs multiplied by microseconds.
+    pub time: u64,
 }

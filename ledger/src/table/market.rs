@@ -1,4 +1,4 @@
-//! The market: its rules, workers' offers, reputations, and the agreements that were bought (ledger spec §4.2).
+//! The market: its rules, the offers of nodes, reputations, and the agreements that were bought.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,15 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::Serialize;
 
 use super::agreement::{Address, Agreement};
-use crate::{Asset, Name, PublicKey, Symbol};
+use super::workload::NodeCapacity;
+use crate::reply::require;
+use crate::{Asset, Name, PublicKey, Rate, Result, Symbol};
+
+/// The uuid of a node, in text order.
+pub type NodeUuid = [u8; 16];
+
+/// Blocks in an hour.
+pub(crate) const HOUR_BLOCKS: u64 = 3600;
 
 /// Parameters of the market, fixed when the ledger is created.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
@@ -34,32 +42,95 @@ impl Default for MarketRules {
     }
 }
 
-/// A worker's offer.
+/// A worker that the sender of a command owns, as the masters know it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub struct MarketWorker {
+pub struct Machine {
+    pub uuid: NodeUuid,
+    /// Its name in orders. See `node_id`.
+    pub node_id: String,
+    /// Its name in the cluster.
+    pub name: String,
+    pub cpus: u32,
+    /// MiB.
+    pub memory: u64,
+}
+
+/// What a seller asks for a node. All amounts are smallest units of the market's token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub enum Prices {
+    /// For an hour of a CPU, of a GiB of memory, and of a GiB of volumes.
+    Hourly { cpu: u64, memory: u64, disk: u64 },
+    /// For a block of the whole node.
+    PerBlock(u64),
+}
+
+/// The terms on which a node works for other accounts.
+#[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub struct Offer {
     /// Order of first registration, from 0.
     pub index: u32,
+    pub seller: Name,
     /// The key that has signed the offer. Letters to the worker are sealed for it.
     pub pubkey: PublicKey,
+    pub machine: Machine,
+    /// The name that the market shows.
     pub name: String,
-    /// Price per block, in smallest units.
-    pub price: u64,
+    /// The projects and accounts that it serves; empty = all.
+    pub to: Vec<Name>,
+    pub prices: Prices,
+    /// Room for volumes, in GiB.
+    pub disk: u64,
     /// Maximum length of an agreement, in blocks.
     pub max_length: u64,
     /// Kind of work; empty = any.
     pub app_type: String,
     pub is_tester: bool,
-    /// Money that the worker can forfeit for wrong outputs, in smallest units. Also the most that the worker can earn
-    /// from one agreement.
-    pub deposit: u64,
+    /// True if the seller signs each order. Otherwise the offer is that signature.
+    pub signs_orders: bool,
     /// Block height of the registration.
     pub registered_at: u64,
     /// Block height of the last heartbeat.
     pub last_heartbeat: u64,
     /// Blocks of uptime until the last heartbeat.
     pub up_blocks: u64,
-    /// The agreement that the worker serves now.
-    pub agreement: Option<Address>,
+}
+
+impl Offer {
+    pub(crate) fn serves(&self, buyer: Name) -> bool {
+        self.to.is_empty() || self.to.contains(&buyer)
+    }
+
+    /// The prices for an hour of a CPU, of a GiB of memory, and of a GiB of volumes.
+    pub(crate) fn unit_prices(&self) -> [u64; 3] {
+        match self.prices {
+            Prices::Hourly { cpu, memory, disk } => [cpu, memory, disk],
+            Prices::PerBlock(price) => [(price * HOUR_BLOCKS).div_ceil(self.machine.cpus.max(1).into()), 0, 0],
+        }
+    }
+
+    pub(crate) fn capacity(&self) -> NodeCapacity {
+        NodeCapacity { cpu: self.machine.cpus.into(), memory: self.machine.memory, disk: self.disk }
+    }
+
+    /// The price of an hour of these resources.
+    pub(crate) fn price_of(&self, part: NodeCapacity) -> Rate {
+        let [cpu, memory, disk] = self.unit_prices().map(u128::from);
+        let of_memory = (memory * u128::from(part.memory)).div_ceil(1024);
+        Rate::of_money(cpu * u128::from(part.cpu) + of_memory + disk * u128::from(part.disk))
+    }
+
+    /// The price of an hour of all its CPUs and memory.
+    pub(crate) fn whole_price(&self) -> Rate {
+        match self.prices {
+            Prices::Hourly { .. } => self.price_of(NodeCapacity { disk: 0, ..self.capacity() }),
+            Prices::PerBlock(price) => Rate::of_money((price * HOUR_BLOCKS).into()),
+        }
+    }
+
+    /// The price of an hour of one CPU.
+    pub(crate) fn cpu_price(&self) -> Rate {
+        self.price_of(NodeCapacity { cpu: 1, ..NodeCapacity::default() })
+    }
 }
 
 /// An account's record as a worker and as a tester. It is never deleted.
@@ -84,13 +155,15 @@ impl Reputation {
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct Market {
     pub(crate) rules: MarketRules,
-    pub(crate) workers: BTreeMap<Name, MarketWorker>,
+    pub(crate) offers: BTreeMap<NodeUuid, Offer>,
     /// Number of registrations so far.
     pub(crate) registrations: u32,
     pub(crate) reputation: BTreeMap<Name, Reputation>,
     pub(crate) agreements: BTreeMap<Address, Agreement>,
     /// Agreements that are not settled, in the order of purchase.
     pub(crate) open: BTreeMap<u64, Address>,
+    /// The command of check jobs; empty = the built-in one.
+    pub(crate) check: Vec<String>,
 }
 
 impl Market {
@@ -103,12 +176,23 @@ impl Market {
         Asset { amount: amount as i64, symbol: self.rules.token.1 }
     }
 
-    /// True if the account serves or tests an agreement that is not settled.
-    pub(crate) fn is_engaged(&self, account: Name) -> bool {
-        self.open.values().map(|address| &self.agreements[address]).any(|agreement| {
-            agreement.workers.iter().any(|worker| worker.account == account && !worker.is_no_show)
-                || agreement.testers.iter().any(|tester| tester.account == account)
-        })
+    /// Finds the offer of a seller by the name or the `node_id` of its node. Empty = the seller's only offer.
+    pub(crate) fn offer_of(&self, seller: Name, node: &str) -> Result<&Offer> {
+        let is_named = |offer: &&Offer| node.is_empty() || offer.machine.name == node || offer.machine.node_id == node;
+        let mut found = self.offers.values().filter(|offer| offer.seller == seller).filter(is_named);
+        let of_node = if node.is_empty() { String::new() } else { format!(" for a node '{node}'") };
+        let offer = require!(found.next(), "worker_unknown", "'{seller}' has no offer{of_node}: see zg node offer");
+        require!(
+            found.next().is_none().then_some(()),
+            "node_ambiguous",
+            "'{seller}' has several offers: name the node"
+        );
+        Ok(offer)
+    }
+
+    /// The offer of the node that orders call `node_id`.
+    pub(crate) fn offer_by_id(&self, node_id: &str) -> Option<&Offer> {
+        self.offers.values().find(|offer| offer.machine.node_id == node_id)
     }
 
     /// An agreement that is known to exist, because its address was just looked up.

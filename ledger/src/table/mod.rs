@@ -7,6 +7,7 @@ pub(crate) mod accounts;
 pub(crate) mod agreement;
 pub(crate) mod earnings;
 pub(crate) mod jobs;
+pub(crate) mod lease;
 pub(crate) mod market;
 pub(crate) mod registry;
 pub(crate) mod reservation_data;

@@ -7,7 +7,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::jobs::{ContributorRole, ProtocolKey};
 use crate::rate::Due;
 use crate::reply::require;
-use crate::{Asset, Name, Rate, Result};
+use crate::word::worded;
+use crate::{Asset, Name, NodeUuid, Rate, Result};
+
+/// The time for which the runs of a dismissed node still count while they are being stopped, in microseconds.
+const STOPPING_US: u64 = 60_000_000;
 
 /// A protocol of an owner for a researcher.
 #[derive(Clone, PartialEq, Debug, BorshSerialize, BorshDeserialize)]
@@ -23,6 +27,41 @@ pub struct Protocol {
     pub pay: Rate,
     /// Unpaid amounts for recorded time.
     pub(crate) debts: BTreeMap<(ContributorRole, Name), Debt>,
+    /// True if contributors are paid only when somebody calls `payout`.
+    pub pays_by_hand: bool,
+    /// The nodes of other accounts that its owner has chosen.
+    pub(crate) admitted: BTreeMap<NodeUuid, AdmittedWorker>,
+}
+
+worded!(
+    /// Why a node is no longer admitted.
+    AdmissionEnd { Dismissed = "dismissed", Suspect = "suspect" }
+);
+
+/// A node that may run the jobs of a protocol.
+#[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct AdmittedWorker {
+    pub(crate) seller: Name,
+    /// The name of the node.
+    pub(crate) name: String,
+    pub(crate) cpus: u32,
+    /// All admitted CPUs are paid for up to this time, in microseconds since 1970.
+    pub(crate) counted_until_us: u64,
+    /// Why and when the admission has ended.
+    pub(crate) end: Option<(AdmissionEnd, u64)>,
+}
+
+impl AdmittedWorker {
+    /// The CPU time that can still be counted for work between `since` and `now`. All are microseconds.
+    pub(crate) fn allowance(&self, since: u64, now: u64) -> u64 {
+        let until = self.end.map_or(now, |(_, at)| now.min(at + STOPPING_US));
+        until.saturating_sub(self.counted_until_us.max(since)).saturating_mul(self.cpus.into())
+    }
+
+    /// Uses up a part of the allowance.
+    pub(crate) fn count(&mut self, since: u64, time: u64) {
+        self.counted_until_us = self.counted_until_us.max(since) + time.div_ceil(self.cpus.into());
+    }
 }
 
 /// A protocol's debt to a contributor.

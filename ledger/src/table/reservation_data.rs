@@ -38,6 +38,9 @@ use Shape::{Address, Flag, List, Number, Object, Range, Text, Texts, Word};
 /// The fields that hold names of secrets, at any depth.
 const SECRET_FIELDS: [&str; 4] = ["secret_environment", "password", "cluster_secret", "secret"];
 
+/// The longest that an order may wait for its signatures, in seconds.
+const PROVISIONING_MAX_S: u64 = 7 * 24 * 3600;
+
 const ANY: usize = usize::MAX;
 const TID: Shape = Number(0, u32::MAX as u64);
 const EPOCH: Shape = Number(0, u64::MAX);
@@ -203,6 +206,11 @@ impl ReservationData {
             are_ordered,
             "expiration_invalid",
             "expiration_provisioning must be in the future and not after expiration_reservation"
+        );
+        ensure!(
+            expiration_provisioning - epoch <= PROVISIONING_MAX_S,
+            "expiration_invalid",
+            "expiration_provisioning must be at most a week ahead"
         );
         let has_nodes = |it: &Workload| !it.nodes.is_empty() && !it.nodes.iter().any(String::is_empty);
         ensure!(workloads.iter().all(has_nodes), "node_missing", "every workload needs a node_id");

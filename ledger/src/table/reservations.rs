@@ -1,14 +1,15 @@
-//! Reservations with their signatures and results, and the farms whose nodes can be reserved (ledger spec §5.2).
+//! Reservations with their signatures and results (ledger spec §5.2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use super::lease::LeaseId;
 use super::reservation_data::{Category, ReservationData, SigningRequest, Workload};
 use crate::crypto::{SignatureBytes, sha256};
 use crate::reply::{ensure, require};
 use crate::word::worded;
-use crate::{Digest, Name, PublicKey, Rate, Result};
+use crate::{Digest, Name, NodeUuid, Rate, Result};
 
 worded!(
     /// The step that a reservation waits for.
@@ -65,41 +66,32 @@ pub struct Reservation {
     pub epoch: u64,
     /// By workload and node.
     pub results: BTreeMap<(u32, String), WorkloadResult>,
-    /// Owners of the reserved nodes.
+    /// The owners of reserved nodes who have to sign.
     pub(crate) farmers: BTreeSet<u32>,
     /// Farmers whom the customer has paid for this reservation.
     pub(crate) paid: BTreeSet<u32>,
-    /// The customer's money that is not yet paid out or refunded, in smallest units.
-    pub(crate) escrow: u64,
-    /// By container.
-    pub(crate) charges: BTreeMap<u32, Charge>,
+    /// By `node_id`.
+    pub(crate) nodes: BTreeMap<String, ReservedNode>,
+    /// Its end in seconds since 1970: `expiration_reservation`, unless it was extended.
+    pub end: u64,
+    /// True if a seller has ended it, or if one of its parties was removed.
+    pub(crate) is_withdrawn: bool,
+    /// Makes the uuids of its jobs unpredictable. It is set by the last signature.
+    pub(crate) seed: Digest,
 }
 
-/// The price of a container, and how long it ran.
+/// A node of a reservation.
 #[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Charge {
-    pub(crate) farmer: Name,
-    pub(crate) cpus: u64,
+pub(crate) struct ReservedNode {
+    pub(crate) uuid: NodeUuid,
+    pub(crate) seller: Name,
+    /// The price of an hour of its workloads when the order was registered. The customer never pays more.
     pub(crate) price: Rate,
-    /// Time at which the container was last reported running, in microseconds since 1970.
-    pub(crate) heartbeat_us: u64,
-    /// Total run time in microseconds.
-    pub(crate) served_us: u64,
-}
-
-impl Charge {
-    /// The cost of running the container for `time_us` microseconds, in smallest units.
-    pub(crate) fn cost(&self, time_us: u64) -> i64 {
-        self.price.earned(time_us.saturating_mul(self.cpus)).units()
-    }
+    /// `None` until the last signature.
+    pub(crate) lease: Option<LeaseId>,
 }
 
 impl Reservation {
-    /// True if the reservation no longer needs resources.
-    pub(crate) fn is_over(&self) -> bool {
-        matches!(self.next_action, NextAction::Invalid | NextAction::Deleted)
-    }
-
     /// True while nodes have to provide or delete the workloads.
     pub(crate) fn is_active(&self) -> bool {
         matches!(self.next_action, NextAction::Deploy | NextAction::Delete)
@@ -118,9 +110,11 @@ impl Reservation {
     pub(crate) fn next(&self, epoch: u64, is_tick: bool, cancels_unprovisioned: bool) -> Option<NextAction> {
         let signed = |purpose: Purpose| &self.signatures[purpose as usize];
         let has_quorum = |request: &SigningRequest, purpose| signed(purpose).len() >= request.quorum_min as usize;
-        let ReservationData { provision, delete, expiration_provisioning, expiration_reservation, .. } = &self.data;
+        let ReservationData { provision, delete, expiration_provisioning, .. } = &self.data;
         match self.next_action {
-            NextAction::Create | NextAction::Sign | NextAction::Pay if is_tick && epoch >= *expiration_provisioning => {
+            NextAction::Create | NextAction::Sign | NextAction::Pay
+                if self.is_withdrawn || is_tick && epoch >= *expiration_provisioning =>
+            {
                 Some(NextAction::Invalid)
             }
             NextAction::Create => self.customer_signature.is_some().then_some(NextAction::Sign),
@@ -130,9 +124,9 @@ impl Reservation {
                 self.farmers.is_subset(&have_signed).then_some(NextAction::Deploy)
             }
             NextAction::Deploy => {
-                let is_signed = delete.quorum_min > 0 && has_quorum(delete, Purpose::Delete);
+                let is_signed = self.is_withdrawn || delete.quorum_min > 0 && has_quorum(delete, Purpose::Delete);
                 // Ticks check a deployed reservation twice: when provisioning should be complete, and at its end.
-                let is_over = epoch >= *expiration_reservation
+                let is_over = epoch >= self.end
                     || cancels_unprovisioned
                         && epoch >= *expiration_provisioning
                         && !self.is_everywhere(ResultState::Ok);
@@ -142,28 +136,6 @@ impl Reservation {
             NextAction::Invalid | NextAction::Deleted => None,
         }
     }
-}
-
-/// A machine of a farm.
-#[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
-pub struct FarmNode {
-    pub account: Name,
-    pub farm: u32,
-    pub cpu: u32,
-    /// MiB.
-    pub memory: u32,
-    /// GiB.
-    pub hdd: u32,
-    /// GiB.
-    pub ssd: u32,
-    /// Price for each CPU of a container.
-    pub price: Rate,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
-pub struct Farm {
-    pub name: String,
-    pub owner_tid: u32,
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -177,9 +149,6 @@ pub(crate) struct Reservations {
     pub(crate) due: BTreeSet<(u64, u32)>,
     /// Digests of all reservations so far, each over the customer and the JSON text.
     pub(crate) digests: BTreeSet<Digest>,
-    pub(crate) farms: BTreeMap<u32, Farm>,
-    /// By the base58 text of the account's key.
-    pub(crate) nodes: BTreeMap<String, FarmNode>,
 }
 
 impl Reservations {
@@ -202,7 +171,7 @@ impl Reservations {
         ensure!(
             self.is_started,
             "package_not_started",
-            "reservations are off: an operator must run zg contract start workloadmanager"
+            "reservations are off: an operator must run zg ledger contract start workloadmanager"
         );
         Ok(())
     }
@@ -232,9 +201,9 @@ pub(crate) fn parse_gwid_or_integer(text: &str) -> Result<(u32, u32)> {
     parts.filter(|(reservation, workload)| *reservation > 0 && *workload > 0).map_or_else(|| parse_gwid(text), Ok)
 }
 
-/// The name of a node in reservations: its account's key in base58.
-pub fn node_id(key: &PublicKey) -> String {
-    bs58::encode(key).into_string()
+/// The name of a node in orders: its uuid in base58.
+pub fn node_id(uuid: &NodeUuid) -> String {
+    bs58::encode(uuid).into_string()
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::Serialize;
 
 use crate::crypto::sha256;
-use crate::table::reservations::ReservationSignature;
 use crate::word::worded;
 use crate::{Digest, Name};
 
@@ -145,11 +144,8 @@ pub(crate) fn job_of(command: &Digest) -> [u8; 16] {
 }
 
 /// The uuid of the job of a reserved container.
-pub(crate) fn service_id((reservation, workload): (u32, u32), farmers: &[ReservationSignature]) -> [u8; 16] {
-    let (reservation, workload) = (reservation.to_le_bytes(), workload.to_le_bytes());
-    let signatures = farmers.iter().map(|farmer| &farmer.signature[..]);
-    let seed: Vec<&[u8]> = [&b"ZGR1"[..], &reservation, &workload].into_iter().chain(signatures).collect();
-    job_id(&seed)
+pub(crate) fn service_id((reservation, workload): (u32, u32), seed: &Digest) -> [u8; 16] {
+    job_id(&[b"ZGR1", &reservation.to_le_bytes(), &workload.to_le_bytes(), seed])
 }
 
 fn job_id(seed: &[&[u8]]) -> [u8; 16] {

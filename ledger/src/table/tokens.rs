@@ -98,16 +98,6 @@ impl Tokens {
         }
     }
 
-    /// Removes an amount in escrow from circulation.
-    pub(crate) fn destroy_locked(&mut self, contract: Name, quantity: Asset) {
-        let key = (contract, quantity.symbol.code());
-        // There is neither token nor escrow if nothing was ever locked.
-        if let (Some(token), Some(locked)) = (self.by_key.get_mut(&key), self.locked.get_mut(&key)) {
-            token.supply -= quantity.amount;
-            *locked -= quantity.amount;
-        }
-    }
-
     pub(crate) fn locked(&self, contract: Name, symbol: Symbol) -> i64 {
         self.locked.get(&(contract, symbol.code())).copied().unwrap_or(0)
     }

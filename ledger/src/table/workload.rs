@@ -14,16 +14,14 @@ pub(crate) struct NodeCapacity {
     pub(crate) cpu: u64,
     /// MiB.
     pub(crate) memory: u64,
-    /// GiB.
-    pub(crate) hdd: u64,
-    /// GiB.
-    pub(crate) ssd: u64,
+    /// GiB of volumes.
+    pub(crate) disk: u64,
 }
 
 impl NodeCapacity {
     pub(crate) fn plus(self, other: Self) -> Self {
         let [cpu, memory] = [self.cpu + other.cpu, self.memory + other.memory];
-        Self { cpu, memory, hdd: self.hdd + other.hdd, ssd: self.ssd + other.ssd }
+        Self { cpu, memory, disk: self.disk + other.disk }
     }
 
     /// Describes the first resource for which `asked` exceeds `self`, with both amounts.
@@ -31,12 +29,11 @@ impl NodeCapacity {
         let pairs = [
             ("CPUs", asked.cpu, self.cpu),
             ("MiB of memory", asked.memory, self.memory),
-            ("GiB on hard disks", asked.hdd, self.hdd),
-            ("GiB on SSDs", asked.ssd, self.ssd),
+            ("GiB of volumes", asked.disk, self.disk),
         ];
         let short = pairs.into_iter().find(|(_, asked, there)| asked > there);
         short.map(|(what, asked, there)| {
-            format!("reservations would total {asked} {what}, but the node has only {there}")
+            format!("reservations would total {asked} {what}, but the node offers only {there}")
         })
     }
 }
@@ -88,10 +85,7 @@ fn needed(category: Category, content: &Value) -> NodeCapacity {
             memory: number(&capacity["memory"]),
             ..NodeCapacity::default()
         },
-        Category::Volume | Category::Zdb if [&content["type"], &content["disk_type"]].contains(&&json!("SSD")) => {
-            NodeCapacity { ssd: size, ..NodeCapacity::default() }
-        }
-        Category::Volume | Category::Zdb => NodeCapacity { hdd: size, ..NodeCapacity::default() },
+        Category::Volume | Category::Zdb => NodeCapacity { disk: size, ..NodeCapacity::default() },
         Category::Network | Category::Kubernetes => NodeCapacity::default(),
     }
 }

@@ -8,8 +8,8 @@ use super::{View, ViewParameters, after_key, pair};
 use crate::action::{number_json, role_names};
 use crate::ledger::Ledger;
 use crate::reply::require;
-use crate::text::{hex, uuid};
-use crate::{Account, AccountKey, Asset, Name, Result, node_id};
+use crate::text::hex;
+use crate::{Account, AccountKey, Asset, Name, Result};
 
 impl Ledger {
     pub(super) fn accounts_page(&self, query: ViewParameters) -> Result<View> {
@@ -65,12 +65,10 @@ fn account_json(name: Name, account: &Account) -> Value {
         "tid": account.tid,
         "pubkey": account.pubkey().map(|key| hex(&key)),
         "keys": account.keys.iter().map(key_json).collect::<Value>(),
-        "node_id": account.first_key.map(|key| node_id(&key)),
         "roles": role_names(account.roles),
         "email": account.email,
         "host": account.host,
         "description": account.description,
-        "node_uuid": account.node.map(uuid),
         "created": number_json(account.created),
         "last_nonce": number_json(account.last_nonce()),
     })

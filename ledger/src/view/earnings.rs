@@ -1,24 +1,76 @@
-//! Views of earnings: the payments to an account, and the sums between each customer and account.
+//! Views of earnings: the payments to and from an account, its statement, and the sums between each customer and account.
+
+use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
 use super::{View, ViewParameters, after_key, is_wanted, value};
 use crate::action::number_json;
 use crate::ledger::Ledger;
+use crate::rate::Due;
 use crate::reply::require;
 use crate::table::earnings::{Earning, Payer, Relation, Work};
-use crate::table::jobs::ContributorRole;
+use crate::table::lease::LeaseUse;
 use crate::text::address;
 use crate::{Asset, Name, Result, Symbol};
 
 impl Ledger {
-    /// An account's recent earnings, newest first.
+    /// What an account has recently earned and paid, newest first.
     pub(super) fn history_page(&self, name: Name, query: ViewParameters) -> Result<View> {
         self.accounts.expect(name)?;
         let (after, page) = query.page(value::<u64>)?;
         let earnings = self.earnings.recent.get(&name).into_iter().flatten().rev();
         let earnings = earnings.filter(|earning| after.is_none_or(|after| earning.seq < after));
-        Ok(page.fill(earnings.map(|earning| (earning.seq.to_string(), earning_json(earning)))))
+        Ok(page.fill(earnings.map(|earning| (earning.seq.to_string(), earning_json(name, earning)))))
+    }
+
+    /// An account's money: what it has, what is locked, what it has earned and spent, and the part of each that is not
+    /// paid out yet.
+    pub(super) fn statement_json(&self, name: Name) -> Result<Value> {
+        self.accounts.expect(name)?;
+        let mut locked = Vec::new();
+        for ((_, researcher), protocol) in self.registry.protocols.iter().filter(|(_, it)| it.fundaccount == name) {
+            locked.push(json!({ "for": format!("fund of {researcher}"), "sum": protocol.fund.to_string() }));
+        }
+        for lease in self.leases.open_ones().filter(|lease| lease.buyer == name) {
+            let purpose = format!("{}, with {}", lease_text(lease.usage), lease.seller);
+            locked.push(json!({ "for": purpose, "sum": Asset::money(lease.escrow).to_string() }));
+        }
+        let (mut earned, mut spent) = (Vec::new(), Vec::new());
+        let mut sums = BTreeMap::<Symbol, [Due; 2]>::new();
+        for (Relation { customer, account, symbol }, totals) in &self.earnings.totals {
+            let symbol = Symbol::new(*symbol).expect("it is that of a token");
+            let text = |due: Due| Asset { amount: due.units(), symbol }.to_string();
+            let sides = [(*account, *customer, &mut earned), (*customer, *account, &mut spent)];
+            for (side, (_, other, rows)) in sides.into_iter().enumerate().filter(|(_, (own, ..))| *own == name) {
+                let due = text(self.due_between(*customer, *account, symbol));
+                rows.push(json!({ "with": other.to_string(), "sum": text(sum_of(totals)), "due": due }));
+                let sum = &mut sums.entry(symbol).or_default()[side];
+                *sum = sum.plus(sum_of(totals));
+            }
+        }
+        let total = |side: usize| -> Value {
+            sums.iter()
+                .map(|(symbol, sums)| Asset { amount: sums[side].units(), symbol: *symbol }.to_string())
+                .collect()
+        };
+        Ok(json!({
+            "account": name.to_string(),
+            "balances": self.balances(name).map(|(_, balance)| balance.to_string()).collect::<Value>(),
+            "locked": locked,
+            "earned": earned,
+            "spent": spent,
+            "earned_total": total(0),
+            "spent_total": total(1),
+        }))
+    }
+
+    /// What the funds of a customer owe an account.
+    fn due_between(&self, customer: Name, account: Name, symbol: Symbol) -> Due {
+        let protocols =
+            self.registry.protocols.values().filter(|it| (it.fundaccount, it.fund.symbol) == (customer, symbol));
+        let debts = protocols.flat_map(|protocol| &protocol.debts).filter(|((_, to), _)| *to == account);
+        debts.map(|(_, debt)| debt.due).fold(Due::default(), Due::plus)
     }
 
     /// The sums that customers have paid, or owe, to each account.
@@ -35,10 +87,8 @@ impl Ledger {
             for (payer, total) in Payer::ALL.into_iter().zip(totals) {
                 row[payer.word()] = sum(total.units()).into();
             }
-            row["sum"] = sum(totals.iter().copied().fold(Default::default(), crate::rate::Due::plus).units()).into();
-            let due = ContributorRole::ALL.iter().filter_map(|role| self.registry.due_to(*role, *account, *customer));
-            let due = due.filter(|due| due.symbol == symbol).map(|due| due.amount).fold(0, i64::saturating_add);
-            row["due"] = sum(due).into();
+            row["sum"] = sum(sum_of(totals).units()).into();
+            row["due"] = sum(self.due_between(*customer, *account, symbol).units()).into();
             (format!("{customer}-{account}-{}", symbol.raw()), row)
         })))
     }
@@ -57,35 +107,40 @@ fn relation(key: &str) -> Result<Relation> {
     Ok(require!(relation, "field_invalid", "'{key}' is not the key of a row"))
 }
 
-fn earning_json(earning: &Earning) -> Value {
-    let cpu_time = |time: u64| format!("{}.{:06} s", time / 1_000_000, time % 1_000_000);
-    let (job, role, work, quantity, rate, sum) = match earning.work {
+fn sum_of(totals: &[Due]) -> Due {
+    totals.iter().copied().fold(Due::default(), Due::plus)
+}
+
+fn lease_text(usage: LeaseUse) -> String {
+    match usage {
+        LeaseUse::Agreement(agreement) => format!("agreement {}", address(agreement)),
+        LeaseUse::Testing(agreement) => format!("checks of agreement {}", address(agreement)),
+        LeaseUse::Reservation(reservation) => format!("reservation {reservation}"),
+    }
+}
+
+/// A row of the history of `name`. What it has paid to others is negative.
+fn earning_json(name: Name, earning: &Earning) -> Value {
+    let (job, role, work, time, rate) = match earning.work {
         Work::Job { job, role, time, rate } => {
             let work = if job == 0 { "recorded time".to_owned() } else { format!("job {job}") };
-            let sum = Asset { amount: rate.earned(time).units(), ..rate.hourly() };
-            ((job != 0).then_some(job), role.word(), work, cpu_time(time), rate.to_string(), sum)
+            ((job != 0).then_some(job), role.word(), work, time, rate.to_string())
         }
-        Work::Agreement { agreement, blocks, price, lost } => {
-            let work = format!("agreement {}", address(agreement));
-            let (rate, sum) = (format!("{}/block", Asset::money(price)), Asset::money(blocks * price));
-            let lost = Asset { amount: -(lost as i64), ..sum };
-            match blocks {
-                0 => (None, "worker", work, "wrong outputs".to_owned(), "deposit".to_owned(), lost),
-                _ => (None, "worker", work, format!("{blocks} blocks"), rate, sum),
-            }
-        }
-        Work::Reservation { reservation, time, rate, paid } => {
-            let sum = Asset { amount: paid, ..rate.hourly() };
-            (None, "worker", format!("reservation {reservation}"), cpu_time(time), rate.to_string(), sum)
+        Work::Lease { usage, time, price, .. } => {
+            let role = if matches!(usage, LeaseUse::Testing(_)) { "tester" } else { "worker" };
+            (None, role, lease_text(usage), time, format!("{}/hour", price.hourly()))
         }
     };
+    let sign = if earning.account == name { 1 } else { -1 };
+    let sum = Asset { amount: sign * earning.work.earned().units(), symbol: earning.work.symbol() };
     json!({
         "epoch": number_json(earning.epoch),
         "work": work,
         "job": job,
         "role": role,
         "customer": earning.customer.to_string(),
-        "quantity": quantity,
+        "account": earning.account.to_string(),
+        "quantity": format!("{}.{:06} s", time / 1_000_000, time % 1_000_000),
         "rate": rate,
         "sum": sum.to_string(),
     })

@@ -69,7 +69,7 @@ impl Ledger {
         let rows = after_key_of(&self.registry.protocols, owner, after);
         let rows = rows.filter(|((_, of), _)| is_wanted(researcher, *of));
         Ok(page.fill(rows.map(|((owner, researcher), protocol)| {
-            (format!("{owner}-{researcher}"), protocol_json(*owner, *researcher, protocol))
+            (format!("{owner}-{researcher}"), self.shown_protocol(*owner, *researcher, protocol))
         })))
     }
 
@@ -81,7 +81,24 @@ impl Ledger {
     }
 
     pub(super) fn protocol_json(&self, owner: Name, researcher: Name) -> Result<Value> {
-        Ok(protocol_json(owner, researcher, self.registry.find(owner, researcher)?))
+        Ok(self.shown_protocol(owner, researcher, self.registry.find(owner, researcher)?))
+    }
+
+    fn shown_protocol(&self, owner: Name, researcher: Name, protocol: &Protocol) -> Value {
+        let admitted = protocol.admitted.iter().map(|(node, worker)| {
+            json!({
+                "node": worker.name,
+                "node_id": crate::node_id(node),
+                "account": worker.seller.to_string(),
+                "cpus": worker.cpus,
+                "state": self.admission_obstacle(protocol, researcher, *node).unwrap_or("admitted"),
+            })
+        });
+        let mut shown = protocol_json(owner, researcher, protocol);
+        shown["owed"] =
+            crate::Asset { amount: self.owed((owner, researcher)).units(), ..protocol.fund }.to_string().into();
+        shown["admitted"] = admitted.collect();
+        shown
     }
 }
 
@@ -105,5 +122,6 @@ fn protocol_json(owner: Name, researcher: Name, protocol: &Protocol) -> Value {
         "tokencontract": protocol.tokencontract.to_string(),
         "pay": protocol.pay.to_string(),
         "dispatcher_pay": protocol.dispatcher_pay.to_string(),
+    "pay_by_hand": protocol.pays_by_hand,
     })
 }

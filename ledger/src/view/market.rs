@@ -3,11 +3,13 @@
 use serde_json::{Value, json};
 
 use super::{View, ViewParameters, after_key, is_wanted, value, words};
-use crate::action::number_json;
+use crate::action::{number_json, size_rate_text};
+use crate::contract::leases::BLOCK_US;
+use crate::contract::market::{Purchase, block_price};
 use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::text::{self, base64, from_hex, hex, uuid};
-use crate::{Address, Agreement, AgreementWorker, Asset, Digest, Mailbox, MarketWorker, Name, Result, public_key_of};
+use crate::{Address, Agreement, AgreementWorker, Asset, Digest, Mailbox, Name, Offer, Result, public_key_of};
 
 /// The states accepted by the filter. EXPIRED never matches: an agreement is settled in the block in which it expires.
 const STATES: [&str; 4] = ["CREATED", "ACTIVE", "EXPIRED", "SETTLED"];
@@ -17,44 +19,91 @@ impl Ledger {
     pub(super) fn market_workers_page(&self, mut query: ViewParameters) -> Result<View> {
         let (length, price) = (query.take("min_length", value::<u64>)?, query.take("max_price", Asset::money_units)?);
         let (app_type, is_idle) = (query.take("app_type", value::<String>)?, query.take("idle", value::<bool>)?);
-        let (after, page) = query.page(str::parse::<Name>)?;
-        let is_shown = |worker: &MarketWorker| {
-            worker.max_length >= length.unwrap_or(0)
-                && worker.price <= price.unwrap_or(u64::MAX)
-                && (worker.app_type.is_empty() || app_type.as_ref().is_none_or(|wanted| *wanted == worker.app_type))
-                && is_wanted(is_idle, worker.agreement.is_none())
+        let (seller, buyer) = (query.take("account", str::parse::<Name>)?, query.take("to", str::parse::<Name>)?);
+        let (after, page) = query.page(value::<u32>)?;
+        let is_shown = |offer: &&Offer| {
+            Some(offer.index) > after
+                && offer.max_length >= length.unwrap_or(0)
+                && block_price(offer.whole_price()) <= price.unwrap_or(u64::MAX)
+                && (offer.app_type.is_empty() || app_type.as_ref().is_none_or(|wanted| *wanted == offer.app_type))
+                && is_wanted(is_idle, self.leases.is_free(offer.machine.uuid))
+                && is_wanted(seller, offer.seller)
+                && buyer.is_none_or(|buyer| offer.serves(buyer))
         };
-        let workers = after_key(&self.market.workers, after).filter(|(_, worker)| is_shown(worker));
-        Ok(page.fill(workers.map(|(name, worker)| (name.to_string(), self.offer_json(*name, worker)))))
+        let mut offers: Vec<&Offer> = self.market.offers.values().filter(is_shown).collect();
+        offers.sort_by_key(|offer| offer.index);
+        Ok(page.fill(offers.into_iter().map(|offer| (offer.index.to_string(), self.offer_json(offer)))))
     }
 
-    pub(super) fn market_worker_json(&self, name: Name) -> Result<Value> {
-        let worker = require!(self.market_worker(name), "worker_unknown", "'{name}' has no offer in the market");
-        Ok(self.offer_json(name, worker))
+    /// The offer with this `node_id`, or the only one of this account.
+    pub(super) fn market_worker_json(&self, word: &str) -> Result<Value> {
+        let offer = match self.market.offer_by_id(word) {
+            Some(offer) => offer,
+            None => self.market.offer_of(word.parse()?, "")?,
+        };
+        Ok(self.offer_json(offer))
     }
 
-    fn offer_json(&self, name: Name, worker: &MarketWorker) -> Value {
-        let mut reputation = json!(self.reputation(name));
-        reputation["score"] = self.reputation(name).score().into();
+    fn offer_json(&self, offer: &Offer) -> Value {
+        let mut reputation = json!(self.reputation(offer.seller));
+        reputation["score"] = self.reputation(offer.seller).score().into();
+        let (machine, [_, memory_price, disk_price]) = (&offer.machine, offer.unit_prices());
+        let reserved = self.reserved(|node| node == machine.node_id).remove(&machine.node_id).unwrap_or_default();
         json!({
-            "account": name.to_string(),
-            "index": worker.index,
-            "pubkey": hex(&worker.pubkey),
-            "name": worker.name,
-            "price": Asset::money(worker.price).to_string(),
-            "max_length": number_json(worker.max_length),
-            "app_type": worker.app_type,
-            "tester": worker.is_tester,
-            "deposit": Asset::money(worker.deposit).to_string(),
-            "busy": worker.agreement.is_some(),
-            "agreement": worker.agreement.map(text::address),
-            "uptime": self.uptime(name),
+            "account": offer.seller.to_string(),
+            "index": offer.index,
+            "pubkey": hex(&offer.pubkey),
+            "name": offer.name,
+            "node": machine.name,
+            "node_id": machine.node_id,
+            "node_uuid": uuid(machine.uuid),
+            "to": offer.to.iter().map(Name::to_string).collect::<Value>(),
+            "cpus": machine.cpus,
+            "memory": machine.memory,
+            "disk": offer.disk,
+            "reserved": reserved,
+            "price": Asset::money(block_price(offer.whole_price())).to_string(),
+            "cpu_price": offer.cpu_price().to_string(),
+            "memory_price": size_rate_text(memory_price),
+            "disk_price": size_rate_text(disk_price),
+            "max_length": number_json(offer.max_length),
+            "app_type": offer.app_type,
+            "tester": offer.is_tester,
+            "sign_orders": offer.signs_orders,
+            "busy": !self.leases.is_free(machine.uuid),
+            "agreement": self.leases.agreement_on(machine.uuid).map(text::address),
+            "uptime": self.uptime(offer),
             "reputation": reputation,
         })
     }
 
-    fn key_json(&self, name: Name) -> Value {
-        self.market_worker(name).map(|worker| hex(&worker.pubkey)).into()
+    /// What a purchase would cost now. Testers are drawn only then, so the quote has the dearest ones.
+    pub(super) fn quote_json(&self, mut query: ViewParameters) -> Result<View> {
+        let client = query.take("client", str::parse::<Name>)?.unwrap_or_default();
+        let length = require!(query.take("length", value::<u64>)?, "field_invalid", "'length' is missing");
+        let purchase = Purchase {
+            client,
+            length,
+            redundancy: query.take("redundancy", value::<u32>)?.unwrap_or(1),
+            max_price: query.take("max_price", Asset::money_units)?,
+            app_type: query.take("app_type", value::<String>)?.unwrap_or_default(),
+            workers: query.take("workers", |text| text.split(',').map(str::parse).collect())?.unwrap_or_default(),
+        };
+        let deal = self
+            .find_deal(&purchase)
+            .map_err(|reason| crate::Rejection::new(reason, format!("no workers fit: {reason}")))?;
+        let mut testers: Vec<Offer> = self.tester_candidates(client, &deal.workers).into_iter().cloned().collect();
+        testers.sort_by_key(|offer| std::cmp::Reverse(offer.cpu_price().hourly().amount));
+        testers.truncate(self.market.rules.tester_count);
+        let testing =
+            require!(self.testing_cost(&testers, length), "amount_overflow", "the cost exceeds 2^62 - 1 units");
+        query.row(json!({
+            "workers": deal.workers.iter().map(|offer| offer.seller.to_string()).collect::<Value>(),
+            "work": Asset::money(deal.cost).to_string(),
+            "testers": testers.len(),
+            "testing": Asset::money(testing).to_string(),
+            "cost": Asset::money(deal.cost + testing).to_string(),
+        }))
     }
 
     pub(super) fn agreements_page(&self, mut query: ViewParameters) -> Result<View> {
@@ -80,43 +129,49 @@ impl Ledger {
     }
 
     fn deal_json(&self, at: Address, agreement: &Agreement) -> Value {
+        let lease = |id: usize| &self.leases.all[id];
+        let money = |units: u64| Asset::money(units).to_string();
         let worker = |worker: &AgreementWorker| {
             json!({
                 "account": worker.account.to_string(),
+                "node_uuid": uuid(worker.node),
                 "pubkey": hex(&worker.pubkey),
-                "price": Asset::money(worker.price).to_string(),
+                "price": money(block_price(lease(worker.lease).price)),
                 "endpoint": worker.endpoint,
                 "dtport": worker.dtport,
                 "port": worker.port,
                 "acked_at": worker.acked_at.map(number_json),
-                "blocks_up": number_json(worker.blocks_up),
-                "chunks_agreed": number_json(worker.chunks.agreed),
-                "chunks_differed": number_json(worker.chunks.differed),
+                "blocks_up": number_json(lease(worker.lease).held_us / BLOCK_US),
+                "paid": money(lease(worker.lease).paid),
+                "checks_passed": number_json(worker.checks_passed),
+                "check_failed": worker.has_failed_check,
                 "verdict": worker.has_passed.map(|has_passed| if has_passed { "pass" } else { "fail" }),
             })
         };
         let testers = agreement.testers.iter().map(|tester| {
-            let (account, pubkey) = (tester.account.to_string(), self.key_json(tester.account));
             json!({
-                "account": account,
-                "pubkey": pubkey,
+                "account": tester.account.to_string(),
+                "pubkey": self.offer(tester.node).map(|offer| hex(&offer.pubkey)),
                 "since": number_json(tester.since),
-                "chunks_agreed": number_json(tester.chunks.agreed),
-                "chunks_differed": number_json(tester.chunks.differed),
+                "paid": money(lease(tester.lease).paid),
+                "reports": number_json(tester.reports),
+                "agreed": number_json(tester.agreed),
             })
         });
+        let shown = agreement.workers.iter().filter(|worker| !worker.is_no_show);
+        let price = shown.map(|worker| block_price(lease(worker.lease).price)).fold(0, u64::saturating_add);
         json!({
             "address": text::address(at),
             "client": agreement.client.to_string(),
             "client_pubkey": hex(&agreement.client_pubkey),
             "workers": agreement.workers.iter().map(worker).collect::<Value>(),
             "testers": testers.collect::<Value>(),
-            "price": Asset::money(agreement.price).to_string(),
+            "price": money(price),
             "redundancy": agreement.redundancy,
             "app_type": agreement.app_type,
             "start": number_json(agreement.start),
             "end": number_json(agreement.end),
-            "escrow": Asset::money(agreement.escrow).to_string(),
+            "escrow": money(agreement.leases().map(|id| lease(id).escrow).sum()),
             "job": agreement.job.map(uuid),
             "state": agreement.state.word(),
         })

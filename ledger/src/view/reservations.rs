@@ -1,15 +1,14 @@
-//! Views of reservations, farms and their nodes (ledger spec §5.6).
+//! Views of reservations (ledger spec §5.6).
 
 use serde_json::{Value, json};
 
-use super::{View, ViewParameters, after_key, value, words};
+use super::{View, ViewParameters, value, words};
 use crate::action::number_json;
 use crate::ledger::Ledger;
 use crate::reply::require;
 use crate::table::reservations::Purpose;
-use crate::table::workload::NodeCapacity;
-use crate::text::{hex, uuid};
-use crate::{Farm, FarmNode, NextAction, Reservation, ReservationSignature, Result, Workload, parse_gwid};
+use crate::text::hex;
+use crate::{NextAction, Reservation, ReservationSignature, Result, Workload, parse_gwid};
 
 impl Ledger {
     pub(super) fn reservations_page(&self, mut query: ViewParameters) -> Result<View> {
@@ -60,48 +59,6 @@ impl Ledger {
         Ok(found.into_iter().next().map(|(_, row)| row).unwrap_or_default())
     }
 
-    pub(super) fn farms_page(&self, query: ViewParameters) -> Result<View> {
-        let (after, page) = query.page(value::<u32>)?;
-        self.reservations.expect_started()?;
-        let farms = after_key(&self.reservations.farms, after);
-        Ok(page.fill(farms.map(|(id, Farm { name, owner_tid })| {
-            (id.to_string(), json!({ "farm_id": id, "name": name, "owner_tid": owner_tid }))
-        })))
-    }
-
-    pub(super) fn farm_nodes_page(&self, query: ViewParameters) -> Result<View> {
-        let (after, page) = query.page(value::<String>)?;
-        self.reservations.expect_started()?;
-        let reserved = self.reserved(|_| true);
-        let nodes = after_key(&self.reservations.nodes, after);
-        Ok(page.fill(nodes.map(|(id, node)| {
-            let reserved = reserved.get(id).copied().unwrap_or_default();
-            (id.clone(), self.node_json(id, node, reserved))
-        })))
-    }
-
-    pub(super) fn farm_node_json(&self, id: &str) -> Result<Value> {
-        self.reservations.expect_started()?;
-        let node = require!(self.farm_node(id), "farm_unknown", "no farm has a node {id}");
-        let reserved = self.reserved(|node| node == id);
-        Ok(self.node_json(id, node, reserved.get(id).copied().unwrap_or_default()))
-    }
-
-    fn node_json(&self, id: &str, node: &FarmNode, reserved: NodeCapacity) -> Value {
-        json!({
-            "node_id": id,
-            "account": node.account.to_string(),
-            "farm_id": node.farm,
-            "node_uuid": self.account(node.account).and_then(|account| account.node).map(uuid),
-            "cpu": node.cpu,
-            "memory": node.memory,
-            "hdd": node.hdd,
-            "ssd": node.ssd,
-            "rate": node.price.to_string(),
-            "reserved": reserved,
-        })
-    }
-
     fn shown_reservation(&self, id: u32, reservation: &Reservation) -> Value {
         let signature = |it: &ReservationSignature| json!({ "tid": it.tid, "signature": hex(&it.signature), "epoch": number_json(it.epoch) });
         let signatures = |purpose| reservation.signatures[purpose as usize].iter().map(signature).collect::<Value>();
@@ -118,6 +75,8 @@ impl Ledger {
                 "epoch": number_json(result.epoch),
             })
         });
+        let leases = || reservation.nodes.values().filter_map(|node| self.leases.all.get(node.lease?));
+        let hourly = reservation.nodes.values().map(|node| node.price.hourly().amount as u64);
         json!({
             "id": id,
             "json": reservation.json,
@@ -129,7 +88,10 @@ impl Ledger {
             "signatures_farmer": signatures(Purpose::Farmer),
             "signatures_delete": signatures(Purpose::Delete),
             "epoch": number_json(reservation.epoch),
-            "escrow": self.market.money(reservation.escrow).to_string(),
+            "end": number_json(reservation.end),
+            "price": format!("{}/hour", self.market.money(hourly.fold(0, u64::saturating_add))),
+            "escrow": self.market.money(leases().map(|lease| lease.escrow).sum()).to_string(),
+            "paid": self.market.money(leases().map(|lease| lease.paid).sum()).to_string(),
             "results": results.collect::<Value>(),
         })
     }

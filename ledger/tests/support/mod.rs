@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use ed25519_dalek::{Signer, SigningKey};
-use ledger::{Admission, Applied, Asset, Genesis, Kind, Ledger, Name, PublicKey};
+use ledger::{Admission, Applied, Asset, Genesis, Kind, Ledger, Machine, Name, NodeUuid, PublicKey};
 
 pub const CLUSTER: [u8; 16] =
     [0, 0x11, 0x22, 0x33, 0x44, 0x55, 0x66, 0x77, 0x88, 0x99, 0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff];
@@ -73,23 +73,27 @@ pub const R3: &str = "d396af15cfb80c37d660b442b714428d956988b93d921028428e61dd34
 pub const R4: &str = "3a5c83500b837af3e84e7a8ac2af3c4f697b2dadca4715b35dcec6fdb83095870596ccfb734786a836b369a3ebbbc6515f201ae4f8de0d8651a0179dbf2a7307";
 pub const R5: &str = "38c1eec5755079611c88d1c78b271d14a45f3a8c9c762bf400df41aa18356eff7ba1f8f3667e783f7b86553f25ef1f15efd40dc4b12ec1266274d50ca2f7fa09";
 
-/// The name of the account with this tid (account number) in a world made by `World::with_tids_to_44`.
+/// The name of the account with this tid (account number) in a world made by `World::with_a_farmer`.
 pub fn account_of(tid: u8) -> String {
     let letter = |digit: u8| char::from(b'a' + digit);
     format!("t{}{}", letter(tid / 10), letter(tid % 10))
 }
 
-/// Arguments that register node 44 in farm 1 at this price per CPU. The node has 8 CPUs, 16 GiB of memory, and disks of
-/// 1,000 and 200 GiB.
-pub fn node_44(price: &str) -> Body {
-    farm_node(1, &account_of(44), [1; 16], price)
+/// The uuid of an account's worker. `NAME/2` is its second one.
+pub fn node_of(worker: &str) -> NodeUuid {
+    std::array::from_fn(|at| worker.as_bytes().get(at).copied().unwrap_or(0))
 }
 
-/// Like `node_44`, for any farm and node.
-pub fn farm_node(farm: u32, account: &str, uuid: [u8; 16], price: &str) -> Body {
-    let price = price.parse::<ledger::Rate>().expect("a rate").hourly();
-    let body = Body::default().name(account).u32(farm).raw(&uuid);
-    body.u32(8).u32(16_384).u32(1_000).u32(200).raw(&price.encode())
+/// A worker with 8 CPUs and 16 GiB of memory. The first one of account 43 is the node of the specification.
+pub fn machine(worker: &str) -> Machine {
+    let uuid = node_of(worker);
+    let node_id = if worker == account_of(43) { NODE.into() } else { ledger::node_id(&uuid) };
+    Machine { uuid, node_id, name: worker.into(), cpus: 8, memory: 16_384 }
+}
+
+/// Packs arguments that are given by name.
+pub fn named(kind: Kind, arguments: serde_json::Value) -> Body {
+    Body(ledger::action::encode(kind, arguments.as_object().expect("an object")).expect("valid arguments"))
 }
 
 /// The signature of K(`tid`) over reservation `id` for a purpose.
@@ -143,6 +147,12 @@ pub fn genesis() -> Genesis {
     Genesis { cluster: CLUSTER, jobs_contract, ..Genesis::new(vec![(name("operator"), public(9))]) }
 }
 
+/// The worker that a command offers, as the masters would look it up.
+pub fn offered(command: &[u8]) -> Option<Machine> {
+    let (seller, node) = Ledger::offered_node(command)?;
+    Some(machine(&if node.is_empty() { seller.to_string() } else { node }))
+}
+
 pub struct World {
     pub ledger: Ledger,
     keys: BTreeMap<Name, SigningKey>,
@@ -191,18 +201,15 @@ impl World {
         world
     }
 
-    /// Creates a world with accounts up to tid 44. From tid 10 on, account n has the key K(n), as in the
-    /// specification's test vectors. Account 43 owns farm 1, which contains node 44.
-    pub fn with_tids_to_44(genesis: &Genesis) -> Self {
+    /// Creates a world with accounts up to tid 43. From tid 10 on, account n has the key K(n), as in the
+    /// specification's test vectors. Account 43 offers the node, whose key K(44) is one of its logins.
+    pub fn with_a_farmer(genesis: &Genesis) -> Self {
         let mut world = Self::of(genesis);
-        for tid in 6..=44 {
+        for tid in 6..=43 {
             world.register(&account_of(tid), if tid < 10 { tid + 100 } else { tid });
         }
-        if genesis.has_reservations {
-            world.accept(&account_of(43), Kind::RegisterFarm, Body::default().text("north"));
-            world.accept("operator", Kind::BindNode, Body::default().name(&account_of(44)).raw(&[1; 17]));
-            world.accept(&account_of(43), Kind::RegisterNode, node_44("0 ZIG/cpu-hour"));
-        }
+        world.ledger.add_key(name(&account_of(43)), public(44), [44; 32], NOW).reply.outcome.expect("a new key");
+        world.offer(&account_of(43), serde_json::json!({ "disk": 200, "sign_orders": true }));
         world
     }
 
@@ -217,6 +224,12 @@ impl World {
         self.accept(account, Kind::RegisterAccount, body);
     }
 
+    /// Offers a worker, which is named as for `node_of`.
+    pub fn offer(&mut self, worker: &str, mut terms: serde_json::Value) {
+        terms["node"] = worker.into();
+        self.accept(worker.split('/').next().expect("an account"), Kind::OfferNode, named(Kind::OfferNode, terms));
+    }
+
     /// Registers a reservation that its customer has signed, and returns its id.
     pub fn reserve(&mut self, json: &str, customer: u8) -> u32 {
         let signature = key(customer).sign(json.as_bytes()).to_bytes();
@@ -227,9 +240,9 @@ impl World {
 
     /// Adds blocks up to `height`, during which the nodes of these workers are up.
     pub fn tick_with(&mut self, workers: &[&str], height: u64) {
-        let workers: Vec<Name> = workers.iter().map(|worker| name(worker)).collect();
+        let nodes: Vec<NodeUuid> = workers.iter().copied().map(node_of).collect();
         while self.ledger.height() < height {
-            self.ledger.on_worker_heartbeats(&workers, NOW);
+            self.ledger.on_nodes_up(&nodes, NOW);
             self.ledger.tick(NOW);
         }
         self.ledger.check_invariants();
@@ -253,14 +266,6 @@ impl World {
         self.ledger.balances(name(account)).next().map_or(0, |(_, asset)| asset.amount)
     }
 
-    /// Units of ZIG in circulation.
-    pub fn supply(&self) -> i64 {
-        self.ledger.view("tokens/zgtoken/ZIG").expect("the token exists").body["supply"]
-            .as_str()
-            .map(|supply| asset(supply).amount)
-            .expect("an amount")
-    }
-
     /// Signs the next command of an account.
     pub fn command(&mut self, sender: &str, kind: Kind, body: Body) -> Vec<u8> {
         let nonce = self.nonces.entry(name(sender)).or_default();
@@ -271,7 +276,7 @@ impl World {
 
     pub fn apply(&mut self, command: &[u8]) -> Applied {
         self.commands.push(command.to_vec());
-        let applied = self.ledger.apply(command, NOW);
+        let applied = self.ledger.apply_on(command, offered(command).as_ref(), NOW);
         self.ledger.check_invariants();
         applied
     }

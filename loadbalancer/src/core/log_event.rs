@@ -87,11 +87,12 @@ impl LoadBalancer {
                     self.send_time_limit(job);
                 }
             }
-            LogEvent::JobPlaced { job, nodes, is_exclusive } => {
+            LogEvent::JobPlaced { job, nodes, is_exclusive, admitted } => {
                 self.end_claims(job);
                 let Some(view) = self.log.jobs.get_mut(&job) else { return };
-                view.place(&nodes, is_exclusive);
+                view.place(&nodes, is_exclusive, &admitted);
                 self.add_claims(job);
+                self.take_from_dismissed(job);
             }
             LogEvent::QuotasChanged { quotas } => {
                 self.indexes.order.set_quotas(quotas.clone());
@@ -178,6 +179,24 @@ impl LoadBalancer {
         }
         self.release(job, &freed);
         self.on_holding_less(node);
+    }
+
+    /// Takes the chunks of a job from the workers on which it is no longer placed. This does not wait for their answer,
+    /// because a worker that was dismissed may never give one.
+    fn take_from_dismissed(&mut self, job: JobId) {
+        let view = &self.log.jobs[&job];
+        let Some(placed) = &view.shape.placement else { return };
+        let whole = ChunkRange::new(0, view.chunk_count);
+        let dismissed: Vec<NodeId> = view.holders.of(whole).into_iter().filter(|node| !placed.contains(node)).collect();
+        for node in dismissed {
+            let Some(worker) = self.workers.get_mut(&node) else { continue };
+            let freed = worker.held.remove_attempts(job, whole, u32::MAX);
+            if !freed.is_empty() {
+                self.kill(node, job, whole);
+                self.release(job, &freed);
+                self.on_holding_less(node);
+            }
+        }
     }
 
     /// Lists a job under the nodes that hold something back for it.
@@ -280,6 +299,7 @@ impl LoadBalancer {
         for job in live {
             self.reconcile_with_snapshot(job);
             self.add_claims(job);
+            self.take_from_dismissed(job);
         }
         let mut missing: BTreeMap<NodeId, BootNonce> =
             self.workers.iter().map(|(node, it)| (*node, it.registered)).collect();
@@ -348,9 +368,9 @@ impl LoadBalancer {
                     }
                 }
                 LogEvent::QuotasChanged { quotas } => self.log.quotas = quotas.clone(),
-                LogEvent::JobPlaced { job, nodes, is_exclusive } => {
+                LogEvent::JobPlaced { job, nodes, is_exclusive, admitted } => {
                     let Some(view) = self.log.jobs.get_mut(job) else { continue };
-                    view.place(nodes, *is_exclusive);
+                    view.place(nodes, *is_exclusive, admitted);
                 }
                 LogEvent::JobEnded { job, state: _, at: _ } => drop(self.log.jobs.remove(job)),
                 LogEvent::JobAccepted { .. }

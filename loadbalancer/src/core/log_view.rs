@@ -11,7 +11,7 @@ use wire::event::JobOwner;
 use wire::job::{JobBody, JobControl, JobShape, WorkerKind};
 use wire::quota::Quotas;
 use wire::range_map::RangeMap;
-use wire::{BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message, NodeId};
+use wire::{AccountId, BootNonce, ChunkRange, ChunkSet, DecodeError, Duration, Instant, JobId, Message, NodeId};
 
 use super::holders::ChunkHolders;
 use super::job_data::JobData;
@@ -54,9 +54,10 @@ impl LogView {
         self.claims_on(worker.node).filter(move |(_, view)| view.is_service && fits(view))
     }
 
-    /// False if the node is sold to an exclusive job, and jobs of this shape are not placed on it.
+    /// False if the node is sold to an exclusive job, and jobs of this shape are not placed on it alone.
     pub fn admits(&self, node: NodeId, shape: &JobShape) -> bool {
-        shape.placement.is_some() || !self.claims_on(node).any(|(_, view)| view.is_exclusive)
+        let is_for_it = shape.placement.as_ref().is_some_and(|nodes| nodes.len() == 1) && shape.admitted.is_empty();
+        is_for_it || !self.claims_on(node).any(|(_, view)| view.is_exclusive)
     }
 }
 
@@ -84,6 +85,8 @@ pub struct JobView {
     pub control: JobControl,
     /// True if the nodes on which it is placed start no other job while it is live.
     pub is_exclusive: bool,
+    /// The project or researcher whose fund pays for it.
+    pub funded: Option<AccountId>,
     /// True for a reserved container, whose nodes keep resources free for it.
     pub is_service: bool,
     /// The time limit in the spec that workers have, in milliseconds; `None` = no limit.
@@ -135,6 +138,7 @@ impl JobView {
             shape: Rc::new(JobShape::of(&spec)),
             control: spec.control(),
             is_exclusive: false,
+            funded: spec.payment.map(|payment| payment.researcher),
             is_service: additions.service.is_some(),
             submitted_time_limit_ms: spec.limits.time_limit_ms,
             unheld: pending.clone(),
@@ -185,8 +189,10 @@ impl JobView {
         }
     }
 
-    pub fn place(&mut self, nodes: &[NodeId], is_exclusive: bool) {
-        Rc::make_mut(&mut self.shape).placement = Some(nodes.iter().copied().collect());
+    pub fn place(&mut self, nodes: &[NodeId], is_exclusive: bool, admitted: &[(NodeId, u64)]) {
+        let shape = Rc::make_mut(&mut self.shape);
+        shape.placement = Some(nodes.iter().copied().collect());
+        shape.admitted = admitted.iter().copied().collect();
         self.is_exclusive = is_exclusive;
     }
 

@@ -195,7 +195,11 @@ impl LoadBalancer {
     /// When this worker has room for a chunk of the job, if it gets no others. `None` = it cannot be kept for the job.
     pub(super) fn opening(&self, worker: &WorkerView, view: &JobView) -> Option<Opening> {
         self.count_step();
-        if worker.listed.is_none() || !self.may_run(worker, view) || view.trials.paused_until(worker.node).is_some() {
+        if worker.listed.is_none()
+            || !self.may_run(worker, view)
+            || self.count_admitted(worker, view) == 0
+            || view.trials.paused_until(worker.node).is_some()
+        {
             return None;
         }
         let chunk = view.need_on(&worker.kind);

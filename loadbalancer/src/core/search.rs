@@ -109,7 +109,17 @@ impl LoadBalancer {
             let is_left = view.holding > 0 && view.untried_range(worker.node).is_none();
             count = count.min(u64::from(until <= self.now && worker.load.holding(job) == 0 && !is_left));
         }
-        count.min(worker.load.chunks)
+        count.min(worker.load.chunks).min(self.count_admitted(worker, view))
+    }
+
+    /// Number of further chunks that fit into the CPUs for which the job's project has admitted this worker.
+    pub(super) fn count_admitted(&self, worker: &WorkerView, view: &JobView) -> u64 {
+        let Some(admitted) = view.shape.admitted.get(&worker.node) else { return u64::MAX };
+        let is_of_project = |job: &JobId| self.log.jobs.get(job).is_some_and(|other| other.funded == view.funded);
+        let of_project = worker.load.jobs.iter().filter(|(job, _)| is_of_project(job));
+        let held = of_project
+            .map(|(job, load)| u64::from(load.holding) * self.log.jobs[job].shape.billed_cpus_on(&worker.kind));
+        admitted.saturating_sub(held.sum()) / view.shape.billed_cpus_on(&worker.kind).max(1)
     }
 
     /// The part of `count_for` that is the same for all jobs of a queue.

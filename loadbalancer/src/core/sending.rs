@@ -201,9 +201,11 @@ fn request_frame(
     let sealed = SealedRange { job, range, attempt, epoch, worker: sealer.worker };
     let seal = content::seal(sealer.key, &sealed).mac;
     let mut user_name = [0; 32];
-    let name = view.owner.user_name.as_deref().unwrap_or_default().as_bytes();
+    let is_foreign = worker.kind.account.is_some_and(|owner| !owner.is_operators() && owner != view.owner.account);
+    // On somebody else's machine, a user of this name is another person.
+    let name = view.owner.user_name.as_deref().filter(|_| !is_foreign).unwrap_or_default().as_bytes();
     user_name[..name.len().min(32)].copy_from_slice(&name[..name.len().min(32)]);
-    let limits = WorkerRequest { memory, time_limit_ms, account: view.owner.account.padded(), ..empty };
+    let limits = WorkerRequest { memory, time_limit_ms, account: view.owner.account.padded(), is_foreign, ..empty };
     let of_job =
         WorkerRequest { chunk_count, job_number, user_id: view.owner.user_id.unwrap_or(0), user_name, ..limits };
     let known = WorkerRequest { count, attempt, seal, behind: behind.unwrap_or(0), ..of_job };

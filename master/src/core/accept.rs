@@ -86,7 +86,7 @@ impl Core {
                     self.presence.on_inputs(&self.state, &status);
                 }
                 // A peer without a role uses a local socket, and is trusted.
-                match role.is_some() && results.changes_chunks() && !self.is_sealed(results) {
+                match role.is_some() && results.has_ended() && !self.is_sealed(results) {
                     true => refuse(ErrorCode::NotAllowed, "these chunks were not assigned to this worker"),
                     false => self.check_results(results),
                 }
@@ -133,6 +133,7 @@ impl Core {
             LogRequest::Command(command) => self.check_command(command),
             LogRequest::GrantEpoch(_)
             | LogRequest::Survived(_)
+            | LogRequest::Meter(_)
             | LogRequest::ArchiveSegment(_)
             | LogRequest::ArchiveShard(_)
             | LogRequest::ArchiveDefinition(_)
@@ -254,14 +255,17 @@ impl Core {
                 return refuse(ErrorCode::FileUnknown, detail);
             }
         }
-        if let Err(refused) = self.state.payer(&submit.spec) {
-            return Ok(Some(refused));
-        }
+        let payer = match self.state.payer(&submit.spec) {
+            Ok(payer) => payer,
+            Err(refused) => return Ok(Some(refused)),
+        };
         let time_limit = self.state.time_limit_for(submit, owner).map(Duration::from_millis);
         let demand =
             JobDemand { shape: &JobShape::of(&submit.spec), owner, time_limit, pools: &self.state.quotas.pools };
         self.check_gpu_and_cpu_limits(demand)?;
-        match self.refusal(demand, turn).filter(|_| !submit.spec.start.waits_for_workers) {
+        let may_wait =
+            || submit.spec.start.waits_for_workers || self.state.fits_admitted(demand, payer, &submit.spec, turn.wall);
+        match self.refusal(demand, turn).filter(|_| !may_wait()) {
             Some(why) => refuse(ErrorCode::Impossible, format!("{why}{WAIT_HINT}")),
             None => PROPOSE,
         }
@@ -373,8 +377,9 @@ impl Core {
     }
 
     fn check_results(&self, results: &ResultBatch) -> Check {
+        let is_metered = self.state.meter.has_news(results);
         let Some(job) = self.state.jobs.get(&results.job) else {
-            return Ok(Some(RequestOutcome::UnknownJob { job: results.job }));
+            return if is_metered { PROPOSE } else { Ok(Some(RequestOutcome::UnknownJob { job: results.job })) };
         };
         job.check_runs(&results.runs)?;
         if let Err(refused) = self.state.check_reused(job, results) {
@@ -383,7 +388,7 @@ impl Core {
         let ResultBatch { attempt, state, ref runs, .. } = *results;
         let is_closed = runs.iter().all(|run| job.open.count_in(run.range()) == 0);
         let is_success = state == StatusState::Succeeded;
-        if (is_closed || !results.changes_chunks()) && !job.wants_remains(attempt, is_success, runs) {
+        if (is_closed || !results.changes_chunks()) && !job.wants_remains(attempt, is_success, runs) && !is_metered {
             return UNCHANGED;
         }
         // The worker keeps the results and sends them again.

@@ -40,6 +40,8 @@ pub(super) enum RequestKey {
     KeyShares,
     /// The release of a job whose start time has been reached.
     Begin,
+    /// The progress of long runs.
+    Meter,
     /// The creation of the ledger, or its next block.
     Ledger,
 }

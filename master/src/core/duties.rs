@@ -120,19 +120,13 @@ impl Core {
         active.filter(runs).map(|job| job.job).collect()
     }
 
-    /// The market's accounts whose workers are up. Empty if the next block does not need this list.
-    fn live_workers(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<ledger::Name> {
-        if !ledger.wants_heartbeats() {
-            return Vec::new();
-        }
-        let is_up = |node: &NodeRecord| {
-            node.role == Role::Worker && self.presence.is_alive(node.node, now, self.config.timings.grace_ms)
+    /// Those of the nodes that the ledger watches that are up.
+    fn live_workers(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<NodeId> {
+        let is_up = |node: &NodeId| {
+            self.state.nodes.get(node).is_some_and(|record| !record.has_left)
+                && self.presence.is_alive(*node, now, self.config.timings.grace_ms)
         };
-        let serves = |(name, bound): &(ledger::Name, Option<[u8; 16]>)| {
-            let bound = bound.and_then(|node| self.state.nodes.get(&NodeId(node)));
-            bound.into_iter().chain(self.state.workers_of(|owner| ledger::Name::of(owner) == *name)).any(is_up)
-        };
-        ledger.market_nodes().filter(serves).map(|(name, _)| name).collect()
+        ledger.watched_nodes().into_iter().map(NodeId).filter(is_up).collect()
     }
 
     /// True if results must wait until records are archived.

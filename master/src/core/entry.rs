@@ -7,7 +7,6 @@
 
 mod request;
 
-use ledger::Name;
 use raft::eraftpb::{Entry, EntryType};
 use wire::change::{AccessChange, JobStep, MasterStep, NamedUser, NewMaster, PinStep};
 use wire::graph::GraphBody;
@@ -47,9 +46,9 @@ enum LeaderRequest<'a> {
     /// An encoded `ledger::Genesis`.
     #[bilrost(tag(7), encoding(plainbytes))]
     FoundLedger(&'a [u8]),
-    /// The packed names of the market's workers that are up, and the jobs of running reserved containers.
+    /// The offered and leased nodes that are up, and the jobs of running reserved containers.
     #[bilrost(tag(8), message)]
-    TickLedger { alive: Vec<u64>, running: Vec<JobId> },
+    TickLedger { alive: Vec<NodeId>, running: Vec<JobId> },
     /// A signed command, and the `submit_job` message of its job.
     #[bilrost(tag(9), message)]
     RunTask {
@@ -68,9 +67,11 @@ enum LeaderRequest<'a> {
     StoreSecret(EncryptedSecret),
     #[bilrost(13)]
     ShareKey(KeyShares),
+    #[bilrost(14)]
+    Meter(MeterReport),
 }
 
-choice_record!(LeaderRequest<'a>, 1 - 13);
+choice_record!(LeaderRequest<'a>, 1 - 14);
 
 impl LeaderRequest<'_> {
     fn frame(&self) -> Vec<u8> {
@@ -124,8 +125,8 @@ pub fn survived_frame(items: &[ChunkItem]) -> Vec<u8> {
 }
 
 /// Encodes a request to add a block to the ledger.
-pub fn tick_frame(alive: &[Name], running: &[JobId]) -> Vec<u8> {
-    LeaderRequest::TickLedger { alive: alive.iter().map(|name| name.0).collect(), running: running.to_vec() }.frame()
+pub fn tick_frame(alive: &[NodeId], running: &[JobId]) -> Vec<u8> {
+    LeaderRequest::TickLedger { alive: alive.to_vec(), running: running.to_vec() }.frame()
 }
 
 /// Encodes a request to start a task.
@@ -136,6 +137,12 @@ pub(super) fn run_task_frame(command: &[u8], submit: &[u8]) -> Vec<u8> {
 impl EpochGrant {
     pub fn frame(&self) -> Vec<u8> {
         LeaderRequest::GrantEpoch(*self).frame()
+    }
+}
+
+impl MeterReport {
+    pub fn frame(&self) -> Vec<u8> {
+        LeaderRequest::Meter(self.clone()).frame()
     }
 }
 
@@ -202,10 +209,9 @@ impl<'a> LogRequest<'a> {
                 let genesis = ledger::Genesis::decode(bytes).ok_or(DecodeError::Body { what: "invalid genesis" })?;
                 Self::FoundLedger(Box::new(genesis))
             }
-            LeaderRequest::TickLedger { alive, running } => Self::TickLedger {
-                alive: alive.into_iter().map(Name).collect(),
-                running: running.into_iter().collect(),
-            },
+            LeaderRequest::TickLedger { alive, running } => {
+                Self::TickLedger { alive, running: running.into_iter().collect() }
+            }
             LeaderRequest::RunTask { command, submit } => Self::RunTask(command, Box::new(submit_of(submit)?)),
             LeaderRequest::ImportKeys(bytes) => {
                 let mut from = Reader::new(bytes);
@@ -216,6 +222,7 @@ impl<'a> LogRequest<'a> {
             LeaderRequest::Survived(bytes) => Self::Survived(records(bytes)?),
             LeaderRequest::StoreSecret(secret) => Self::StoreSecret(Box::new(secret)),
             LeaderRequest::ShareKey(shares) => Self::ShareKey(shares),
+            LeaderRequest::Meter(report) => Self::Meter(report),
         })
     }
 
@@ -375,11 +382,19 @@ fn check_access_change(change: &AccessChange) -> Result<(), String> {
         AccessChange::RemoveSecret { name } => return wire::secret::check_secret_name(name),
         AccessChange::RemoveAllocator { .. } => return Ok(()),
         AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
-        AccessChange::Remove { account, .. } | AccessChange::SetUnixUser { account, .. } if account.is_operators() => {
+        AccessChange::Remove { account, .. }
+        | AccessChange::SetUnixUser { account, .. }
+        | AccessChange::SetBudget { holder: account, .. }
+        | AccessChange::ChangeProject { name: account, .. }
+            if account.is_operators() =>
+        {
             return Err("the name of the account is missing".into());
         }
         AccessChange::SetUnixUser { user: Some(user), .. } => return check_unix_user(user),
-        AccessChange::Remove { .. } | AccessChange::SetUnixUser { user: None, .. } => return Ok(()),
+        AccessChange::Remove { .. }
+        | AccessChange::SetUnixUser { user: None, .. }
+        | AccessChange::SetBudget { .. }
+        | AccessChange::ChangeProject { .. } => return Ok(()),
     };
     if key == ClientKey::default() { Err("the key is missing".into()) } else { Ok(()) }
 }
@@ -487,6 +502,11 @@ pub(super) fn submit_of(frame: &[u8]) -> Result<Submit<'_>, RequestError> {
 }
 
 impl ResultBatch {
+    /// False if the batch has the saved output of programs that still run.
+    pub fn has_ended(&self) -> bool {
+        self.state != StatusState::WritingBack
+    }
+
     /// False if the batch only contains the output of canceled or still running programs.
     pub fn changes_chunks(&self) -> bool {
         matches!(self.state, StatusState::Succeeded | StatusState::Failed)
@@ -559,7 +579,7 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
     };
     let NodeNames { name, endpoint, bulk_endpoint, failure_domain, offer } = Record::from_record(body)?;
     offer.check().map_err(RequestError::Rule)?;
-    for text in [&name, &endpoint, &bulk_endpoint, &failure_domain] {
+    for text in [&name, &endpoint, &bulk_endpoint, &failure_domain, &offer.host] {
         check_length("a name, endpoint or failure domain", text.as_bytes())?;
     }
     Ok(NodeRecord {

@@ -295,6 +295,7 @@ impl Core {
         self.archiver = Default::default();
         self.guests = Default::default();
         self.mailbox = Default::default();
+        self.due_reports = Default::default();
         let (term, index) = (self.raft.term(), self.state.index);
         turn.log(LogLevel::Info, format!("no longer leading: term {term}, index {index}"));
         let not_leader = ErrorReply::new(ErrorCode::NotLeader, self.leader_address());

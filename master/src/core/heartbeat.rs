@@ -20,6 +20,8 @@ impl Core {
         if let Some(running) = self.note_heartbeat(fixed, body, turn) {
             self.outputs.on_contact(node, from);
             self.forgive_survivors(node, &running);
+            self.note_progress(node, &running);
+            self.stop_uncovered(node, from, &running, turn);
         }
         self.answer_heartbeat(from, Kind::WorkerStatus, node, boot, turn);
         let is_alive = |node| self.presence.is_alive(node, turn.now, self.config.timings.grace_ms);

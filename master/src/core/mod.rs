@@ -22,6 +22,7 @@ mod group;
 mod guests;
 mod heartbeat;
 mod leader;
+mod metering;
 mod output;
 mod peers;
 mod presence;
@@ -127,6 +128,7 @@ pub struct Core {
     retention: RetentionClock,
     archiver: Archiver,
     guests: GuestWatch,
+    due_reports: metering::DueReports,
     /// Messages between accounts, which are never in the log.
     mailbox: Mailbox,
     /// Time at which the last block of the ledger was proposed.
@@ -181,6 +183,7 @@ impl Core {
             archiver: Archiver::default(),
             guests: GuestWatch::default(),
             mailbox: Mailbox::default(),
+            due_reports: Default::default(),
             ledger_tick_at: None,
             refused: AdminEvents::default(),
             admitted: 0,
@@ -322,6 +325,7 @@ impl Core {
                     self.consider_archive(turn);
                     self.consider_retention(turn.now, turn.wall);
                     self.consider_ledger(turn.now);
+                    self.consider_meter(turn.wall);
                     self.consider_seeds();
                     self.consider_key_shares();
                     self.consider_begins(turn.wall);

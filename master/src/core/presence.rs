@@ -50,6 +50,10 @@ pub(super) struct ReportedRun {
     pub worker: NodeId,
     pub started_at: WallTime,
     pub load: Option<RunLoad>,
+    /// Its age at the last heartbeat.
+    age: Duration,
+    /// Its CPU time in microseconds, as the sum over the loads that this master has received.
+    cpu_us: u64,
 }
 
 impl ReportedRun {
@@ -122,7 +126,12 @@ impl Presence {
             let started_at = WallTime(wall.0.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX)));
             let known = before.get(&(job, chunk)).filter(|known| known.attempt == attempt);
             let started_at = known.map_or(started_at, |known| known.started_at);
-            if runs.insert((job, chunk), ReportedRun { job, chunk, attempt, worker, started_at, load }).is_none() {
+            let cpu_us = known.map_or(0, |known| {
+                let since_ms = u64::try_from(age.saturating_sub(known.age).as_millis()).unwrap_or(u64::MAX);
+                known.cpu_us.saturating_add(since_ms.saturating_mul(load.map_or(0, |load| load.cpus_milli)))
+            });
+            let run = ReportedRun { job, chunk, attempt, worker, started_at, load, age, cpu_us };
+            if runs.insert((job, chunk), run).is_none() {
                 *self.jobs.entry(job).or_default().entry(worker).or_default() += 1;
             }
         }
@@ -212,6 +221,11 @@ impl Presence {
     /// Number of a job's chunks that run, according to the last heartbeats.
     pub(super) fn running_count(&self, job: JobId) -> u64 {
         self.jobs.get(&job).map_or(0, |workers| workers.values().sum())
+    }
+
+    /// The CPU time of a running chunk so far, in microseconds.
+    pub(super) fn cpu_us(&self, worker: NodeId, job: JobId, chunk: u32) -> u64 {
+        self.workers.get(&worker).and_then(|known| known.runs.get(&(job, chunk))).map_or(0, |run| run.cpu_us)
     }
 
     /// The jobs that have running chunks.

@@ -133,6 +133,11 @@ impl Core {
             }
             AnyQuestion::GetJobSecrets(get) => encoded(get, self.job_secrets(by, asker.node, get)?),
             AnyQuestion::GetRegistryLogin(get) => encoded(get, self.registry_login(get)?),
+            AnyQuestion::ListUsage(list) => encoded(list, self.usage(by, list)),
+            AnyQuestion::ListBudgets(list) => encoded(list, self.budgets(by, list.page)),
+            AnyQuestion::ListProjects(list) => {
+                encoded(list, by_position(self.state.projects.records().cloned(), list.page))
+            }
             AnyQuestion::ViewLedger(view) => encoded(view, self.ledger_view(by, &view.path)?),
             AnyQuestion::ReadJournal(_) => unreachable!("the shell reads it"),
         })

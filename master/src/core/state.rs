@@ -9,6 +9,7 @@ mod adoption;
 mod allocators;
 mod archive;
 mod canceled;
+mod checks;
 mod copies;
 mod definitions;
 mod directory;
@@ -22,9 +23,12 @@ mod job_settings;
 mod ledger;
 mod limits;
 mod masters;
+mod meter;
 mod node_index;
 mod nodes;
 mod outcome;
+mod paid;
+mod projects;
 mod results;
 mod reuse;
 mod secrets;
@@ -33,6 +37,7 @@ mod serving;
 mod snapshot;
 mod submit;
 mod tries;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -46,7 +51,7 @@ use wire::{
     log,
 };
 
-use wire::change::{AccessChange, JobStep, NewInvitation, Sharing};
+use wire::change::{AccessChange, NewInvitation, NewToken, Sharing};
 
 use super::entry::{
     ArchivedDefinition, ArchivedSegment, Cancel, EpochGrant, JobChange, JobShare, LogRequest, ResultBatch,
@@ -71,10 +76,8 @@ pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
 pub use results::AcceptedResult;
 use secrets::SecretTable;
 pub use tries::Tries;
+pub use usage::{UsageKey, day_of};
 
-/// Number of recent epochs whose load balancer is remembered, so that a late result can be credited to the load
-/// balancer that assigned its chunks.
-const DISPATCHERS_MAX: usize = 64;
 /// Maximum number of accounts with which a job can be shared.
 const SHARES_MAX: usize = 100;
 
@@ -98,9 +101,7 @@ pub struct State {
     pub(crate) stalled_at: WallTime,
     #[bilrost(5)]
     pub epoch: Epoch,
-    /// The load balancers of the latest epochs.
-    #[bilrost(6)]
-    pub(crate) dispatchers: BTreeMap<u64, NodeId>,
+    // Number 6 is retired.
     /// Identifies the group of masters. Derived from the uuids of its founders; 0 while this master waits to join a
     /// group.
     #[bilrost(7)]
@@ -176,6 +177,15 @@ pub struct State {
     pub(crate) shared_files: BTreeMap<FileId, BTreeSet<JobId>>,
     #[bilrost(19)]
     pub totals: Totals,
+    #[bilrost(25)]
+    pub meter: meter::Meter,
+    #[bilrost(26)]
+    pub usage: usage::UsageTable,
+    #[bilrost(27)]
+    pub projects: projects::Projects,
+    /// The jobs that run the checks of agreements.
+    #[bilrost(tag(28), encoding(packed))]
+    pub(crate) checks: BTreeSet<JobId>,
     /// Sum of `AcceptedJob::record_bytes`.
     #[bilrost(ignore)]
     pub record_bytes: u64,
@@ -230,6 +240,7 @@ impl State {
             self.stalled_at = self.stamp;
         }
         self.stamp = self.stamp.max(stamp);
+        self.follow_calendar(applied);
         for frame in frames {
             let first_event = applied.events.len();
             let (key, frame) = split_account(frame);
@@ -300,19 +311,29 @@ impl State {
             }
             LogRequest::Command(command) => {
                 let outcome = self.command(command, key, &mut applied.journal);
-                self.serve_agreements(applied);
-                self.serve_reservations(None, applied);
+                self.follow_ledger(applied);
                 outcome
+            }
+            LogRequest::Meter(report) => {
+                self.meter_progress(&report, applied);
+                RequestOutcome::Changed { changed: 0 }
             }
             LogRequest::RunTask(command, submit) => self.run_task(command, &submit, by.account(), applied),
             LogRequest::FoundLedger(genesis) => self.found_ledger(&genesis, &mut applied.journal),
             LogRequest::TickLedger { alive, running } => {
                 let outcome = self.tick_ledger(&alive, &mut applied.journal);
                 self.serve_agreements(applied);
-                self.serve_reservations(Some(&running), applied);
+                self.serve_reservations(Some(&services::Liveness { nodes: &alive, jobs: &running }), applied);
                 outcome
             }
         }
+    }
+
+    /// Starts, places and stops jobs as the ledger now demands.
+    fn follow_ledger(&mut self, applied: &mut AppliedEntry<'_>) {
+        self.place_paid_jobs(applied);
+        self.serve_agreements(applied);
+        self.serve_reservations(None, applied);
     }
 
     /// The caller with this key. `key` is zero for nodes and operators.
@@ -357,9 +378,6 @@ impl State {
         let id = change.job;
         let job = self.jobs.get_mut(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
         let (before, is_live) = (job.control, job.is_live());
-        if change.step == JobStep::SetTimeLimit(None) && job.payer.is_some() {
-            return Err(RequestOutcome::refused("a paid job needs a time limit, so that its cost is known"));
-        }
         change.step.apply(&mut job.control);
         let control = job.control;
         if !is_live || control == before {
@@ -388,6 +406,14 @@ impl State {
         Ok(self.finish_changes(cancel.job, changes, applied))
     }
 
+    /// Cancels what is left of a job, if it exists.
+    fn cancel_whole(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
+        // A job that ends deletes its copies.
+        if let Some(range) = self.jobs.get(&job).map(AcceptedJob::range) {
+            self.cancel(&Cancel { job, range, running: Vec::new() }, applied).expect("the job exists");
+        }
+    }
+
     /// Changes who may use the cluster. The jobs of a removed account are canceled.
     fn change_access(&mut self, change: AccessChange, sender: ClientKey, applied: &mut AppliedEntry<'_>) -> Changed {
         let stamp = self.stamp;
@@ -396,9 +422,18 @@ impl State {
         {
             return Err(RequestOutcome::not_allowed("this is the key of a node"));
         }
+        if let AccessChange::Invite(NewInvitation { account, .. }) | AccessChange::AddToken(NewToken { account, .. }) =
+            change
+        {
+            self.projects.check_free(account)?;
+        }
         let maker = Some(sender).filter(|key| *key != ClientKey::default());
         let changed = match (change, self.caller(sender)) {
             (AccessChange::SetQuotas { changes }, _) => return self.set_quotas(changes, applied),
+            (AccessChange::SetBudget { holder, unit, budget }, _) => {
+                return self.set_budget(holder, unit, budget, applied);
+            }
+            (AccessChange::ChangeProject { name, step }, _) => return self.change_project(name, step, applied),
             (AccessChange::SetAllocator(plan), by) => return self.directory.allocators.set(by.account(), plan, stamp),
             (AccessChange::RemoveAllocator { name }, by) => {
                 return Ok(self.directory.allocators.remove(by.account(), &name));
@@ -432,16 +467,22 @@ impl State {
             (AccessChange::Remove { account, heir }, _) => {
                 let removed = self.directory.remove(account)?;
                 self.secrets.remove_account(account);
+                self.projects.remove_account(account, heir);
+                self.usage.remove_budgets(account);
                 self.close_account(account, heir, &mut applied.journal);
                 if let Some(heir) = heir {
                     self.files.give(account, heir);
                 }
-                let live = self.jobs_live.iter().filter(|job| self.jobs[job].owner == account);
-                for job in live.copied().collect::<Vec<JobId>>() {
-                    // Canceling a job deletes its copies.
-                    let Some(range) = self.jobs.get(&job).map(AcceptedJob::range) else { continue };
-                    self.cancel(&Cancel { job, range, running: Vec::new() }, applied)?;
+                // The funds of the account have ended, so nothing would pay for their jobs.
+                let is_ended = |job: &&AcceptedJob| {
+                    job.owner == account || job.payer.is_some_and(|it| Name::of(it) == Name::of(account))
+                };
+                let ended: Vec<JobId> =
+                    self.jobs_live.iter().map(|job| &self.jobs[job]).filter(is_ended).map(|job| job.job).collect();
+                for job in ended {
+                    self.cancel_whole(job, applied);
                 }
+                self.follow_ledger(applied);
                 removed
             }
         };
@@ -476,17 +517,20 @@ impl State {
 
     fn results(&mut self, results: &ResultBatch, applied: &mut AppliedEntry<'_>) -> Changed {
         let ResultBatch { job: id, worker, boot, attempt, state, ref runs, .. } = *results;
-        let job = self.jobs.get(&id).ok_or(RequestOutcome::UnknownJob { job: id })?;
+        let Some(job) = self.jobs.get(&id).filter(|job| !job.has_dismissed(worker)) else {
+            self.meter_results(results, 0, applied);
+            return if self.jobs.contains_key(&id) { Ok(0) } else { Err(RequestOutcome::UnknownJob { job: id }) };
+        };
         job.check_runs(runs)?;
         self.check_reused(job, results)?;
-        let (stamp, clock) = (self.stamp, self.billing_clock());
+        let stamp = self.stamp;
         let (is_success, is_copy) = (state == StatusState::Succeeded, job.settings.copy.is_some());
         let memory_max = if state == StatusState::Failed { self.memory_max(job.owner) } else { 0 };
         if is_copy && results.changes_chunks() {
             self.jobs.get_mut(&id).expect("found above").keep_digests(runs);
         }
         let mut changes = self.change(id, |job| match is_success {
-            true => job.succeed(worker, attempt, runs, clock),
+            true => job.succeed(worker, attempt, runs, stamp),
             false if !results.changes_chunks() => JobChanges::default(),
             false => job.fail(worker, attempt, runs, memory_max, stamp),
         })?;
@@ -497,10 +541,7 @@ impl State {
         let may_remain = !is_success || changes.changed < all;
         let job = self.jobs.get_mut(&id).filter(|job| may_remain || !job.remains.is_empty());
         let (remains, unused) = job.map(|job| job.keep_remains(worker, attempt, is_success, runs)).unwrap_or_default();
-        // The work of copies is paid for when they are compared.
-        if !is_copy {
-            self.meter(id, (worker, results.epoch), changes.cpu_us, &mut applied.journal);
-        }
+        self.meter_results(results, changes.changed, applied);
         if changes.changed > 0 {
             self.count_attempts(id, results);
         }
@@ -576,10 +617,6 @@ impl State {
             return Err(RequestOutcome::StaleEpoch { current: self.epoch.number });
         }
         self.epoch = Epoch { number: epoch, load_balancer, boot };
-        self.dispatchers.insert(epoch, load_balancer);
-        if self.dispatchers.len() > DISPATCHERS_MAX {
-            self.dispatchers.pop_first();
-        }
         applied.events.push(LogEvent::EpochGranted { load_balancer, boot, epoch });
         Ok(1)
     }
@@ -642,7 +679,7 @@ impl State {
             let known = self.jobs.get_mut(&job).expect("found above");
             if !known.is_live() {
                 let copies = std::mem::take(&mut known.copies);
-                self.forget_copies(&copies, applied);
+                self.forget_copies(job, &copies, applied);
             }
         }
         changed
@@ -656,6 +693,7 @@ impl State {
         }
         self.jobs_ended.insert((known.ended_at(), job));
         self.tallies.end(known);
+        self.meter.close(known);
         self.redundant.remove(&job);
         let inputs = known.input_files().to_vec();
         if let Some(at) = known.control.begin_at {
@@ -782,6 +820,7 @@ impl State {
         let needs = self.jobs.values().flat_map(AcceptedJob::references);
         self.files.check_invariants(needs.chain(self.shard_files.iter().chain(&self.image_files).copied()));
         self.ledger.iter().for_each(::ledger::Ledger::check_invariants);
+        self.usage.check_invariants();
         assert!(self.removed.keys().all(|node| !self.members.contains_key(node)), "removed masters are not members");
     }
 }

@@ -6,9 +6,6 @@ use wire::{ArraySpec, FileId, FixedPart, Hash, JobId, NodeId, SubmitJob};
 
 use super::entry::run_task_frame;
 
-/// Time limit of a paid run, in milliseconds: one hour.
-const PAID_TIME_MAX_MS: u64 = 3_600_000;
-
 /// Returns a log request that combines a signed command to start a task with the job that runs it. `None` if the
 /// command is invalid or of another kind.
 pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Option<Vec<u8>> {
@@ -41,8 +38,6 @@ pub(super) fn with_job(ledger: &Ledger, command: &[u8], sender: NodeId) -> Optio
     }
     if let Some(researcher) = run.researcher {
         spec.payment = Some(JobPayment { researcher: researcher.account(), protocol: None });
-        // A paid run needs a time limit to bound its cost.
-        spec.limits.time_limit_ms = Some(PAID_TIME_MAX_MS);
     }
     let fixed = SubmitJob { job_uuid: JobId(run.job), num_input_files: 1, chunk_count: count, ..SubmitJob::DEFAULT };
     let submit = fixed.frame(sender, &JobBody::encode(b"", &[FileId::of(hash)], &spec));

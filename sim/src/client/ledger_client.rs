@@ -2,9 +2,9 @@
 //!
 //! Each client issues coins of its own token, one at a time. At the end, its balance must equal the number of coins
 //! that it issued: a lower balance means that an acknowledged command was lost, a higher one that a command was applied
-//! twice. The first client also pays for work: it registers the workers and runs a task repeatedly.
+//! twice. The first client also pays for work: it funds a protocol and runs a task repeatedly.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use ledger::action::{self, text};
 use ledger::{Genesis, Kind, Ledger, Name, tasks};
@@ -55,12 +55,12 @@ fn secret(host: Host) -> [u8; 32] {
 pub struct LedgerClient {
     host: Host,
     cluster: [u8; 16],
-    /// Nonce of the last command of each account.
-    nonces: BTreeMap<Host, u64>,
-    /// Number of issued coins. Includes the protocol's fund, which never shrinks because no command pays the workers.
+    /// Nonce of the last command.
+    nonce: u64,
+    /// Number of issued coins. Includes the protocol's fund, which never shrinks because no run is long enough to earn a coin.
     coins: u64,
     /// Commands that must run first.
-    setup: VecDeque<(Host, Kind, Value)>,
+    setup: VecDeque<(Kind, Value)>,
     is_researcher: bool,
     /// The task's program still has to be uploaded.
     pub needs_program: bool,
@@ -73,38 +73,30 @@ pub struct LedgerClient {
 }
 
 impl LedgerClient {
-    /// `nodes` and `roles` are indexed by host.
-    pub fn new(host: Host, cluster: [u8; 16], nodes: &[NodeId], roles: &[Role]) -> Self {
+    /// `roles` is indexed by host.
+    pub fn new(host: Host, cluster: [u8; 16], roles: &[Role]) -> Self {
         let me = account("client", host);
         let is_researcher = hosts(roles, Role::Client).next() == Some(host);
         let token = json!({ "contract": CONTRACT, "issuer": me, "maximum_supply": coins(host, 1 << 40) });
-        let mut setup = VecDeque::from([(host, Kind::CreateToken, token)]);
-        let mut add = |signer, kind, arguments| setup.push_back((signer, kind, arguments));
+        let mut setup = VecDeque::from([(Kind::CreateToken, token)]);
+        let mut add = |kind, arguments| setup.push_back((kind, arguments));
         if is_researcher {
             let fund = coins(host, FUND);
-            add(host, Kind::IssueToken, json!({ "contract": CONTRACT, "to": me, "quantity": fund }));
-            add(host, Kind::GrantCode, json!({ "account": me, "code": "clusterreg" }));
-            add(host, Kind::ConnectRegistry, json!({ "registry_contract": "clusterreg" }));
+            add(Kind::IssueToken, json!({ "contract": CONTRACT, "to": me, "quantity": fund }));
+            add(Kind::GrantCode, json!({ "account": me, "code": "clusterreg" }));
+            add(Kind::ConnectRegistry, json!({ "registry_contract": "clusterreg" }));
             let pay = format!("{}/cpu-hour", coins(host, 1));
             let protocol = json!({
                 "title": "Pi", "owner": me, "researcher": me, "fundaccount": me, "fund": fund, "tokencontract": CONTRACT,
                 "dispatcher_pay": pay, "pay": pay,
             });
-            add(host, Kind::AddProtocol, protocol);
-            for worker in hosts(roles, Role::Worker) {
-                let name = account("worker", worker);
-                let key = text::hex(&action::public_key(&secret(worker)));
-                let bound = json!({ "account": name, "node_uuid": nodes[worker.0].to_string() });
-                add(worker, Kind::RegisterAccount, json!({ "account": name, "pubkey": key, "roles": [] }));
-                add(host, Kind::BindNode, bound);
-                add(host, Kind::RegisterWorker, json!({ "worker": name, "researcher": me }));
-            }
+            add(Kind::AddProtocol, protocol);
         }
-        let nonces = BTreeMap::new();
+
         Self {
             host,
             cluster,
-            nonces,
+            nonce: 0,
             coins: 0,
             setup,
             is_researcher,
@@ -123,7 +115,7 @@ impl LedgerClient {
         });
         let importing = json!({ "task_id": 1, "status": "IMPORTING" });
         let steps = [(Kind::CreateTask, create), (Kind::SetTaskStatus, importing), (Kind::SetTaskStatus, ready)];
-        self.setup.extend(steps.map(|(kind, arguments)| (self.host, kind, arguments)));
+        self.setup.extend(steps);
         self.has_task = true;
     }
 
@@ -131,9 +123,9 @@ impl LedgerClient {
     pub fn frame(&mut self, sender: NodeId, request: u64, random: &mut Random) -> Vec<u8> {
         self.is_waiting = true;
         let me = account("client", self.host);
-        let (signer, kind, arguments) = match self.setup.pop_front() {
+        let (kind, arguments) = match self.setup.pop_front() {
             Some(step) => {
-                if step.1 == Kind::IssueToken {
+                if step.0 == Kind::IssueToken {
                     self.coins += FUND;
                 }
                 step
@@ -144,20 +136,19 @@ impl LedgerClient {
                 let behaviour = Behaviour { fail_per_mille: 100, ..Behaviour::default() };
                 let command: Vec<_> = behaviour.arguments()[1..].iter().map(|it| wire::bytes_text(it)).collect();
                 let run = json!({ "task_id": 1, "times": times, "command": command, "researcher": me });
-                (self.host, Kind::RunTask, run)
+                (Kind::RunTask, run)
             }
             None => {
                 self.coins += 1;
                 let one = json!({ "contract": CONTRACT, "to": me, "quantity": coins(self.host, 1) });
-                (self.host, Kind::IssueToken, one)
+                (Kind::IssueToken, one)
             }
         };
-        let nonce = self.nonces.entry(signer).or_default();
-        *nonce += 1;
-        let account = name(&account(if signer == self.host { "client" } else { "worker" }, signer));
+        self.nonce += 1;
+        let account = name(&me);
         let body = action::encode(kind, arguments.as_object().expect("it is an object"))
             .unwrap_or_else(|rejection| panic!("{kind:?} {arguments}: {rejection:?}"));
-        let command = action::sign(self.cluster, account, *nonce, kind, &body, &secret(signer));
+        let command = action::sign(self.cluster, account, self.nonce, kind, &body, &secret(self.host));
         LedgerCommand { request, ..LedgerCommand::DEFAULT }.frame(sender, &command)
     }
 

@@ -199,8 +199,7 @@ impl World {
             MachineDisk::None => {
                 let base = 1 + ((number_base >> 20) << 20);
                 let founders: Vec<NodeId> = identity.masters.iter().map(|host| identity.nodes[host.0]).collect();
-                let ledger_client =
-                    LedgerClient::new(host, State::founded(&founders).cluster(), &identity.nodes, &identity.roles);
+                let ledger_client = LedgerClient::new(host, State::founded(&founders).cluster(), &identity.roles);
                 Process::Client(Box::new(Client::new(
                     machine.node,
                     base,

@@ -19,6 +19,7 @@ impl JobAdditions {
     pub(super) fn apply(&self, spec: &mut JobSpec) {
         let Some(copy) = &self.copy else { return };
         let name = match copy.seller {
+            _ if copy.is_check => return,
             Some(seller) => format!("copy of job {} for {seller}", copy.original_number),
             None => format!("copy {} of job {}", copy.number, copy.original_number),
         };
@@ -47,6 +48,9 @@ pub struct JobCopy {
     /// The dependencies that were still open when the copy was made. The jobs of others may have been deleted.
     #[bilrost(5)]
     pub after: Vec<Dependency>,
+    /// True for a check of an agreement. It has no original, and the ledger compares the outputs.
+    #[bilrost(6)]
+    pub is_check: bool,
 }
 
 /// A container that is reserved in the ledger. It is restarted whenever it fails, and its resources stay reserved on

@@ -24,6 +24,8 @@ pub struct JobShape {
     pub grace: Duration,
     /// The only nodes that may run the job; `None` = all that serve its owner.
     pub placement: Option<BTreeSet<NodeId>>,
+    /// The nodes of other accounts among them, each with the thousandths of CPUs that the job's project may hold there.
+    pub admitted: BTreeMap<NodeId, u64>,
 }
 
 /// What workers of the same build have in common: everything but name and end. Kinds are ordered by account first.
@@ -84,6 +86,7 @@ impl JobShape {
             has_image: spec.inputs.image.is_some(),
             grace: Duration::from_millis(spec.limits.grace_ms),
             placement: None,
+            admitted: BTreeMap::new(),
         }
     }
 
@@ -95,6 +98,16 @@ impl JobShape {
             gpus_milli: self.requirements.gpus_milli,
             named: self.requirements.named.clone(),
         }
+    }
+
+    /// The thousandths of CPUs that a paid chunk counts as on a worker of this kind. If it reserves a larger part of the
+    /// memory than of the CPUs, it keeps that part of the CPUs from other work.
+    pub fn billed_cpus_on(&self, kind: &WorkerKind) -> u64 {
+        let Resources { cpus_milli, memory, .. } = kind.total;
+        let reserved =
+            if self.requirements.is_exclusive { memory.max(1) } else { self.memory.unwrap_or(0).min(memory) };
+        let of_memory = u128::from(cpus_milli) * u128::from(reserved) / u128::from(memory.max(1));
+        self.cpus_milli.max(of_memory as u64)
     }
 
     /// What a chunk holds on a worker of this kind.

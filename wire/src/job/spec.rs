@@ -45,6 +45,9 @@ pub struct JobSpec {
     /// `None` = every chunk runs, and its result has no key.
     #[bilrost(16)]
     pub cache: Option<JobCache>,
+    /// The project that its usage is charged to.
+    #[bilrost(17)]
+    pub charge: Option<AccountId>,
 }
 
 /// A job of one chunk, without a command.
@@ -66,6 +69,7 @@ impl Default for JobSpec {
             project: Project::default(),
             requirements: Requirements::default(),
             cache: None,
+            charge: None,
         }
     }
 }
@@ -111,6 +115,21 @@ impl JobSpec {
     /// The position in `inputs.files` of the input with this path.
     pub fn input_at(&self, path: &[u8]) -> Option<usize> {
         self.inputs.files.iter().position(|input| input.path == path)
+    }
+
+    /// The option that keeps the job off the workers of other accounts, which show it neither their files nor a network.
+    pub fn needs_own_workers(&self) -> Option<&'static str> {
+        let HostAccess { cwd, stdout, stderr, no_sandbox, host_tmp } = &self.host;
+        let options = [
+            ("--cwd", cwd.is_some()),
+            ("--stdout", stdout.is_some()),
+            ("--stderr", stderr.is_some()),
+            ("--no-sandbox", *no_sandbox),
+            ("--host-tmp", *host_tmp),
+            ("--each-file with a URL", !self.project.object_columns.is_empty()),
+            ("a transfer", self.is_transfer()),
+        ];
+        options.into_iter().find(|(_, is_used)| *is_used).map(|(option, _)| option)
     }
 
     /// True if the job asks for more access to the worker's file system than the default sandbox gives.

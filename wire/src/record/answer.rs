@@ -8,6 +8,7 @@ use crate::quota::LimitKind;
 use crate::record::{AdmittedKey, Totals};
 use crate::resources::{NamedAmounts, Resources, check_word};
 use crate::result::ChunkResult;
+use crate::usage::{BudgetRecord, MeteredUse};
 use crate::{
     AccountId, ArraySpec, BootNonce, ChunkSet, ChunkState, ClientKey, DecodeError, DependencyKind, FileClass, FileId,
     Hash, JobId, JobState, KeyKind, NodeId, NodeState, Reader, Record, Role, SandboxLevel, Scope, WallTime,
@@ -94,6 +95,12 @@ pub struct WorkerOffer {
     /// The name of the allocation that the worker runs in, if an allocator has started it.
     #[bilrost(9)]
     pub allocation: Option<String>,
+    /// True if it can build the sandbox for jobs of other accounts than its owner.
+    #[bilrost(10)]
+    pub isolates: bool,
+    /// The name or address at which the ports of its containers are reached.
+    #[bilrost(11)]
+    pub host: String,
 }
 
 impl WorkerOffer {
@@ -103,6 +110,9 @@ impl WorkerOffer {
             return Err(format!("a worker can have at most {GPUS_MAX} GPUs, and {LABELS_MAX} resources and labels"));
         }
         self.allocation.iter().try_for_each(|name| check_word("the name of an allocation", name))?;
+        if !self.host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]%".contains(&byte)) {
+            return Err(format!("'{}' is not a host name or an address", crate::bytes_text(self.host.as_bytes())));
+        }
         self.pools.keys().try_for_each(|name| check_word("the name of a resource", name))?;
         self.labels
             .iter()
@@ -354,6 +364,18 @@ pub struct JobRecord {
     /// Number of finished chunks that have taken an earlier job's result; `None` = the job is not cached.
     #[bilrost(26)]
     pub reused: Option<u64>,
+    /// The project that it is charged to.
+    #[bilrost(27)]
+    pub project: Option<AccountId>,
+    /// What its runs have held and used so far, with those of its copies.
+    #[bilrost(28)]
+    pub used: MeteredUse,
+    /// The budget that is used up, and keeps its chunks waiting.
+    #[bilrost(29)]
+    pub over_budget: Option<BudgetRecord>,
+    /// Numbers of the copies of an ended job that were kept, because their outputs differed.
+    #[bilrost(tag(30), encoding(packed))]
+    pub kept_copies: Vec<u64>,
 }
 
 impl JobRecord {
@@ -386,6 +408,10 @@ impl JobRecord {
             requirements: Requirements::default(),
             load: None,
             reused: None,
+            project: None,
+            used: MeteredUse::default(),
+            over_budget: None,
+            kept_copies: Vec::new(),
         }
     }
 }

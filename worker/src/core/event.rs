@@ -127,6 +127,8 @@ pub struct JobDetails {
     pub user_id: Option<u32>,
     /// Name of this Unix user. `None` if the id was assigned to the job's account and is not a user of the machine.
     pub user_name: Option<Vec<u8>>,
+    /// True if this worker belongs to another account than the job.
+    pub is_foreign: bool,
 }
 
 impl JobDetails {
@@ -143,7 +145,15 @@ impl JobDetails {
             account: AccountId::Operators,
             user_id: None,
             user_name: None,
+            is_foreign: false,
         }
+    }
+
+    /// The port on which a reserved container listens: that in its own variable `PORT`, or else that of its node.
+    pub fn container_port(&self) -> Option<u16> {
+        let own =
+            self.spec.command.environment.get(&b"PORT"[..]).and_then(|port| str::from_utf8(port).ok()?.parse().ok());
+        self.additions.service.as_ref().map(|service| own.unwrap_or(service.port as u16))
     }
 
     /// The uuid that programs see. It is the same in all copies of a job.
@@ -184,6 +194,7 @@ impl JobDetails {
             additions,
             account: AccountId::from_padded(&request.account).ok_or("the name of the account is invalid")?,
             user_id: Some(request.user_id).filter(|id| *id != 0),
+            is_foreign: request.is_foreign,
             user_name: Some(user_name).filter(|name| !name.is_empty()),
         })
     }

@@ -386,7 +386,9 @@ impl Worker {
         self.stop_timers(slot);
         self.jobs.at_mut(job).expect("a job with chunks is known").running -= 1;
         self.trim_holding(job);
-        if stop == StopReason::Canceled && !is_kept {
+        // A canceled run is reported even without outputs, so that its time is counted.
+        let has_run = result.is_some_and(|result| result.duration_us > 0) && !self.jobs.is_seed(job);
+        if stop == StopReason::Canceled && !is_kept && !has_run {
             self.ended.canceled += 1;
             self.jobs.release(job, ChunkRange::one(chunk), now);
             self.finish_seed_job(job, StatusState::Killed, actions);

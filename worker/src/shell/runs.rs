@@ -35,6 +35,8 @@ pub(super) struct RunState {
     pub(super) slots: SlotPool,
     /// The sandbox level of programs, unless their job disables the sandbox.
     pub(super) level: SandboxLevel,
+    /// True if it can build the sandbox for jobs of other accounts.
+    pub(crate) isolates: bool,
     /// The Unix users of the jobs that have had a run.
     pub(super) users: BTreeMap<JobId, Option<UnixUser>>,
     environment: BaseEnvironment,
@@ -63,13 +65,10 @@ impl RunState {
         slots.open(0, &startup.directory);
         let level = if startup.config.sandbox { slots.find_level(0, mount, sweeper)? } else { SandboxLevel::None };
         tracing::info!(%level, "selected the sandbox level for programs");
+        let isolates = slots.can_isolate(0, level, sweeper)?;
         for slot in 0..settings.slots {
             slots.open(slot, &startup.directory);
-            slots.make_ready(
-                slot,
-                SlotNeeds { level, mount, account: None, places: None, is_shared: true },
-                sweeper,
-            )?;
+            slots.make_ready(slot, SlotNeeds::idle(level, mount), sweeper)?;
         }
         let environment = BaseEnvironment::new(startup.ourselves.node, &startup.config.name, gpus);
         Ok(Self {
@@ -78,6 +77,7 @@ impl RunState {
             users: BTreeMap::new(),
             environment,
             host,
+            isolates,
             sessions: Sessions::default(),
             memory: settings.memory,
             measure_at: Instant(0),

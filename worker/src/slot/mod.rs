@@ -17,6 +17,7 @@ mod c_text;
 mod clock;
 mod container;
 mod credentials;
+mod foreign;
 mod grace;
 pub mod group;
 mod link;

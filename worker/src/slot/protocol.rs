@@ -41,6 +41,9 @@ pub struct SlotSettings {
     /// The directories of the slot's control group; empty = it has none.
     #[bilrost(tag(4), encoding(unpacked<CText>))]
     pub group: Vec<CString>,
+    /// True if its programs belong to another account than the worker. See `foreign.rs`.
+    #[bilrost(5)]
+    pub is_foreign: bool,
 }
 
 /// The command to start a program. Paths are paths on the machine, unless a field says that the program sees them.
@@ -357,6 +360,7 @@ mod tests {
     fn commands_survive_encoding_and_truncated_frames_are_incomplete() {
         let settings = SlotSettings {
             level: SandboxLevel::User,
+            is_foreign: true,
             directory: string(b"/w/slot/0"),
             hidden: vec![string(b"/w"), string(b"/keys")],
             group: vec![string(b"/sys/fs/cgroup/0")],

@@ -19,6 +19,8 @@
 //! A job may also show its working directory and its software at the paths that they have on its user's machine
 //! (`mount_point.rs`). None of these is a directory from which this process reads anything (`wire::job::can_be_covered`).
 //!
+//! The sandbox for jobs of other accounts shows much less of the machine (`foreign.rs`).
+//!
 //! Root has all privileges that the setup needs. Other users get them in a user namespace that maps only their own id.
 //! Programs must not keep these privileges: with `CAP_SYS_ADMIN` they could uncover `/.host`.
 
@@ -47,6 +49,7 @@ use wire::SandboxLevel;
 use wire::job::as_path;
 
 use super::credentials::{AsUser, CLUSTER_USER_NAME, Credentials};
+use super::foreign;
 use super::mount_point::{self, MountPoints};
 use super::pack::{PackFiles, PackOrder, WorkingDirectory};
 use super::protocol::{ShownDirectory, SlotSettings, StartProgram};
@@ -144,7 +147,7 @@ struct SandboxMounts {
 impl Sandbox {
     /// Creates a sandbox and forks a child into it. This process must have only one thread.
     pub(super) fn enter(settings: &SlotSettings) -> io::Result<Entered> {
-        let SlotSettings { level, directory, hidden, .. } = settings;
+        let SlotSettings { level, directory, hidden, is_foreign, .. } = settings;
         let path = |path: &CString| PathBuf::from(OsStr::from_bytes(path.to_bytes()));
         let mut sandbox = Self {
             level: *level,
@@ -167,7 +170,7 @@ impl Sandbox {
         if *level == SandboxLevel::None {
             return Ok(Entered::Inside(sandbox));
         }
-        unshare(*level)?;
+        unshare(*level, *is_foreign)?;
         // SAFETY: this process has one thread, so no other one can hold a lock that the child would wait for.
         let child = unsafe { libc::fork() };
         if child < 0 {
@@ -177,7 +180,7 @@ impl Sandbox {
             return Ok(Entered::Outside(child));
         }
         set_parent_process_death_signal(Some(Signal::KILL))?;
-        sandbox.host = Some(make_root(&sandbox.slot, &sandbox.hidden, &sandbox.memory_directories)?);
+        sandbox.host = Some(make_root(&sandbox.slot, &sandbox.hidden, &sandbox.memory_directories, *is_foreign)?);
         sandbox.pids = open_pids();
         sandbox.queues = QueueDirectory::open().ok();
         sandbox.try_overlay()?;
@@ -530,10 +533,11 @@ impl Sandbox {
     }
 }
 
-fn unshare(level: SandboxLevel) -> io::Result<()> {
+fn unshare(level: SandboxLevel, is_foreign: bool) -> io::Result<()> {
     let (user, group) = (getuid().as_raw(), getgid().as_raw());
     let of_user = if level == SandboxLevel::User { UnshareFlags::NEWUSER } else { UnshareFlags::empty() };
-    let flags = UnshareFlags::NEWNS | UnshareFlags::NEWPID | UnshareFlags::NEWIPC | of_user;
+    let of_foreign = if is_foreign { UnshareFlags::NEWNET } else { UnshareFlags::empty() };
+    let flags = UnshareFlags::NEWNS | UnshareFlags::NEWPID | UnshareFlags::NEWIPC | of_user | of_foreign;
     // SAFETY: only unsharing the descriptor table would be unsafe.
     unsafe { unshare_unsafe(flags) }.map_err(|error| failed("create", "namespaces", error))?;
     if level == SandboxLevel::User {
@@ -542,22 +546,21 @@ fn unshare(level: SandboxLevel) -> io::Result<()> {
         fs::write("/proc/self/uid_map", format!("{user} {user} 1"))?;
         fs::write("/proc/self/gid_map", format!("{group} {group} 1"))?;
     }
-    Ok(())
+    if is_foreign { foreign::start_loopback() } else { Ok(()) }
 }
 
 /// Creates the new root directory and enters it. Returns the machine's root directory.
-fn make_root(slot: &Path, hidden: &[PathBuf], memory_directories: &[PathBuf]) -> io::Result<OwnedFd> {
+fn make_root(slot: &Path, hidden: &[PathBuf], memory_directories: &[PathBuf], is_foreign: bool) -> io::Result<OwnedFd> {
     // Later mounts on the machine also appear in the sandbox, but mounts in the sandbox do not appear on the machine.
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
     // Open the slot's directory now: it may be below `/tmp`, which is about to be covered.
     let slot = open_path(slot)?;
     let root = Path::new(NEW_ROOT);
     mount("zg", root, "tmpfs", PRIVATE, c"mode=755").map_err(|error| failed("mount", NEW_ROOT, error))?;
-    show_directory(Path::new("/"), root, &["proc", "tmp", "var", "zg"])?;
-    if fs::symlink_metadata("/var").is_ok_and(|var| var.is_dir()) {
-        fs::create_dir(root.join("var"))?;
-        show_directory(Path::new("/var"), root, &["tmp"])?;
-        symlink("/zg/tmp", root.join("var/tmp"))?;
+    if is_foreign {
+        foreign::show_system(root, memory_directories)?
+    } else {
+        show_machine(root)?
     }
     symlink("zg/tmp", root.join("tmp"))?;
     fs::create_dir(root.join("proc"))?;
@@ -603,6 +606,17 @@ fn make_root(slot: &Path, hidden: &[PathBuf], memory_directories: &[PathBuf]) ->
     cover(Path::new(HOST))?;
     mount_remount("/", MountFlags::BIND | MountFlags::RDONLY | PRIVATE, c"")?;
     Ok(host)
+}
+
+/// Makes the directories of the machine appear in the new root directory, except those that are private to a sandbox.
+fn show_machine(root: &Path) -> io::Result<()> {
+    show_directory(Path::new("/"), root, &["proc", "tmp", "var", "zg"])?;
+    if fs::symlink_metadata("/var").is_ok_and(|var| var.is_dir()) {
+        fs::create_dir(root.join("var"))?;
+        show_directory(Path::new("/var"), root, &["tmp"])?;
+        symlink("/zg/tmp", root.join("var/tmp"))?;
+    }
+    Ok(())
 }
 
 /// Returns the path on the machine of a file that was opened through `HOST`. Returns `None` for other files, which

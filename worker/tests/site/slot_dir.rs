@@ -90,7 +90,13 @@ pub struct End {
 
 /// The settings of a slot without a sandbox.
 pub fn no_sandbox() -> SlotSettings {
-    SlotSettings { level: SandboxLevel::None, directory: string("/"), hidden: Vec::new(), group: Vec::new() }
+    SlotSettings {
+        level: SandboxLevel::None,
+        directory: string("/"),
+        hidden: Vec::new(),
+        is_foreign: false,
+        group: Vec::new(),
+    }
 }
 
 pub fn a_slot() -> SlotLink {

@@ -13,8 +13,8 @@ use super::table::{CommandSpec, Operation};
 const TOKEN_CONTRACT: &str = "zgtoken";
 
 /// The arguments of lists and views that name an account.
-const ACCOUNT_FILTERS: [&str; 8] =
-    ["account", "owner", "researcher", "worker", "dispatcher", "customer", "client", "tester"];
+const ACCOUNT_FILTERS: [&str; 9] =
+    ["to", "account", "owner", "researcher", "worker", "dispatcher", "customer", "client", "tester"];
 
 /// Stands for an empty list of roles.
 const NO_ROLE: &str = "none";
@@ -44,7 +44,6 @@ fn id(name: &str) -> String {
     match name {
         "json" | "content" => "FILE".to_owned(),
         "file" => "STORED".to_owned(),
-        "node_uuid" => "NODE".to_owned(),
         _ => name.trim_start_matches("global_").trim_end_matches("_id").to_uppercase(),
     }
 }
@@ -53,7 +52,7 @@ impl CommandSpec {
     /// Returns the default of an argument. Positional arguments of an action and filters of a list have none.
     fn default_of(&self, name: &str) -> ArgumentDefault {
         match self.operation {
-            Operation::List(..) if !self.is_in_path(name) => ArgumentDefault::None,
+            Operation::List(..) | Operation::Quote if !self.is_in_path(name) => ArgumentDefault::None,
             // Without a researcher, a run is free.
             Operation::Act(ledger::Kind::RunTask) => ArgumentDefault::None,
             _ if self.position(name).is_some() => ArgumentDefault::None,
@@ -77,7 +76,8 @@ impl CommandSpec {
     /// True if the command signs something, or if an argument defaults to the signing account.
     pub fn has_signer(&self) -> bool {
         let is_signer = |(name, _): &ActionField| matches!(self.default_of(name), ArgumentDefault::Signer);
-        matches!(self.operation, Operation::Act(_) | Operation::Meet) || self.arguments().iter().any(is_signer)
+        matches!(self.operation, Operation::Act(_) | Operation::Meet | Operation::Quote)
+            || self.arguments().iter().any(is_signer)
     }
 
     pub fn args(&self) -> Vec<Arg> {

@@ -1,4 +1,4 @@
-//! `zg market meet`: the client and the workers of an agreement exchange their endpoints (ledger spec §4.8).
+//! `zg ledger market meet`: the client and the workers of an agreement exchange their endpoints (ledger spec §4.8).
 //!
 //! At first they have only each other's public keys, so they exchange encrypted letters through the masters. Letters
 //! can be lost. The client repeats its requests until every worker has answered. A worker that receives no request
@@ -32,7 +32,7 @@ pub fn meet(context: &Context, name: Name, arguments: &Map<String, Value>) -> Co
         (Some(endpoint), agreement) => serve(context, &mut connection, &account, agreement, &plain(endpoint)),
         (None, Some(agreement)) => find_workers(context, &mut connection, &account, &agreement),
         (None, None) => Err(Failure::usage("AGREEMENT or --endpoint is required").hint(
-            "As a client, name an agreement (see: zg market agreements); as a worker, pass your endpoint: --endpoint",
+            "As a client, name an agreement (see: zg ledger market agreements); as a worker, pass your endpoint: --endpoint",
         )),
     }
 }
@@ -82,7 +82,7 @@ fn find_workers(
     if is_waiting(&view) {
         let missing = workers(&view).iter().filter(|it| it["endpoint"] == "").map(|it| plain(&it["account"]));
         let missing = missing.collect::<Vec<_>>().join(", ");
-        context.output.note(&format!("waiting for {missing} to run: zg market meet --endpoint tcp://ADDRESS"));
+        context.output.note(&format!("waiting for {missing} to run: zg ledger market meet --endpoint tcp://ADDRESS"));
         let requests = endpoint_requests(connection, account, agreement)?;
         for _ in 0..ANSWER_POLLS_MAX {
             send(connection, &requests)?;

@@ -4,16 +4,15 @@ use std::io::Read;
 use std::path::Path;
 
 use client::key::{self, Secret};
+use client::usage::name_in_ledger;
 use client::{ClientError, Connection, escaped};
 use ledger::action::text::{base64, from_uuid, hex};
 use ledger::action::{self, Type, canonical_json};
 use ledger::{Asset, Kind, MarketRules, Name, Reply, Symbol};
 use serde_json::{Map, Value};
-use wire::AccountId;
 
 use crate::failure::Failure;
 use crate::json_text::plain;
-use crate::node;
 
 pub struct SigningAccount {
     pub name: Name,
@@ -51,16 +50,6 @@ impl SigningAccount {
         mut arguments: Map<String, Value>,
     ) -> Result<Reply, Failure> {
         read_files(&mut arguments)?;
-        if kind == Kind::BindNode && arguments.get("node_uuid").is_some_and(|node| node == "none") {
-            arguments.insert("node_uuid".into(), Value::Null);
-        }
-        if let Some(node) = arguments
-            .get_mut("node_uuid")
-            .filter(|node| !node.is_null())
-            .filter(|node| from_uuid(&plain(node)).is_none())
-        {
-            *node = node::select(connection, &plain(node))?.node.to_string().into();
-        }
         if let Some(job) = arguments.get_mut("job").filter(|job| from_uuid(&plain(job)).is_none()) {
             *job = connection.job(&plain(job))?.job.to_string().into();
         }
@@ -108,11 +97,6 @@ impl SigningAccount {
     }
 }
 
-/// The name under which an account of the cluster signs.
-pub fn name_in_ledger(account: AccountId) -> Name {
-    if account.is_operators() { ledger::OPERATOR_ACCOUNT.parse().expect("a valid name") } else { Name::of(account) }
-}
-
 /// Gives amounts such as `50 ZIG` all decimals of their token. The ledger reports whatever else is wrong with them.
 fn add_decimals(connection: &mut Connection, kind: Kind, arguments: &mut Map<String, Value>) {
     let contract = ["contract", "tokencontract"].iter().find_map(|name| arguments.get(*name));
@@ -153,12 +137,14 @@ pub fn encode(kind: Kind, arguments: &Map<String, Value>) -> Result<Vec<u8>, Fai
     action::encode(kind, arguments).map_err(|rejection| Failure::from(rejection).exit(2))
 }
 
-/// Replaces the names of files by their contents.
+/// Replaces the names of files by their contents. An `order` stands for the file with its JSON.
 fn read_files(arguments: &mut Map<String, Value>) -> Result<(), Failure> {
     if let Some(content) = arguments.get_mut("content") {
         *content = base64(&read(&plain(content))?).into();
     }
-    if let Some(json) = arguments.get_mut("json") {
+    if let Some(order) = arguments.remove("order") {
+        arguments.insert("json".into(), canonical_json(&order.to_string())?.into());
+    } else if let Some(json) = arguments.get_mut("json") {
         let path = plain(json);
         let text = String::from_utf8(read(&path)?).map_err(|_| Failure::usage(format!("{path} is not UTF-8 text")))?;
         // Canonicalize the JSON: the ledger detects repeated orders by comparing their bytes.

@@ -1,11 +1,11 @@
-//! The table of all ledger commands: `zg task`, `account`, `protocol`, `contract`, `market` and `reservation`.
+//! The table of all ledger commands: `zg task`, those below `zg ledger`, and the offers of `zg node`.
 //!
 //! A new ledger action needs a line here, and its arguments in `ledger::action`.
 
 use ledger::Kind;
 use ledger::action::{ActionField, Type};
 
-/// The commands that share a first word, such as `zg market`.
+/// The commands that share a first word, such as `zg ledger market`.
 pub struct CommandGroup {
     pub name: &'static str,
     pub about: &'static str,
@@ -27,6 +27,8 @@ pub enum Operation {
     Act(Kind),
     /// Exchanges endpoints with the other side of an agreement.
     Meet,
+    /// Shows what a purchase would cost.
+    Quote,
     /// Shows the object at a path. Names in braces are arguments.
     Show(&'static str),
     /// Shows a list as a table. The fields are the list's path, the names of its filters, and the table's columns; the
@@ -46,6 +48,10 @@ impl CommandSpec {
             }
             Operation::Act(kind) => kind.action().arguments.to_vec(),
             Operation::Meet => vec![("agreement", TEXT), ("endpoint", TEXT)],
+            Operation::Quote => {
+                let filters = ["redundancy", "max_price", "app_type", "workers"].map(|name| (name, TEXT));
+                [("length", Type::U64)].into_iter().chain(filters).collect()
+            }
             Show(_) => self.path_arguments().collect(),
             List(_, filters, _) => {
                 let filter = |name| (name, if name == "idle" { Type::Flag } else { TEXT });
@@ -58,7 +64,7 @@ impl CommandSpec {
     pub fn path_arguments(&self) -> impl Iterator<Item = ActionField> {
         let path = match self.operation {
             Show(path) | List(path, ..) => path,
-            Operation::OpenAccount | Operation::Act(_) | Operation::Meet => "",
+            Operation::OpenAccount | Operation::Act(_) | Operation::Meet | Operation::Quote => "",
         };
         path.split('{').skip(1).filter_map(|part| part.split_once('}')).map(|(name, _)| (name, Type::Text))
     }
@@ -76,7 +82,7 @@ const TEXT: Type = Type::Optional(&Type::Text);
 
 // One command per line, where it fits.
 #[rustfmt::skip]
-pub const GROUPS: [CommandGroup; 6] = [
+pub const TASK: CommandGroup =
     CommandGroup { name: "task", about: "Register container images as tasks, and run them", commands: &[
         act("register", Kind::CreateTask, "repository", "Register a container image as a task"),
         view("list", List("tasks", "", ">task_id name owner status repository >size"), "List all tasks"),
@@ -86,7 +92,16 @@ pub const GROUPS: [CommandGroup; 6] = [
             "Import the image of a task again, or replace it; on failure, the old image is kept"),
         act("remove", Kind::RemoveTask, "task_id", "Remove a task; the results of its runs stay"),
         act("set-status", Kind::SetTaskStatus, "task_id status", "Set a task's status (run by gateways)"),
-    ] },
+    ] };
+
+#[rustfmt::skip]
+pub const OF_NODES: [CommandSpec; 2] = [
+    act("offer", Kind::OfferNode, "node", "Offer a worker of yours to other accounts, or replace its offer"),
+    act("withdraw", Kind::UnregisterMarketWorker, "node", "Withdraw the offer of a worker; its leases go on"),
+];
+
+#[rustfmt::skip]
+pub const GROUPS: [CommandGroup; 5] = [
     CommandGroup { name: "account", about: "Manage accounts, their permissions and their balances", commands: &[
         CommandSpec { name: "new", operation: Operation::OpenAccount, positional: "account",
             about: "Create a key and register an account for it; repeating it changes nothing" },
@@ -94,16 +109,13 @@ pub const GROUPS: [CommandGroup; 6] = [
         act("roles", Kind::SetRoles, "account roles", "Set the roles of an account; without ROLES, show them"),
         act("grant", Kind::GrantCode, "code", "Allow a contract to spend from an account"),
         act("revoke", Kind::RevokeCode, "code", "Stop a contract from spending from an account"),
-        act("bind", Kind::BindNode, "account node_uuid",
-            "Bind an account to a node (`none` unbinds it); without NODE, show the account"),
         view("list", List("accounts", "", "account >tid roles email host"), "List all accounts"),
         view("info", Show("accounts/{account}"), "Show an account"),
         view("balances", List("accounts/{account}/balances", "", "contract >balance"), "List an account's balances"),
-        view("history", List("accounts/{account}/history", "", "epoch work customer role >quantity >rate >sum"),
-            "List an account's earnings for each piece of work"),
+        view("history", List("accounts/{account}/history", "", "epoch work customer account role >quantity >rate >sum"),
+            "List what an account has earned and paid for each piece of work"),
         view("earnings", List("earnings", "customer account", "customer account >protocols >agreements >reservations >sum >due"),
             "List earnings and amounts due, by account and customer"),
-        act("claim", Kind::Claim, "", "Collect all payments that protocols owe an account"),
         view("grants", List("accounts/{account}/grants", "", "code"), "List contracts that may spend from an account"),
         act("transfer", Kind::Transfer, "to quantity", "Transfer money to another account"),
         act("create-token", Kind::CreateToken, "maximum_supply", "Create a new currency token"),
@@ -125,8 +137,8 @@ pub const GROUPS: [CommandGroup; 6] = [
         act("connect", Kind::ConnectRegistry, "registry_contract",
             "Connect the registry contract, which pays for recorded work; `x` disconnects it"),
         view("registry", Show("contracts/jobs/reg"), "Show the connected registry contract"),
-        act("add-worker", Kind::RegisterWorker, "worker researcher", "Add a researcher's worker"),
-        act("remove-worker", Kind::DeleteWorker, "worker researcher", "Remove a researcher's worker"),
+        act("add-worker", Kind::RegisterWorker, "worker researcher", "Add a researcher's worker, and admit its node"),
+        act("remove-worker", Kind::DeleteWorker, "worker researcher", "Dismiss the nodes of a worker, or else remove it"),
         act("add-dispatcher", Kind::RegisterDispatcher, "dispatcher researcher", "Add a researcher's dispatcher"),
         act("remove-dispatcher", Kind::DeleteDispatcher, "dispatcher researcher", "Remove a researcher's dispatcher"),
         act("add-job", Kind::NewJob, "researcher worker time", "Record a job of a worker"),
@@ -143,13 +155,17 @@ pub const GROUPS: [CommandGroup; 6] = [
         act("load-cold", Kind::LoadCold, "shard file content", "Load the records of a shard from a stored file"),
     ] },
     CommandGroup { name: "market", about: "Offer and buy the time of workers", commands: &[
-        act("register", Kind::RegisterMarketWorker, "name", "Offer time as a worker, or change the offer"),
+        act("register", Kind::RegisterMarketWorker, "name", "Offer a worker to everybody at a price per block, or change the offer"),
         act("price", Kind::ChangePrice, "price", "Change the price of an offer"),
         act("leave", Kind::UnregisterMarketWorker, "", "Withdraw an offer"),
-        view("workers", List("market/workers", "min_length max_price app_type idle",
-            "account name >price >max_length app_type busy >uptime >reputation/score"), "List all offers"),
+        view("workers", List("market/workers", "account to min_length max_price app_type idle",
+            "account node >cpus >memory >disk >cpu_price >price to busy >uptime >reputation/score node_id"), "List all offers"),
         view("worker", Show("market/workers/{account}"), "Show an offer and the worker's reputation"),
+        CommandSpec { name: "quote", operation: Operation::Quote, positional: "length",
+            about: "Show what workers and their testers would cost" },
         act("buy", Kind::BuyContract, "length value", "Buy the time of workers"),
+        act("extend", Kind::ExtendAgreement, "agreement length", "Add blocks to an agreement"),
+        act("end", Kind::EndAgreement, "agreement", "End an agreement that you have bought, or your own part in one"),
         view("agreements", List("market/agreements", "client worker tester state",
             "address client state >redundancy >price >start >end >escrow"), "List all agreements"),
         view("agreement", Show("market/agreements/{agreement}"), "Show an agreement"),
@@ -159,6 +175,8 @@ pub const GROUPS: [CommandGroup; 6] = [
         act("acknowledge", Kind::Acknowledge, "agreement endpoint dtport port",
             "Accept an agreement (run by its workers)"),
         act("ports", Kind::SetPorts, "agreement dtport port", "Change a worker's ports in an agreement"),
+        view("check", Show("market/check"), "Show the command that workers and testers run as a check"),
+        act("set-check", Kind::SetCheck, "command", "Set that command; its input is $CHECK_SEED (run by operators)"),
     ] },
     CommandGroup { name: "reservation", about: "Reserve capacity of nodes for workloads", commands: &[
         act("create", Kind::RegisterReservation, "json", "Create and sign a reservation from a JSON file"),
@@ -167,8 +185,9 @@ pub const GROUPS: [CommandGroup; 6] = [
         view("info", Show("reservations/{reservation}"), "Show a reservation"),
         act("sign-customer", Kind::SignCustomer, "reservation_id", "Sign a reservation as its customer"),
         act("sign-provision", Kind::SignProvision, "reservation_id", "Approve the provisioning of a reservation"),
-        act("sign-farmer", Kind::SignFarmer, "reservation_id", "Confirm the payment (run by the nodes' owner)"),
-        act("sign-delete", Kind::SignDelete, "reservation_id", "Approve ending a reservation early"),
+        act("sign-farmer", Kind::SignFarmer, "reservation_id", "Accept an order (run by the nodes' owner)"),
+        act("sign-delete", Kind::SignDelete, "reservation_id", "Approve ending a reservation early; its seller can always end it"),
+        act("extend", Kind::ExtendReservation, "reservation_id seconds", "Move the end of a reservation"),
         view("workloads", List("reservations/workloads", "node_id epoch",
             "workload_id type user >created >duration to_delete"),
             "List the workloads that nodes have to deploy or delete"),
@@ -176,11 +195,5 @@ pub const GROUPS: [CommandGroup; 6] = [
         act("set-result", Kind::SetResult, "global_workload_id category state",
             "Report the result of a workload (run by the node)"),
         act("remove-workload", Kind::DeleteWorkload, "workload_id", "Report a deleted workload (run by the node)"),
-        act("add-farm", Kind::RegisterFarm, "name", "Register a farm: the nodes of one owner"),
-        view("farms", List("farms", "", ">farm_id name >owner_tid"), "List all farms"),
-        act("add-node", Kind::RegisterNode, "node_uuid", "Offer a node for reservations"),
-        view("nodes", List("farms/nodes", "", "account >farm_id >cpu >memory >hdd >ssd node_id"),
-            "List the nodes of all farms"),
-        view("node", Show("farms/nodes/{node_id}"), "Show a node and its reserved capacity"),
     ] },
 ];

@@ -44,6 +44,7 @@ const ONE_NODE: &str = "a job runs on one node";
 
 #[rustfmt::skip]
 pub const OPTIONS: &[SlurmOption] = &[
+    option("account", 'A', Value, Met),
     option("array", 'a', Value, Met),
     option("begin", 'b', Value, Met),
     option("chdir", 'D', Value, Met),
@@ -81,7 +82,6 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("wait", 'W', Maybe, Met),
     option("wrap", ' ', Value, Met),
 
-    option("account", 'A', Value, Ignored),
     option("acctg-freq", ' ', Value, Ignored),
     option("clusters", 'M', Value, Ignored),
     option("comment", ' ', Value, Ignored),
@@ -131,7 +131,7 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("nodefile", 'F', Value, Refused("use --nodelist")),
     option("priority", ' ', Value, Refused("use --nice")),
     option("pty", ' ', Nothing, Refused("use zg job shell")),
-    option("reservation", ' ', Value, Refused("see zg reservation")),
+    option("reservation", ' ', Value, Refused("see zg ledger reservation")),
     option("uid", ' ', Value, Refused("submit as that user")),
 ];
 

@@ -9,7 +9,7 @@ use clap::ArgMatches;
 use client::JobRequest;
 use client::quantity::parse_size;
 use client::request::{
-    After, Array, Begin, Count, Cpus, Delay, Interval, JobPriority, MemoryLimit, Signal, Text, Variable,
+    AccountName, After, Array, Begin, Count, Cpus, Delay, Interval, JobPriority, MemoryLimit, Signal, Text, Variable,
 };
 use wire::job::EarlySignal;
 use wire::{ArraySpec, DependencyKind, ErrorCode};
@@ -127,6 +127,14 @@ pub fn request(matches: &ArgMatches, name: &str, streams: &DefaultStreams) -> Re
 
 /// The current directory, preferably from `$PWD`: inside a job, `getcwd` returns another path for directories below
 /// /tmp.
+/// The project that `--account` names. Sites use this option for many things, so any other name charges none.
+pub fn project(connection: &mut client::Connection, matches: &ArgMatches) -> Result<Option<AccountName>, Failure> {
+    let Some(name) = text(matches, "account").and_then(|name| name.to_lowercase().parse().ok()) else {
+        return Ok(None);
+    };
+    Ok(connection.project(name)?.map(|project| AccountName(project.name)))
+}
+
 fn current_directory() -> Result<PathBuf, Failure> {
     let here = std::env::current_dir()
         .map_err(|error| Failure::new(ErrorCode::LocalFile, format!("cannot find the current directory: {error}")))?;

@@ -316,7 +316,9 @@ impl Row {
             "state" => self.state.1.into(),
             "statecompact" => self.state.0.into(),
             "user" | "username" => of_job(shape::owner(job).unwrap_or_else(user_name)),
-            "account" => shape::owner(job).unwrap_or_else(user_name),
+            "account" => {
+                job.project.map(|project| project.to_string()).or_else(|| shape::owner(job)).unwrap_or_else(user_name)
+            }
             "partition" => of_job(PARTITION.into()),
             "cluster" => CLUSTER.into(),
             "qos" => of_job("normal".into()),
@@ -327,6 +329,14 @@ impl Row {
             }
             "elapsed" | "timeused" => duration(self.elapsed_s(now), style),
             "elapsedraw" => self.elapsed_s(now).to_string(),
+            // The meter counts whole jobs, with all attempts.
+            "cputimeraw" | "cputime" | "totalcpu" | "usercpu" if job.counts.total() == 1 && job.state.is_terminal() => {
+                match name {
+                    "cputimeraw" => (job.used.cpus_held_us / 1_000_000).to_string(),
+                    "cputime" => duration(job.used.cpus_held_us / 1_000_000, style),
+                    _ => duration(job.used.cpu_used_us / 1_000_000, style),
+                }
+            }
             "cputimeraw" => (self.elapsed_s(now) * u64::from(cpus)).to_string(),
             "cputime" => duration(self.elapsed_s(now) * u64::from(cpus), style),
             "totalcpu" | "usercpu" => duration(result.map_or(0, |result| result.cpu_us / 1_000_000), style),

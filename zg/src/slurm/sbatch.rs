@@ -72,7 +72,8 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     let mut connection = context.connect()?;
     let command = [&[[OsString::from("./"), name].join("".as_ref())], arguments].concat();
     let command = command.into_iter().map(Text::from).collect();
-    let request = JobRequest { command, program: Some(ProgramBytes(content)), ..request };
+    let project = super::request::project(&mut connection, &matches)?;
+    let request = JobRequest { command, project, program: Some(ProgramBytes(content)), ..request };
     let draft = draft::prepare(&mut connection, request, Defaults::Nothing, &context.output)?.graph.jobs.remove(0);
     if matches.get_flag("test-only") {
         connection.check_fit(std::slice::from_ref(&draft))?;

@@ -33,6 +33,9 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         _ => ["sh", "-c", TASKS, "srun", &tasks.to_string()].into_iter().map(OsString::from).chain(command).collect(),
     };
     request.command = command.into_iter().map(Into::into).collect();
+    if text(&matches, "account").is_some() {
+        request.project = super::request::project(&mut context.connect()?, &matches)?;
+    }
     submit::run(context, request, matches.get_flag("label"))
 }
 

@@ -107,7 +107,7 @@ fn a_folder_opens_no_directory_and_changes_nothing_on_the_machine(dev: &Dev) {
          find {top}/keys/ -name '*secret*' 2> /dev/null; touch ../new {top}/new 2> /dev/null; true"
     );
     let submit = |folder: &str| {
-        let request = serde_json::json!({ "command": ["sh", "-c", look], "project": { "folder": folder } });
+        let request = serde_json::json!({ "command": ["sh", "-c", look], "places": { "folder": folder } });
         dev.write("folder.json", request.to_string());
         zg(dev, "mal", &["-q", "submit", "--follow", "--file", "folder.json"])
     };
@@ -422,7 +422,11 @@ fn the_parameters_of_a_task_run_are_private(dev: &Dev) {
         assert!(zg(dev, "ann", query).expect_success().text().contains("sesame"));
         assert!(!zg(dev, "mal", query).expect_success().text().contains("sesame"));
     }
-    zg(dev, "mal", &["ledger", "audit"]).expect_error(1, &["only operators"]);
+    zg(dev, "mal", &["ledger", "audit"]).expect_success();
+    let mut connection =
+        client::Connection::open(client::Cluster::load(&dev.cluster).expect("a cluster")).expect("it connects");
+    let journal = connection.ask(&wire::query::ReadJournal { position: 0 }).expect("it is public").bytes;
+    assert!(!journal.is_empty() && !String::from_utf8_lossy(&journal).contains("sesame"));
 }
 
 fn a_worker_that_cannot_change_its_user_serves_one_account(dev: &Dev) {

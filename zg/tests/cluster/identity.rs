@@ -6,6 +6,7 @@ use serde_json::json;
 
 use crate::commands::typed;
 use crate::dev::{CommandOutput, Dev, cases, run, run_cases};
+use crate::processes::{Process, program};
 
 #[test]
 fn on_one_cluster() {
@@ -22,22 +23,35 @@ fn on_one_cluster() {
 
 /// Runs a line of a shell. `by NAME ARGUMENTS` runs `zg` with the login in the directory NAME, and `add NAME` makes one
 /// for a new person with 10 ZIG.
-fn shell(dev: &Dev, line: &str) -> CommandOutput {
+pub fn shell(dev: &Dev, line: &str) -> CommandOutput {
     let functions = r#"by() { zg --cluster "$@"; }
-        add() { zg user add $1; by $1 login $1.invitation; rm $1.invitation; zg account issue $1 '10 ZIG'; } >&2"#;
+        add() { zg user add $1; by $1 login $1.invitation; rm $1.invitation; zg ledger account issue $1 '10 ZIG'; } >&2"#;
     typed(dev, &format!("set -e\n{functions}\n{line}"))
 }
 
-fn balance(dev: &Dev, account: &str) -> String {
-    dev.json(&["account", "balances", account])["balances"][0]["balance"].as_str().expect("a balance").into()
+pub fn balance(dev: &Dev, account: &str) -> String {
+    dev.json(&["ledger", "account", "balances", account])["balances"][0]["balance"].as_str().expect("a balance").into()
+}
+
+/// Starts a worker that `owner` invites, and that has the name `OWNER-pc`. It ends when the result is dropped.
+pub fn worker_of(dev: &Dev, owner: &str) -> Process {
+    let invitation = format!("{owner}.worker");
+    shell(dev, &format!("by {owner} invite worker; mv worker.invitation ../{invitation}")).expect_success();
+    let (name, dir) = (format!("{owner}-pc"), dev.folder().join(format!("{owner}-pc")));
+    let mut command = Command::new(program("zg-worker"));
+    command.arg("--join").arg(dev.folder().join(invitation)).arg("--dir").arg(&dir).args(["--name", &name]);
+    let worker = Process::of(&mut command, &dir.with_extension("log"));
+    dev.wait_until("it is up", || dev.nodes().iter().any(|node| node["name"] == name && node["state"] == "up"));
+    worker
 }
 
 fn each_login_signs_with_its_own_key_until_it_is_revoked(dev: &Dev) {
-    let pay = "account transfer operator '1.5 ZIG'";
+    let pay = "ledger account transfer operator '1.5 ZIG'";
     let second = "add ann; zg user add ann; by laptop login ann.invitation";
     shell(dev, &format!("{second}; by ann {pay}; by laptop {pay}; rm ann/accounts/*; by ann {pay}")).expect_success();
     assert_eq!(balance(dev, "ann"), "5.5000 ZIG");
-    let keys = || dev.json(&["account", "info", "ann"])["account"]["keys"].as_array().expect("a list").clone();
+    let keys =
+        || dev.json(&["ledger", "account", "info", "ann"])["account"]["keys"].as_array().expect("a list").clone();
     assert_eq!(keys().len(), 2);
     dev.zg(&["key", "revoke", "--", keys()[0]["login"].as_str().expect("the login of the laptop")]).expect_success();
     shell(dev, &format!("add thief; cp -p laptop/accounts/* thief/accounts; by thief {pay} --as ann"))
@@ -46,24 +60,25 @@ fn each_login_signs_with_its_own_key_until_it_is_revoked(dev: &Dev) {
 }
 
 fn a_removed_person_leaves_the_money_to_the_heir(dev: &Dev) {
-    let before = "add gone; add heir; by gone protocol add Pi '7 ZIG' --pay '1 ZIG/cpu-hour'";
+    let before = "add gone; add heir; by gone ledger protocol add Pi '7 ZIG' --pay '1 ZIG/cpu-hour'";
     shell(dev, &format!("{before}; zg user remove gone --to heir; cp -p gone/accounts/* heir/accounts"))
         .expect_success();
     assert_eq!([balance(dev, "gone"), balance(dev, "heir")], ["0.0000 ZIG", "20.0000 ZIG"]);
-    shell(dev, "by heir account transfer heir '1 ZIG' --as gone").expect_error(1, &["not signed by a valid key"]);
+    shell(dev, "by heir ledger account transfer heir '1 ZIG' --as gone")
+        .expect_error(1, &["not signed by a valid key"]);
     dev.zg(&["ledger", "audit"]).expect_success();
 }
 
 fn a_second_operator_signs_as_the_operator(dev: &Dev) {
-    let line =
-        "add paid; zg invite operator; by second login operator.invitation; by second account issue paid '1 ZIG'";
+    let line = "add paid; zg invite operator; by second login operator.invitation; by second ledger account issue paid '1 ZIG'";
     shell(dev, line).expect_success();
     assert_eq!(balance(dev, "paid"), "11.0000 ZIG");
 }
 
 fn a_token_does_not_get_the_money_of_its_account(dev: &Dev) {
     shell(dev, "add rich; add other").expect_success();
-    let steal = |token: &str, command: &str| format!("token=$({token} write); ZG_AS_TOKEN=$token by other {command}");
+    let steal =
+        |token: &str, command: &str| format!("token=$({token} write); ZG_AS_TOKEN=$token by other ledger {command}");
     shell(dev, &steal("by rich -q token new", "account transfer other '1 ZIG' --as rich"))
         .expect_error(1, &["already exists"]);
     shell(dev, &steal("zg -q token new", "account issue other '1 ZIG' --as operator"))
@@ -74,11 +89,11 @@ fn a_token_does_not_get_the_money_of_its_account(dev: &Dev) {
 
 fn an_order_holds_only_the_names_of_secrets(dev: &Dev) {
     shell(dev, "add buyer; echo value | by buyer secret set PASSWORD").expect_success();
+    let soon = dev.json(&["ledger", "show"])["ledger"]["epoch"].as_u64().expect("a time") + 3_600;
     let order = |password: serde_json::Value| {
         let database = json!({ "workload_id": 1, "node_id": "none", "size": 1, "password": password });
-        let order =
-            json!({ "zdbs": [database], "expiration_provisioning": u32::MAX, "expiration_reservation": u32::MAX });
-        shell(dev, &format!("echo '{order}' | by buyer reservation create -"))
+        let order = json!({ "zdbs": [database], "expiration_provisioning": soon, "expiration_reservation": u32::MAX });
+        shell(dev, &format!("echo '{order}' | by buyer ledger reservation create -"))
     };
     for password in [json!("open_sesame"), json!(["KEY=open_sesame"]), json!({ "value": "open_sesame" })] {
         let refused = order(password);
@@ -87,7 +102,7 @@ fn an_order_holds_only_the_names_of_secrets(dev: &Dev) {
     }
     let found = Command::new("grep").args(["-rlsF", "--devices=skip", "open_sesame"]).arg(dev.folder()).output();
     assert!(found.expect("it runs").stdout.is_empty());
-    order(json!("PASSWORD")).expect_error(1, &["no farm has a node"]);
+    order(json!("PASSWORD")).expect_error(1, &["nobody offers a node"]);
 }
 
 fn an_operator_invites_a_worker_for_its_owner(dev: &Dev) {
@@ -95,7 +110,7 @@ fn an_operator_invites_a_worker_for_its_owner(dev: &Dev) {
     shell(dev, "add owner").expect_success();
     dev.zg(&["invite", "worker", "--owner", "owner"]).expect_success();
     let folder = dev.folder();
-    let _worker = crate::processes::Process::join("zg-worker", &folder.join("worker.invitation"), &folder.join("w"));
+    let _worker = Process::join("zg-worker", &folder.join("worker.invitation"), &folder.join("w"));
     dev.wait_until("it has joined", || dev.nodes().iter().any(|node| node["account"] == "owner"));
 }
 
@@ -109,12 +124,12 @@ fn an_audit_refuses_a_history_without_the_record_that_it_has_verified() {
     let dev = Dev::start_with(1, &["--no-gateway"]);
     shell(&dev, "add bob; zg ledger audit").expect_success();
     let dev = restart(dev, "cp -a cluster/master1 backup");
-    shell(&dev, "zg account issue bob '5 ZIG'; zg ledger audit; zg ledger audit --at 2").expect_success();
+    shell(&dev, "zg ledger account issue bob '5 ZIG'; zg ledger audit; zg ledger audit --at 2").expect_success();
     let dev = restart(dev, "rm -r cluster/master1; mv backup cluster/master1");
     // Also when the new history has become longer than the old one.
     for _ in 0..2 {
         dev.zg(&["ledger", "audit"]).expect_error(1, &["the history was changed", "audited"]);
-        shell(&dev, "for _ in $(seq 30); do zg account issue bob '1 ZIG'; done").expect_success();
+        shell(&dev, "for _ in $(seq 30); do zg ledger account issue bob '1 ZIG'; done").expect_success();
     }
     shell(&dev, "rm $ZG_CLUSTER/audited; zg ledger audit").expect_success();
 }

@@ -45,5 +45,6 @@ mod slurm;
 mod terminal;
 mod transfers;
 mod trees;
+mod usage;
 mod users;
 mod verdicts;

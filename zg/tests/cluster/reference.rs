@@ -134,7 +134,7 @@ fn settings() {
 fn error_codes() {
     let mut text = String::from(
         "With `--json`, `zg` prints an error as an object with a `code`, and the REST API answers with the same codes. \
-         The\nledger has [codes of its own](../contracts.md). `zg run` exits with the exit code of its program.\n\n\
+         The\nledger has [codes of its own](../ledger-rules.md). `zg run` exits with the exit code of its program.\n\n\
          | code | exit code of `zg` | HTTP status | meaning |\n|---|---|---|---|\n",
     );
     for code in ErrorCode::ALL {

@@ -86,9 +86,9 @@ pub fn accounts_have_ordinary_user_names(dev: &Dev) {
         let http = Http::of_new_user(dev, name);
         let job = http.post("/api/v1/jobs", &json!({ "command": ["true"] })).json()["number"].to_string();
         assert_eq!(dev.wait(&job)["owner"], name);
-        dev.zg(&["--cluster", name, "account", "info"]).expect_success();
-        dev.zg(&["account", "issue", name, "5.0000 ZIG"]).expect_success();
-        assert!(dev.zg(&["account", "balances", name]).text().contains("5.0000 ZIG"));
+        dev.zg(&["--cluster", name, "ledger", "account", "info"]).expect_success();
+        dev.zg(&["ledger", "account", "issue", name, "5.0000 ZIG"]).expect_success();
+        assert!(dev.zg(&["ledger", "account", "balances", name]).text().contains("5.0000 ZIG"));
     }
 }
 

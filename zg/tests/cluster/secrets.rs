@@ -89,12 +89,11 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
     let _worker = Process::join("zg-worker", &dev.folder().join("worker.invitation"), &dev.folder().join("w"));
     dev.wait_until("it is up", || dev.nodes().iter().any(|node| node["account"] == "bob" && node["state"] == "up"));
     let node = dev.name_of("account", "bob");
-    dev.zg(&["account", "issue", "ann", "10.0000 ZIG"]).expect_success();
-    dev.zg(&["account", "issue", "bob", "1.0000 ZIG"]).expect_success();
-    dev.zg(&["account", "bind", "bob", &node]).expect_success();
-    by(dev, "bob", "zg market register bob --max-length 100 --price '0.0003 ZIG'").expect_success();
+    dev.zg(&["ledger", "account", "issue", "ann", "10.0000 ZIG"]).expect_success();
+
+    by(dev, "bob", "zg ledger market register bob --max-length 100 --price '0.0003 ZIG'").expect_success();
     let bought_run = || {
-        let buy = "zg --json market buy 40 '0.04 ZIG' --workers bob --redundancy 1";
+        let buy = "zg --json ledger market buy 40 '0.04 ZIG' --workers bob --redundancy 1";
         let bought: serde_json::Value =
             serde_json::from_slice(&by(dev, "ann", buy).expect_success().stdout).expect("JSON");
         let agreement = bought["result"]["address"].as_str().expect("an address").to_owned();
@@ -102,7 +101,7 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
             format!("zg -q submit --agreement {agreement} --wait --secret KEY --shell 'echo ${{#KEY}}' >&2 || true");
         let said = by(dev, "ann", &format!("{run}; zg job logs last; zg job logs last --stderr")).text();
         dev.wait_until("it is settled", || {
-            dev.json(&["market", "agreement", &agreement])["agreement"]["state"] == "SETTLED"
+            dev.json(&["ledger", "market", "agreement", &agreement])["agreement"]["state"] == "SETTLED"
         });
         said
     };
@@ -113,11 +112,12 @@ fn a_worker_of_another_account_gets_a_value_only_if_it_is_named(dev: &Dev) {
 }
 
 fn the_datadir_of_a_protocol_is_an_input_of_its_jobs(dev: &Dev) {
-    dev.zg(&["account", "issue", "ann", "10.0000 ZIG"]).expect_success();
+    dev.zg(&["ledger", "account", "issue", "ann", "10.0000 ZIG"]).expect_success();
     let data = by(dev, "ann", "zg -q file put fa").expect_success().text().trim().to_owned();
     let read = "zg run --no-input --researcher bob --time-limit 1m -- cat datadir/b.fa";
     by(dev, "bob", &format!("zg run --input {data}:d -- true")).expect_error(3, &[]);
-    let add = format!("zg protocol add Pi '5.0000 ZIG' --pay '1 ZIG/cpu-hour' --researcher bob --datadir {data}");
+    let add =
+        format!("zg ledger protocol add Pi '5.0000 ZIG' --pay '1 ZIG/cpu-hour' --researcher bob --datadir {data}");
     by(dev, "ann", &add).expect_success();
     assert_eq!(by(dev, "bob", read).expect_success().text(), "1\n2\n");
 }

@@ -62,15 +62,15 @@ fn an_invitation_works_once(dev: &Dev) {
     zg(dev, "ann", &["user", "add", "eve"]).expect_error(1, &["ann", "ask an operator"]);
     // Each person has an account of the same name in the ledger.
     for who in ["ann", "bob"] {
-        let info = zg(dev, who, &["account", "info"]).expect_success().text();
+        let info = zg(dev, who, &["ledger", "account", "info"]).expect_success().text();
         assert!(info.contains(who), "{info}");
     }
-    zg(dev, "ann", &["account", "new", "eve"]).expect_error(1, &["register other names", "ask an operator"]);
+    zg(dev, "ann", &["ledger", "account", "new", "eve"]).expect_error(1, &["register other names", "ask an operator"]);
 }
 
 fn a_token_has_the_rights_of_its_account(dev: &Dev) {
     let http = |who: &str| {
-        zg(dev, who, &["account", "new", who]).expect_success();
+        zg(dev, who, &["ledger", "account", "new", who]).expect_success();
         let token = zg(dev, who, &["token", "new"]).expect_success().text().trim().to_owned();
         Http { token, ..Http::of(dev) }
     };

@@ -41,6 +41,7 @@ pub enum LogRequest<'a> {
     Adopt(Adoption),
     StoreSecret(Box<EncryptedSecret>),
     ShareKey(KeyShares),
+    Meter(MeterReport),
     /// Imports the keys of the first nodes and operators.
     ImportKeys(&'a [AdmittedKey]),
     /// A signed command for the ledger.
@@ -50,8 +51,8 @@ pub enum LogRequest<'a> {
     FoundLedger(Box<ledger::Genesis>),
     /// Adds a block to the ledger.
     TickLedger {
-        /// The workers of the market that are up.
-        alive: Vec<ledger::Name>,
+        /// Those of the nodes that the ledger watches that are up.
+        alive: Vec<NodeId>,
         /// The jobs of running reserved containers.
         running: BTreeSet<JobId>,
     },
@@ -123,6 +124,38 @@ pub struct ResultBatch {
     /// Files of earlier jobs, which hold the reused results.
     pub references: Vec<FileId>,
     pub runs: Vec<Run>,
+}
+
+/// What the leader has learned from heartbeats since its last report.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct MeterReport {
+    #[bilrost(1)]
+    pub runs: Vec<RunProgress>,
+    /// Offered workers on which jobs have begun to fail that succeed elsewhere.
+    #[bilrost(tag(2), encoding(packed))]
+    pub suspects: Vec<NodeId>,
+}
+
+/// A run that has not ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct RunProgress {
+    #[bilrost(1)]
+    pub job: JobId,
+    #[bilrost(2)]
+    pub chunk: u32,
+    #[bilrost(3)]
+    pub attempt: u32,
+    #[bilrost(4)]
+    pub worker: NodeId,
+    /// Time since its start.
+    #[bilrost(5)]
+    pub age_us: u64,
+    /// CPU time since its start.
+    #[bilrost(6)]
+    pub cpu_us: u64,
+    /// Bytes that it uses now.
+    #[bilrost(7)]
+    pub memory: u64,
 }
 
 /// Starts a new epoch, in which this boot of a load balancer is the primary.

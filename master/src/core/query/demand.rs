@@ -98,7 +98,7 @@ impl Core {
 
     /// Number of further chunks of a job that are worth running at the same time.
     fn chunks_to_start(&self, job: &AcceptedJob, asker: Asker) -> u64 {
-        if job.control.is_held || job.control.begin_at.is_some() || !job.copies.is_empty() {
+        if job.control.is_held || job.is_over_budget || job.control.begin_at.is_some() || !job.copies.is_empty() {
             return 0;
         }
         let counts = self.counts(job);

@@ -58,7 +58,10 @@ impl Core {
         let started = parts.iter().filter_map(|job| job.started_at).min();
         let ended =
             parts.iter().filter_map(|job| job.finished_at).max().filter(|_| counts.waiting + counts.running == 0);
+        let mut used = wire::usage::MeteredUse::default();
+        parts.iter().for_each(|job| used.add(&job.used));
         JobRecord {
+            used,
             state: needed.job_state(),
             submitted_at: graph.submitted_at,
             started_at: started,
@@ -110,6 +113,10 @@ impl Core {
             requirements: job.shape().requirements,
             load: load_of(runs.values()),
             reused: job.settings.cache.as_ref().map(|_| job.reused),
+            project: job.project,
+            used: job.used,
+            over_budget: self.state.usage.obstacle(job).filter(|_| job.is_live()),
+            kept_copies: job.kept_copies.clone(),
         }
     }
 

@@ -1,13 +1,17 @@
-//! What running chunks hold and use, according to the heartbeats of their workers.
+//! What running chunks hold and use, according to the heartbeats of their workers, and what the meter has counted.
 
 use std::collections::BTreeMap;
 
+use wire::query::{ListUsage, Page, Paging};
 use wire::quota::LimitKind;
 use wire::record::{AccountRecord, AccountUse, RunLoad};
+use wire::usage::{BudgetRecord, UsageRecord};
 use wire::{AccountId, Resources};
 
 use super::super::Core;
 use super::super::presence::ReportedRun;
+use super::super::state::{Caller, UsageKey};
+use super::page::by_position;
 
 /// The sum of what these runs use. `None` if none is measured.
 pub(super) fn load_of<'a>(runs: impl Iterator<Item = &'a ReportedRun>) -> Option<RunLoad> {
@@ -15,6 +19,26 @@ pub(super) fn load_of<'a>(runs: impl Iterator<Item = &'a ReportedRun>) -> Option
 }
 
 impl Core {
+    pub(super) fn usage(&self, by: Caller, list: &ListUsage) -> Page<UsageRecord> {
+        let account = by.account();
+        let owns =
+            |project: AccountId| self.state.projects.get(project).is_some_and(|project| project.owner == account);
+        let may_see = |key: &UsageKey| {
+            by == Caller::Operator
+                || key.account == account
+                || key.node_owner == Some(account)
+                || key.project.is_some_and(owns)
+        };
+        let is_selected = |key: &UsageKey| may_see(key) && list.of.is_none_or(|holder| key.is_of(holder));
+        by_position(self.state.usage.report(list.by, list.since, is_selected).into_iter(), list.page)
+    }
+
+    pub(super) fn budgets(&self, by: Caller, paging: Paging) -> Page<BudgetRecord> {
+        let is_member = |holder| self.state.projects.get(holder).is_some_and(|project| project.has(by.account()));
+        let may_see = |it: &&BudgetRecord| by == Caller::Operator || it.holder == by.account() || is_member(it.holder);
+        by_position(self.state.usage.budgets().filter(may_see).copied(), paging)
+    }
+
     /// What the running chunks of each account have asked for.
     pub(super) fn held_by_accounts(&self) -> BTreeMap<AccountId, Resources> {
         let mut held = BTreeMap::<AccountId, Resources>::new();

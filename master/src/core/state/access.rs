@@ -11,6 +11,7 @@ use wire::record::NodeRecord;
 use wire::{AccountId, JobId, Record, Role, Scope, ToMaster};
 
 use wire::change::{AccessChange, JobStep, NodeStep, PinStep};
+use wire::usage::ProjectStep;
 
 use super::super::entry::{Cancel, JobChange, LogRequest, Submit};
 use super::admin_events::{EVENT_DAYS, RECENT_EVENTS_MAX};
@@ -142,11 +143,13 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::GetDemand(_)
         | AnyQuestion::ListCachedJobs(_)
         | AnyQuestion::ListSecrets(_)
+        | AnyQuestion::ListUsage(_)
+        | AnyQuestion::ListBudgets(_)
+        | AnyQuestion::ListProjects(_)
+        | AnyQuestion::ReadJournal(_)
         | AnyQuestion::GetDefinition(_) => (!is_worker, "clients"),
         AnyQuestion::CheckShown(_) | AnyQuestion::CheckStored(_) => (is_worker || is_operator, "workers"),
         AnyQuestion::CheckReadable(_) => (is_operator, "nodes"),
-        // It contains the signed commands of all accounts, with the parameters of their task runs.
-        AnyQuestion::ReadJournal(_) => (is_operator, "operators"),
         AnyQuestion::FindTokenOwner(_) => (is_operator || by == Caller::Account(gateway_account()), "gateways"),
         AnyQuestion::GetJobSecrets(_) => (role.is_none_or(|role| role == Role::Worker), "workers"),
         AnyQuestion::GetGatewayKey(_) | AnyQuestion::GetRegistryLogin(_) => (role == Some(Role::Gateway), "gateways"),
@@ -196,7 +199,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         && state.jobs.get(job).is_some_and(|job| job.settings.port.is_some())
     {
         return Err(RequestOutcome::not_allowed(
-            "to stop a reserved container, delete its reservation: zg reservation sign-delete",
+            "to stop a reserved container, delete its reservation: zg ledger reservation sign-delete",
         ));
     }
     match request {
@@ -237,6 +240,18 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
             Err(needs_operator(account, "start workers for all accounts"))
         }
         LogRequest::ChangeAccess(AccessChange::SetQuotas { .. }) => Err(needs_operator(account, "set limits or pools")),
+        LogRequest::ChangeAccess(AccessChange::SetBudget { .. }) => Err(needs_operator(account, "set budgets")),
+        LogRequest::ChangeAccess(AccessChange::ChangeProject { name, step }) => {
+            let owner = state.projects.get(*name).map(|project| project.owner);
+            match (*step, owner.filter(|owner| *owner != account)) {
+                (ProjectStep::Create(owner), _) if owner != account => {
+                    Err(needs_operator(account, "create projects for others"))
+                }
+                (ProjectStep::RemoveMember(member), _) if member == account => Ok(()),
+                (ProjectStep::Create(_), _) | (_, None) => Ok(()),
+                (_, Some(owner)) => Err(RequestOutcome::not_allowed(format!("only {owner} may change project {name}"))),
+            }
+        }
         LogRequest::ChangeAccess(change) => {
             let is_own = match change {
                 // An account may invite its own other machines, and workers that run only its jobs.
@@ -254,7 +269,9 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
                 AccessChange::Join { .. }
                 | AccessChange::Remove { .. }
                 | AccessChange::SetUnixUser { .. }
-                | AccessChange::SetQuotas { .. } => false,
+                | AccessChange::SetQuotas { .. }
+                | AccessChange::SetBudget { .. }
+                | AccessChange::ChangeProject { .. } => false,
             };
             if is_own { Ok(()) } else { Err(needs_operator(account, "change the access of others")) }
         }
@@ -264,6 +281,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         | LogRequest::Register(_)
         | LogRequest::Lost(..)
         | LogRequest::Survived(_)
+        | LogRequest::Meter(_)
         | LogRequest::GrantEpoch(_)
         | LogRequest::ArchiveSegment(_)
         | LogRequest::ArchiveShard(_)
@@ -305,7 +323,7 @@ fn check_worker(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
     let has_own_key =
         |record: &NodeRecord| state.directory.account_of(record.public_key).unwrap_or_default() == account;
     let is_allowed = matches!(request, LogRequest::Register(record) if record.role == Role::Worker && has_own_key(record))
-        || matches!(request, LogRequest::Results(results) if is_own(&results.job))
+        || matches!(request, LogRequest::Results(results) if is_own(&results.job) || state.jobs[&results.job].has_dismissed(results.worker))
         || matches!(request, LogRequest::ChangeNode(change) if matches!(change.step, NodeStep::Leave { .. }));
     if is_allowed {
         return Ok(());
@@ -395,6 +413,7 @@ fn check_submit(state: &State, account: AccountId, submit: &Submit<'_>) -> Resul
     }
     if let Some(JobPayment { researcher: other, .. }) = spec.payment
         && Name::of(other) != Name::of(account)
+        && state.projects.get(other).is_none()
     {
         let detail =
             format!("account {account} may not submit jobs that {other} pays for: leave out --researcher {other}");

@@ -11,6 +11,7 @@ use wire::record::EventRecord;
 use wire::{AccountId, JobId, WallTime};
 
 use wire::change::{AccessChange, MasterStep, NamedUser, NodeStep};
+use wire::usage::{HOUR_US, ProjectStep};
 
 use super::super::entry::LogRequest;
 use super::State;
@@ -107,6 +108,22 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             AccessChange::SetAllocator(_) | AccessChange::RemoveAllocator { .. } | AccessChange::SetSecret(_) => {
                 return None;
             }
+            AccessChange::SetBudget { holder, unit, budget: Some(budget) } => {
+                format!(
+                    "set the budget of {holder} to {} {unit} per {}",
+                    budget.limit_us as f64 / HOUR_US as f64,
+                    budget.period
+                )
+            }
+            AccessChange::SetBudget { holder, unit, budget: None } => {
+                format!("remove the budget of {holder} in {unit}")
+            }
+            AccessChange::ChangeProject { name, step } => match step {
+                ProjectStep::Create(owner) => format!("create project {name} for {owner}"),
+                ProjectStep::AddMember(member) => format!("add {member} to project {name}"),
+                ProjectStep::RemoveMember(member) => format!("remove {member} from project {name}"),
+                ProjectStep::Remove => format!("remove project {name}"),
+            },
             AccessChange::RemoveSecret { name } => format!("remove the secret {name}"),
             AccessChange::Invite(invited) if invited.allocation.is_some() => GUESTS_INVITED.into(),
             AccessChange::Join { is_guest: true, .. } => GUESTS_JOINED.into(),
@@ -150,6 +167,7 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
         | LogRequest::Register(_)
         | LogRequest::Lost(..)
         | LogRequest::Survived(_)
+        | LogRequest::Meter(_)
         | LogRequest::GrantEpoch(_)
         | LogRequest::RecordFile(_)
         | LogRequest::ArchiveSegment(_)

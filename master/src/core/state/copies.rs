@@ -1,14 +1,16 @@
 //! Copies of a job: different nodes run the same chunks, and their outputs are compared.
 //!
 //! A job has copies if it requests `redundancy`, or while it runs on nodes bought through a market agreement. The
-//! original job then runs nothing itself. A chunk ends once it has ended in all copies, and takes the output that more
-//! than half of them produced. The outputs of copies are hidden until the job has ended, so that a worker cannot
-//! plagiarize another.
+//! original job then runs nothing itself. A chunk is decided when more than half of the requested copies have produced
+//! the same output, and its other runs are canceled. Without a majority it runs once more on a worker of a further owner,
+//! or else it fails. The outputs of copies are hidden until the job has ended, so that a worker cannot plagiarize another.
+//!
+//! Comparing protects results, not money: it changes neither pay nor reputation.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ledger::{ComparedChunks, Ledger, Name};
+use ledger::{Ledger, Name};
 use wire::event::LogEvent;
 use wire::job::{Dependency, JobAdditions, JobControl, JobCopy, JobSpec};
 use wire::range_map::complement;
@@ -18,34 +20,32 @@ use wire::run::Run;
 use wire::{AccountId, Cause, ChunkRange, ChunkSet, ChunkState, FileId, Hash, JobId, NodeId, Role, WallTime};
 
 use super::super::entry::submit_of;
-use super::job::BillingClock;
 use super::job::{JobChanges, JobPlacement};
 use super::{AcceptedJob, AcceptedResult, AppliedEntry, RequestOutcome, State};
 
-/// Maximum number of a job's chunks that testers run again.
-const SAMPLE_MAX: u64 = 8;
-/// Maximum number of copies of a job.
+/// Maximum number of requested copies of a job, and of those that are added for chunks without a majority.
 const REDUNDANCY_MAX: u32 = 100;
 /// Maximum number of chunks in a job with copies. Their results stay in memory until they are compared.
 pub(super) const COMPARED_MAX: u64 = 1_000_000;
 
-/// Ledger blocks without a heartbeat after which chunks are decided without that worker.
-const SILENCE_MAX: u64 = 10;
-
 /// The outcome of a chunk in one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum CopyOutput {
-    Made {
-        exit_code: Option<u8>,
-        signal: Option<u8>,
-        cause: Cause,
-        digest: Hash,
-    },
-    /// The chunk's workers were lost too often.
-    Lost,
+struct CopyOutput {
+    exit_code: Option<u8>,
+    signal: Option<u8>,
+    cause: Cause,
+    digest: Hash,
 }
 
-/// How a chunk ends after all copies have run it.
+/// The result of a chunk in one copy.
+#[derive(Clone, Copy, Debug)]
+struct Vote {
+    copy: JobId,
+    output: CopyOutput,
+    accepted: AcceptedResult,
+}
+
+/// How a chunk ends.
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
     Accepted(AcceptedResult),
@@ -61,7 +61,7 @@ enum Verdict {
 enum NodeOwner {
     /// A node that belongs to no account.
     Itself(NodeId),
-    Account(Name),
+    Account(AccountId),
 }
 
 impl AcceptedJob {
@@ -74,8 +74,19 @@ impl AcceptedJob {
             number: self.copies.len() as u32 + 1,
             seller: seller.map(Name::account),
             after: self.settings.after.iter().filter(is_open).copied().collect(),
+            is_check: false,
         };
         self.frame_with(copy, &JobAdditions { copy: Some(added), service: None })
+    }
+
+    /// True if this copy of it was added for chunks without a majority.
+    fn has_added(&self, copy: &AcceptedJob) -> bool {
+        copy.settings.copy.as_ref().is_some_and(|copy| copy.number > self.requested_copies)
+    }
+
+    /// True if the chunk has finished or failed in this job.
+    fn has_tried(&self, chunk: u32) -> bool {
+        matches!(self.ended_state(chunk), Some(ChunkState::Finished | ChunkState::Failed))
     }
 
     /// The seller who runs this copy under an agreement.
@@ -147,7 +158,8 @@ impl State {
             let detail = format!("with --redundancy, a job is limited to {COMPARED_MAX} chunks: submit several jobs");
             return Err(RequestOutcome::refused(detail));
         }
-        let most = self.worker_owners(owner).len().min(REDUNDANCY_MAX as usize);
+        let protocol = self.payer(spec)?.zip(spec.payment.map(|payment| Name::of(payment.researcher)));
+        let most = self.worker_owners(owner, &self.admitted_for(protocol)).len().min(REDUNDANCY_MAX as usize);
         if copies as usize > most {
             let detail = format!(
                 "--redundancy {copies} needs workers of {copies} different owners, but the maximum here is {most}"
@@ -157,70 +169,77 @@ impl State {
         Ok(())
     }
 
-    /// The owners of the workers that may run jobs of `account`, each with its nodes.
-    fn worker_owners(&self, account: AccountId) -> BTreeMap<NodeOwner, BTreeSet<NodeId>> {
+    /// The owners of the workers that serve `account` or are admitted, each with its nodes.
+    fn worker_owners(
+        &self,
+        account: AccountId,
+        admitted: &BTreeMap<NodeId, u64>,
+    ) -> BTreeMap<NodeOwner, BTreeSet<NodeId>> {
         let mut owners = BTreeMap::<NodeOwner, BTreeSet<NodeId>>::new();
-        let serves = |node: &&NodeRecord| node.role == Role::Worker && node.serves(account);
+        let serves =
+            |node: &&NodeRecord| node.role == Role::Worker && node.serves(account) || admitted.contains_key(&node.node);
         for node in self.nodes.values().filter(serves) {
-            owners.entry(self.node_owner(node)).or_default().insert(node.node);
+            owners.entry(self.node_owner(node.node)).or_default().insert(node.node);
         }
         owners
     }
 
-    fn node_owner(&self, node: &NodeRecord) -> NodeOwner {
-        let bound = self.ledger.as_ref().and_then(|ledger| ledger.account_of_node(node.node.0));
-        let inviter = node.account.filter(|account| !account.is_operators()).map(Name::of);
-        bound.or(inviter).map_or(NodeOwner::Itself(node.node), NodeOwner::Account)
+    fn node_owner(&self, node: NodeId) -> NodeOwner {
+        self.owner_of_node(node).map_or(NodeOwner::Itself(node), NodeOwner::Account)
     }
 
-    /// Creates the copies of a new job that requests redundancy. No two copies run on workers of the same owner.
+    /// Creates the copies of a new job that requests redundancy.
     pub(super) fn add_redundant_copies(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        let known = &self.jobs[&job];
+        let known = self.jobs.get_mut(&job).expect("the job exists");
         // Its dependencies may have failed already.
         let Some(count) = known.settings.redundancy.filter(|_| known.is_live()) else { return };
-        let (count, owner) = (count as usize, known.owner);
-        let mut placements = vec![JobPlacement::default(); count];
-        for (position, nodes) in self.worker_owners(owner).into_values().enumerate() {
-            placements[position % count].nodes.extend(nodes);
+        known.requested_copies = count;
+        for _ in 0..count {
+            self.add_copy(job, None, JobPlacement::default(), None, applied);
         }
-        for placement in placements {
-            self.add_copy(job, None, placement, None, applied);
-        }
+        self.place_copies(job, applied);
         self.report_control(job, applied);
     }
 
-    /// Adds a new worker to the placement of one copy of each redundant job.
-    pub(super) fn share_new_worker(&mut self, node: &NodeRecord, applied: &mut AppliedEntry<'_>) {
-        let owner = self.node_owner(node);
-        let originals = self.redundant.iter().map(|id| &self.jobs[id]);
-        let mut placed = Vec::new();
-        for job in originals.filter(|job| node.serves(job.owner)) {
-            let copies: Vec<(JobId, &BTreeSet<NodeId>)> =
-                job.copies.iter().filter_map(|id| Some((*id, &self.jobs[id].placement.as_ref()?.nodes))).collect();
-            let is_same = |other: &NodeId| self.nodes.get(other).is_some_and(|known| self.node_owner(known) == owner);
-            let known = copies.iter().find(|(_, nodes)| nodes.iter().any(is_same));
-            let smallest = copies.iter().min_by_key(|(_, nodes)| nodes.len());
-            placed.extend(known.or(smallest).filter(|(_, nodes)| !nodes.contains(&node.node)).map(|(id, _)| *id));
+    /// Divides the allowed workers among the copies of a redundant job, so that no two run on workers of the same owner.
+    /// An owner stays with its copy. Copies that were added later get no new workers.
+    pub(super) fn place_copies(&mut self, id: JobId, applied: &mut AppliedEntry<'_>) {
+        let job = &self.jobs[&id];
+        let admitted = self.admitted_hosts(job);
+        let mut placed: Vec<(&AcceptedJob, BTreeSet<NodeId>)> =
+            job.copies.iter().map(|copy| (&self.jobs[copy], BTreeSet::new())).collect();
+        placed.sort_by_key(|(copy, _)| copy.number);
+        let requested = placed.len().min(job.requested_copies as usize);
+        let before = |copy: &AcceptedJob| copy.placement.clone().unwrap_or_default();
+        let mut copy_of = BTreeMap::new();
+        for (position, (copy, nodes)) in placed.iter_mut().enumerate() {
+            let JobPlacement { nodes: known, admitted: was_admitted, dismissed, .. } = before(copy);
+            if position < requested {
+                copy_of.extend(known.iter().chain(&dismissed).map(|node| (self.node_owner(*node), position)));
+            }
+            nodes.extend(
+                known.into_iter().filter(|node| !was_admitted.contains_key(node) || admitted.contains_key(node)),
+            );
         }
-        for copy in placed {
-            let placement = self.jobs.get_mut(&copy).and_then(|job| job.placement.as_mut()).expect("found above");
-            placement.nodes.insert(node.node);
-            self.report_placement(copy, applied);
+        for (owner, nodes) in self.worker_owners(job.owner, &admitted) {
+            let smallest = (0..requested).min_by_key(|position| placed[*position].1.len());
+            if let Some(position) = copy_of.get(&owner).copied().or(smallest) {
+                placed[position].1.extend(nodes);
+            }
+        }
+        let live = placed.into_iter().filter(|(copy, _)| copy.is_live());
+        for (copy, nodes) in live.map(|(copy, nodes)| (copy.job, nodes)).collect::<Vec<_>>() {
+            self.place(copy, nodes, &admitted, applied);
         }
     }
 
-    /// Runs the jobs of active agreements on the nodes that the agreements have bought. Testers get a random sample of
-    /// the chunks.
+    /// Runs the checks of agreements, and then their jobs on the nodes that they have bought.
     pub(super) fn serve_agreements(&mut self, applied: &mut AppliedEntry<'_>) {
+        self.serve_checks(applied);
         let Some(ledger) = &self.ledger else { return };
-        let mut served = BTreeMap::new();
-        for (address, job, agreement) in ledger.served_agreements() {
-            let workers = agreement.workers.iter().filter(|worker| !worker.is_no_show);
-            let workers = workers.map(|worker| (worker.account, false));
-            let accounts: Vec<(Name, bool)> =
-                workers.chain(agreement.testers.iter().map(|tester| (tester.account, true))).collect();
-            served.insert(JobId(job), (address, accounts));
-        }
+        let served =
+            ledger.served_agreements().map(|(address, job, agreement)| (JobId(job), (address, agreement.clone())));
+        let served: BTreeMap<_, _> = served.collect();
         let is_over = |job: &&JobId| {
             let known = &self.jobs[job];
             known.settings.redundancy.is_none() && !known.copies.is_empty() && !served.contains_key(job)
@@ -229,95 +248,38 @@ impl State {
         for job in over {
             self.end_copies(job, applied);
         }
-        for (job, (address, accounts)) in served {
-            if !self.jobs.get(&job).is_some_and(AcceptedJob::is_live) {
+        for (job, (address, agreement)) in served {
+            let Some(known) = self.jobs.get_mut(&job).filter(|known| known.is_live()) else {
                 let stamp = self.stamp.0;
                 let ended = self.ledger.as_mut().map(|ledger| ledger.end_agreement(address, stamp).record);
                 applied.journal.extend(ended.unwrap_or_default());
                 continue;
-            }
-            let sample = self.sample(job);
-            let had_copies = !self.jobs[&job].copies.is_empty();
-            let silent: Vec<Name> =
-                accounts.iter().map(|(account, _)| *account).filter(|it| self.is_silent(*it)).collect();
-            for (account, is_tester) in accounts {
-                let Some(node) = self.node_of(account) else { continue };
-                let placement = JobPlacement { nodes: BTreeSet::from([node]), is_exclusive: !is_tester };
-                self.add_copy(job, Some(account), placement, is_tester.then_some(&sample), applied);
-            }
-            if !had_copies {
+            };
+            if known.copies.is_empty() {
+                known.requested_copies = agreement.redundancy;
+                for worker in agreement.serving() {
+                    let placement = JobPlacement { is_exclusive: true, ..JobPlacement::on(NodeId(worker.node)) };
+                    self.add_copy(job, Some(worker.account), placement, None, applied);
+                }
                 self.report_control(job, applied);
             }
-            for account in silent {
-                self.decide_without(job, account, applied);
+            for worker in agreement.workers.iter().filter(|worker| worker.has_left) {
+                if let Some(copy) = self.copy_for(job, worker.account) {
+                    self.cancel_whole(copy, applied);
+                }
             }
         }
     }
 
-    /// True if the masters have received no heartbeat from a seller's node for a while.
-    fn is_silent(&self, account: Name) -> bool {
-        self.ledger.as_ref().is_some_and(|ledger| ledger.silence(account) > SILENCE_MAX)
-    }
-
-    /// Cancels chunks in the copy of a silent worker if more than half of the expected workers have already run them,
-    /// so that these chunks can be decided. Otherwise the work of the other workers would be lost when the agreement
-    /// ends.
-    fn decide_without(&mut self, job: JobId, account: Name, applied: &mut AppliedEntry<'_>) {
-        let Some(silent) = self.copy_for(job, account) else { return };
-        let copies: Vec<&AcceptedJob> = self.jobs[&job].copies.iter().map(|copy| &self.jobs[copy]).collect();
-        let is_decided = |chunk: &u32| {
-            let has_run = |copy: &&&AcceptedJob| {
-                copy.lost.contains(*chunk) || !copy.results.read(ChunkRange::one(*chunk)).is_empty()
-            };
-            copies.iter().filter(has_run).count() > copies.iter().filter(|copy| copy.open.contains(*chunk)).count()
-        };
-        let decided: ChunkSet = self.jobs[&silent].open.iter().filter(is_decided).map(ChunkRange::one).collect();
-        let stamp = self.stamp;
-        for range in decided.ranges() {
-            // A failure in an earlier range may have ended the job and deleted its copies.
-            let Ok(changes) = self.change(silent, |copy| copy.cancel(range, &[], stamp)) else { return };
-            self.finish_changes(silent, changes, applied);
-        }
-    }
-
-    /// The worker that provides the capacity which an account has sold.
-    fn node_of(&self, account: Name) -> Option<NodeId> {
-        let bound = self.ledger.as_ref()?.account(account)?.node.map(NodeId);
-        let mut own = self.workers_of(|owner| Name::of(owner) == account);
-        bound.filter(|node| self.nodes.contains_key(node)).or_else(|| own.next().map(|node| node.node))
-    }
-
-    /// Picks random chunks that have not ended, for testers. Workers cannot predict them, because the seed is `chain`,
-    /// which only masters have.
-    fn sample(&self, job: JobId) -> ChunkSet {
-        let open = &self.jobs[&job].open;
-        let count = u64::from(self.jobs[&job].settings.chunk_count);
-        let mut sample = ChunkSet::new();
-        for number in 0..SAMPLE_MAX * 8 {
-            let hash = content::hash_bytes(&[&self.chain.0[..], &job.0, &number.to_le_bytes()].concat()).0;
-            let random = u64::from_le_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
-            // If the random chunk has ended, take the next open one.
-            let chunk = open.iter_from((random % count) as u32).next().or_else(|| open.first());
-            sample.insert(ChunkRange::one(chunk.expect("a live job has open chunks")));
-            if sample.len() == SAMPLE_MAX.min(open.len()) {
-                break;
-            }
-        }
-        sample
-    }
-
-    /// Adds a copy, unless it exists. If a sample is given, the copy runs only those chunks.
+    /// Adds a copy. It runs the chunks of `only`, or else all that are open.
     fn add_copy(
         &mut self,
         job: JobId,
         seller: Option<Name>,
         placement: JobPlacement,
-        sample: Option<&ChunkSet>,
+        only: Option<&ChunkSet>,
         applied: &mut AppliedEntry<'_>,
     ) {
-        if seller.is_some_and(|seller| self.copy_for(job, seller).is_some()) {
-            return;
-        }
         let holder = seller.map_or(self.jobs[&job].copies.len() as u64 + 1, |seller| seller.0);
         // The first choice can be taken: anybody can predict it, and an earlier copy may have been kept.
         let mut copy = JobId(ledger::copy_id(job.0, holder));
@@ -338,7 +300,7 @@ impl State {
         applied.events.push(LogEvent::JobAccepted { number, submitted_at: self.stamp, owner, frame: accepted });
         self.report_placement(copy, applied);
         self.report_control(copy, applied);
-        let run = sample.unwrap_or(&open);
+        let run = only.unwrap_or(&open);
         let stamp = self.stamp;
         let skipped = complement(ChunkRange::new(0, submit.chunk_count), run.ranges());
         let skip = |copy: &mut AcceptedJob| skipped.iter().map(|range| copy.cancel(*range, &[], stamp)).collect();
@@ -360,30 +322,29 @@ impl State {
     fn end_copies(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
         let copies = std::mem::take(&mut self.jobs.get_mut(&job).expect("the job exists").copies);
         for copy in &copies {
-            let (range, stamp) = (self.jobs[copy].range(), self.stamp);
-            let changes = self.change(*copy, |copy| copy.cancel(range, &[], stamp)).expect("the copy exists");
-            self.finish_changes(*copy, changes, applied);
+            self.cancel_whole(*copy, applied);
         }
-        self.forget_copies(&copies, applied);
+        self.forget_copies(job, &copies, applied);
         self.report_control(job, applied);
     }
 
     /// Deletes the copies of an ended job. Copies that disagreed with the majority are kept for inspection.
-    pub(super) fn forget_copies(&mut self, copies: &BTreeSet<JobId>, applied: &mut AppliedEntry<'_>) {
+    pub(super) fn forget_copies(&mut self, job: JobId, copies: &BTreeSet<JobId>, applied: &mut AppliedEntry<'_>) {
         for copy in copies {
             self.change(*copy, |copy| copy.is_hidden = false).expect("the copy exists");
             if !self.jobs[copy].has_differed {
                 // This fails, and the copy stays, if another job uses its results.
                 let _ = self.forget(*copy);
             }
-            if self.jobs.contains_key(copy) {
+            if let Some(number) = self.jobs.get(copy).map(|kept| kept.number) {
+                self.jobs.get_mut(&job).expect("the job exists").kept_copies.push(number);
                 self.report_control(*copy, applied);
             }
         }
     }
 
     /// Propagates ended chunks between a job and its copies. If the job is a copy, compares its ended chunks with the
-    /// other copies. If it is an original, cancels its canceled and aborted chunks in all copies. Returns the other
+    /// other copies. If it is an original, cancels its ended chunks in all copies. Returns the other
     /// jobs that changed.
     pub(super) fn follow_copies(
         &mut self,
@@ -391,78 +352,108 @@ impl State {
         changes: &JobChanges,
         applied: &mut AppliedEntry<'_>,
     ) -> Vec<(JobId, JobChanges)> {
-        let [finished, failed, canceled, aborted] = changes.ended();
+        let ended: Vec<ChunkRange> = changes.ended().iter().flatten().copied().collect();
         if let Some(original) = self.original(job).map(|original| original.job) {
-            let ended: Vec<ChunkRange> = [finished, failed, canceled, aborted].into_iter().flatten().copied().collect();
             return self.compare(original, &ended, applied).map(|changes| (original, changes)).into_iter().collect();
         }
-        let stopped: Vec<ChunkRange> = canceled.iter().chain(aborted).copied().collect();
         let (copies, stamp) = (self.jobs[&job].copies.clone(), self.stamp);
-        let copies = copies.into_iter().filter(|_| !stopped.is_empty());
+
         let mut others = Vec::new();
         for copy in copies {
-            for range in &stopped {
-                others.extend(self.change(copy, |copy| copy.cancel(*range, &[], stamp)).ok().map(|it| (copy, it)));
+            for range in &ended {
+                let changes = self.change(copy, |copy| copy.cancel(*range, &[], stamp)).ok();
+                others.extend(changes.filter(|changes| changes.changed > 0).map(|changes| (copy, changes)));
             }
         }
         others
     }
 
-    /// Decides the chunks in `ended` that have ended in all copies.
+    /// Decides the chunks in `ended` that have a majority, and deals with those that can no longer get one.
     fn compare(&mut self, original: JobId, ended: &[ChunkRange], applied: &mut AppliedEntry<'_>) -> Option<JobChanges> {
         let job = &self.jobs[&original];
         let copies: Vec<&AcceptedJob> = job.copies.iter().map(|copy| &self.jobs[copy]).collect();
-        let mut decided: ChunkSet = ended.iter().flat_map(|range| job.open.ranges_in(*range)).collect();
-        for copy in &copies {
-            decided.subtract(&copy.open);
+        let requested = job.requested_copies as usize;
+        // While an added copy runs, other chunks without a majority wait for the next one.
+        let is_adding = copies.iter().any(|copy| copy.is_live() && job.has_added(copy));
+        let mut chunks: ChunkSet = ended.iter().flat_map(|range| job.open.ranges_in(*range)).collect();
+        if !is_adding && copies.len() > requested {
+            let mut waiting = job.open.clone();
+            copies.iter().for_each(|copy| waiting.subtract(&copy.open));
+            chunks.union_with(&waiting);
         }
-        if decided.is_empty() {
-            return None;
+        let (mut verdicts, mut differing, mut disputed) = (Vec::new(), BTreeSet::new(), Vec::new());
+        for (chunk, votes) in chunks.ranges().flat_map(|range| votes_in(&copies, range)) {
+            let outputs: Vec<CopyOutput> = votes.iter().map(|vote| vote.output).collect();
+            if let Some(right) = ledger::majority(&outputs, requested) {
+                differing.extend(votes.iter().filter(|vote| vote.output != *right).map(|vote| vote.copy));
+                verdicts.extend(
+                    votes.iter().find(|vote| vote.output == *right).map(|vote| Verdict::Accepted(vote.accepted)),
+                );
+            } else if copies.iter().all(|copy| !copy.open.contains(chunk)) {
+                disputed.push((chunk, votes));
+            }
         }
-        let mut tally: Vec<ComparedChunks> = copies
-            .iter()
-            .map(|copy| ComparedChunks { account: copy.seller().unwrap_or_default(), ..Default::default() })
-            .collect();
-        let mut used = BTreeMap::new();
-        let verdicts: Vec<Verdict> = decided
-            .ranges()
-            .flat_map(|range| compare_range(&copies, range, &mut tally, &mut used, self.billing_clock()))
-            .collect();
-        let is_file = |verdict: &Verdict| match verdict {
+        let mut further: Option<(BTreeSet<NodeId>, ChunkSet)> = None;
+        let admitted = self.admitted_hosts(job);
+        let may_add = job.settings.redundancy.is_some() && copies.len() < requested + REDUNDANCY_MAX as usize;
+        let owners =
+            if may_add && !disputed.is_empty() { self.worker_owners(job.owner, &admitted) } else { BTreeMap::new() };
+        for (chunk, votes) in disputed {
+            let voters: BTreeSet<NodeOwner> = votes.iter().map(|vote| self.node_owner(vote.accepted.worker)).collect();
+            let others = owners.iter().filter(|(owner, _)| !voters.contains(owner));
+            let nodes: BTreeSet<NodeId> = others.flat_map(|(_, nodes)| nodes.iter().copied()).collect();
+            let was_added = copies.iter().any(|copy| job.has_added(copy) && copy.has_tried(chunk));
+            if nodes.is_empty() || was_added || votes.is_empty() {
+                differing.extend(votes.iter().map(|vote| vote.copy));
+                verdicts.push(match votes.first() {
+                    Some(vote) => Verdict::Disputed(vote.accepted),
+                    None if copies.iter().any(|copy| copy.lost.contains(chunk)) => Verdict::Lost(chunk),
+                    None => Verdict::Canceled(chunk),
+                });
+            } else if !is_adding {
+                let (chosen, chunks) = further.get_or_insert_with(|| (nodes.clone(), ChunkSet::new()));
+                if chosen.is_subset(&nodes) {
+                    chunks.insert(ChunkRange::one(chunk));
+                }
+            }
+        }
+        let changes = (!verdicts.is_empty()).then(|| self.decide(original, &verdicts, differing));
+        if let Some((nodes, chunks)) = further.filter(|_| self.jobs[&original].is_live()) {
+            let admitted = admitted.into_iter().filter(|(node, _)| nodes.contains(node)).collect();
+            self.add_copy(
+                original,
+                None,
+                JobPlacement { nodes, admitted, ..JobPlacement::default() },
+                Some(&chunks),
+                applied,
+            );
+        }
+        changes
+    }
+
+    /// Ends chunks of a job. The `differing` copies are kept for inspection.
+    fn decide(&mut self, original: JobId, verdicts: &[Verdict], differing: BTreeSet<JobId>) -> JobChanges {
+        let stamp = self.stamp;
+        let changes = self.change(original, |job| job.conclude(verdicts, stamp)).expect("the job exists");
+        let file_of = |verdict: &Verdict| match verdict {
             Verdict::Accepted(accepted) => accepted.result.bundle.map(|bundle| bundle.file),
             Verdict::Disputed(_) | Verdict::Lost(_) | Verdict::Canceled(_) => None,
         };
-        let files: BTreeSet<FileId> = verdicts.iter().filter_map(is_file).collect();
-        let ids: Vec<JobId> = job.copies.iter().copied().collect();
-        let (number, is_paid) = (job.number, job.payer.is_some());
-        let stamp = self.stamp;
-        let changes = self.change(original, |job| job.conclude(&verdicts, stamp)).expect("the job exists");
-        files.into_iter().for_each(|file| self.keep_for(original, file));
-        for (copy, chunks) in ids.iter().zip(&tally) {
-            let known = self.jobs.get_mut(copy).expect("the copy exists");
-            decided.ranges().for_each(|range| drop(known.digests.remove(range)));
-            if chunks.differed > 0 && !std::mem::replace(&mut known.has_differed, true) {
-                let detail = format!(
-                    "outputs of job {} differ from those of the other copies of job {number} in {} chunks",
-                    known.number, chunks.differed
-                );
-                self.admin_events.push(stamp, known.owner, detail);
+        for file in verdicts.iter().filter_map(file_of).collect::<BTreeSet<FileId>>() {
+            self.keep_for(original, file);
+        }
+        let AcceptedJob { number, copies, .. } = &self.jobs[&original];
+        let number = *number;
+        for id in copies.clone() {
+            let copy = self.jobs.get_mut(&id).expect("the copy exists");
+            changes.ended().iter().flatten().for_each(|range| drop(copy.digests.remove(*range)));
+            if differing.contains(&id) && !std::mem::replace(&mut copy.has_differed, true) {
+                let detail =
+                    format!("outputs of job {} differ from those of other copies of job {number}", copy.number);
+                self.admin_events.push(stamp, copy.owner, detail);
             }
         }
-        for (worker, cpu_us) in used.into_iter().filter(|_| is_paid) {
-            self.meter(original, (worker, self.epoch.number), cpu_us, &mut applied.journal);
-        }
-        self.report_comparison(original, &tally, &mut applied.journal);
-        Some(changes)
-    }
-
-    /// Reports to the ledger which workers agreed with the majority, if an agreement serves the job.
-    fn report_comparison(&mut self, job: JobId, tally: &[ComparedChunks], journal: &mut Vec<u8>) {
-        let Some(ledger) = &mut self.ledger else { return };
-        let found = ledger.served_agreements().find(|(_, served, _)| *served == job.0).map(|(address, ..)| address);
-        if let Some(address) = found {
-            journal.extend(ledger.compare(address, tally, self.stamp.0).record);
-        }
+        changes
     }
 
     /// Ends the agreement, if any, under which an ended job ran.
@@ -474,53 +465,21 @@ impl State {
 
 /// The event that announces a job's placement. `None` if the job may run anywhere.
 pub fn placed_event(job: &AcceptedJob) -> Option<LogEvent<'static>> {
-    let JobPlacement { nodes, is_exclusive } = job.placement.as_ref()?;
-    Some(LogEvent::JobPlaced { job: job.job, nodes: nodes.iter().copied().collect(), is_exclusive: *is_exclusive })
+    let JobPlacement { nodes, is_exclusive, admitted, .. } = job.placement.clone()?;
+    let (nodes, admitted) = (nodes.into_iter().collect(), admitted.into_iter().collect());
+    Some(LogEvent::JobPlaced { job: job.job, nodes, is_exclusive, admitted })
 }
 
-/// Compares chunks that have ended in all copies. Records in `tally` which copies agreed with the majority. Adds the
-/// billable CPU time to `used`: the least time that any copy needed for the same output.
-fn compare_range(
-    copies: &[&AcceptedJob],
-    range: ChunkRange,
-    tally: &mut [ComparedChunks],
-    used: &mut BTreeMap<NodeId, u64>,
-    clock: BillingClock,
-) -> Vec<Verdict> {
+/// Each chunk of `range`, with its results in the copies that have one.
+fn votes_in<'a>(copies: &'a [&AcceptedJob], range: ChunkRange) -> impl Iterator<Item = (u32, Vec<Vote>)> + 'a {
     let mut results: Vec<_> = copies.iter().map(|copy| copy.results.read(range).into_iter().peekable()).collect();
-    let mut decide = |chunk: u32| {
-        let mut outputs: Vec<(usize, CopyOutput, Option<AcceptedResult>)> = Vec::new();
-        for (position, (copy, results)) in copies.iter().zip(&mut results).enumerate() {
-            let result = results.next_if(|accepted| accepted.chunk == chunk);
-            if let Some(AcceptedResult { result: ChunkResult { exit_code, signal, cause, .. }, .. }) = result {
-                let digest = copy.digests.with(chunk).map_or(Hash::NIL, |(_, digest)| digest);
-                outputs.push((position, CopyOutput::Made { exit_code, signal, cause, digest }, result));
-            } else if copy.lost.contains(chunk) {
-                outputs.push((position, CopyOutput::Lost, None));
-            }
-        }
-        let made: Vec<CopyOutput> = outputs.iter().map(|(_, output, _)| *output).collect();
-        let Some(right) = ledger::majority(&made) else {
-            let any = outputs.iter().find_map(|(.., result)| *result);
-            return any.map_or(Verdict::Canceled(chunk), Verdict::Disputed);
-        };
-        let agreed = || outputs.iter().filter(|(_, output, _)| output == right);
-        let times = agreed()
-            .filter_map(|(position, _, result)| Some(copies[*position].claimed_time(&result.as_ref()?.result, clock)));
-        let time = times.min().unwrap_or(0);
-        for (position, output, result) in &outputs {
-            let chunks = &mut tally[*position];
-            if output == right {
-                chunks.agreed += 1;
-                if let Some(made) = result.filter(|made| made.result.cause == Cause::None) {
-                    *used.entry(made.worker).or_default() += time;
-                }
-            } else {
-                chunks.differed += 1;
-            }
-        }
-        let result = agreed().find_map(|(.., result)| *result);
-        result.map_or(Verdict::Lost(chunk), Verdict::Accepted)
-    };
-    range.chunks().map(&mut decide).collect()
+    range.chunks().map(move |chunk| {
+        let votes = copies.iter().zip(&mut results).filter_map(|(copy, results)| {
+            let accepted = results.next_if(|accepted| accepted.chunk == chunk)?;
+            let ChunkResult { exit_code, signal, cause, .. } = accepted.result;
+            let digest = copy.digests.with(chunk).map_or(Hash::NIL, |(_, digest)| digest);
+            Some(Vote { copy: copy.job, output: CopyOutput { exit_code, signal, cause, digest }, accepted })
+        });
+        (chunk, votes.collect())
+    })
 }

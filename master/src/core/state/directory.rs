@@ -208,6 +208,13 @@ impl AccountDirectory {
         self.keys.iter().filter_map(listed).collect()
     }
 
+    /// True if the name, or its id in the ledger, is reserved, or belongs to an account that exists or was removed.
+    pub(super) fn is_taken(&self, name: AccountId) -> bool {
+        let mut accounts = self.accounts.keys().chain(&self.removed);
+        RESERVED.iter().any(|reserved| name.name() == Some(reserved))
+            || accounts.any(|other| Name::of(*other) == Name::of(name))
+    }
+
     pub fn has(&self, account: AccountId) -> bool {
         self.accounts.contains_key(&account)
     }

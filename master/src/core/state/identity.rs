@@ -15,7 +15,7 @@ impl State {
         let (own, is_first_key) = match self.caller(sender) {
             Caller::Operator => (ledger::OPERATOR_ACCOUNT.parse().ok()?, false),
             Caller::Account(account) if account != gateway_account() => {
-                (Name::of(account), ledger.account(name).is_none_or(|account| account.first_key.is_none()))
+                (Name::of(account), ledger.account(name).is_none_or(|account| !account.has_had_key))
             }
             Caller::Account(_) | Caller::Worker(_) | Caller::Invited(_) | Caller::Revoked => return None,
         };

@@ -7,7 +7,7 @@ mod dependencies;
 mod message;
 mod remains;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::Name;
 use wire::job::{JobControl, JobShape};
@@ -15,6 +15,7 @@ use wire::range_map::RangeMap;
 use wire::record::{ChunkCounts, NodeRecord};
 use wire::result::{ChunkResult, earliest_start};
 use wire::run::{Alike, Run};
+use wire::usage::MeteredUse;
 use wire::{
     AccountId, Audience, BootNonce, Cause, ChunkRange, ChunkSet, ChunkState, DecodeError, FileId, Hash, JobId,
     JobState, NodeId, WallTime, event::LogEvent,
@@ -138,6 +139,24 @@ pub struct AcceptedJob {
     /// Number of finished chunks that have taken the result of an earlier job.
     #[bilrost(32)]
     pub reused: u64,
+    /// The project that it is charged to.
+    #[bilrost(33)]
+    pub project: Option<AccountId>,
+    /// What its runs, and those of its copies, have held and used.
+    #[bilrost(34)]
+    pub used: MeteredUse,
+    /// True while a budget of its owner or its project is used up.
+    #[bilrost(35)]
+    pub is_over_budget: bool,
+    /// The number of copies that were requested, or bought. More than half of them decide a chunk.
+    #[bilrost(36)]
+    pub(super) requested_copies: u32,
+    /// Numbers of the copies that were kept after its end.
+    #[bilrost(tag(37), encoding(packed))]
+    pub kept_copies: Vec<u64>,
+    /// The latest failed run of a reserved container, and the time at which it was recorded.
+    #[bilrost(38)]
+    pub(super) last_failure: Option<(WallTime, ChunkResult)>,
 }
 
 /// A worker that no longer holds certain chunks, up to a given attempt.
@@ -156,6 +175,18 @@ pub struct JobPlacement {
     /// True if these nodes start no other job while this one is live.
     #[bilrost(2)]
     pub is_exclusive: bool,
+    /// See `JobShape::admitted`.
+    #[bilrost(3)]
+    pub admitted: BTreeMap<NodeId, u64>,
+    /// Nodes that were admitted before. Their last runs are still counted, but their results are not accepted.
+    #[bilrost(tag(4), encoding(packed))]
+    pub dismissed: BTreeSet<NodeId>,
+}
+
+impl JobPlacement {
+    pub fn on(node: NodeId) -> Self {
+        Self { nodes: BTreeSet::from([node]), ..Self::default() }
+    }
 }
 
 /// How a request changed the chunks of one job.
@@ -175,8 +206,6 @@ pub struct JobChanges {
     job_ended: Option<(JobState, WallTime)>,
     /// Number of chunks whose state or attempt changed.
     pub changed: u64,
-    /// CPU time of the finished chunks, at least 1 µs each. Counted only if a protocol pays for the job.
-    pub cpu_us: u64,
 }
 
 impl JobChanges {
@@ -244,7 +273,7 @@ impl BillingClock {
     pub const STALL_MIN_US: u64 = 1_000_000;
 
     /// The longest time that may have passed since `stamp`, in microseconds.
-    fn since_max(self, stamp: WallTime) -> u64 {
+    pub(super) fn since_max(self, stamp: WallTime) -> u64 {
         if stamp <= self.stalled_at {
             return u64::MAX;
         }
@@ -293,6 +322,12 @@ impl AcceptedJob {
             has_differed: false,
             placement: None,
             reused: 0,
+            project: None,
+            used: MeteredUse::default(),
+            is_over_budget: false,
+            requested_copies: 0,
+            kept_copies: Vec::new(),
+            last_failure: None,
         }
     }
 
@@ -316,10 +351,10 @@ impl AcceptedJob {
         inputs.iter().chain(&self.files).chain(&self.remains.files).copied().collect()
     }
 
-    /// The settings for load balancers: the job's own, limited by the fund that pays for it. A job with copies starts
+    /// The settings for load balancers: the job's own, limited by budgets and by the fund that pays for it. A job with copies starts
     /// no chunks itself.
     pub fn dispatch_control(&self) -> JobControl {
-        if !self.copies.is_empty() {
+        if !self.copies.is_empty() || self.is_over_budget {
             return JobControl { is_held: true, ..self.control };
         }
         let Some(covered) = self.covered else { return self.control };
@@ -327,21 +362,15 @@ impl AcceptedJob {
         JobControl { is_held: self.control.is_held || covered == 0, running_max, ..self.control }
     }
 
-    /// Maximum CPU time of one chunk, in microseconds. Unbounded if the job has no time limit.
-    fn chunk_time_max(&self) -> u64 {
-        let limit_ms = self.control.time_limit_ms.unwrap_or(u64::MAX);
-        limit_ms.saturating_mul(self.settings.limits.cpus_milli.into())
-    }
-
     /// Number of chunks that the fund covers.
     pub fn covered_count(&self) -> u64 {
         self.covered.map_or(self.counts().waiting, u64::from)
     }
 
-    /// Raises the number of funded chunks from `covered` to at most `count`. `left` is the fund's balance in
-    /// microseconds of CPU time. Returns the new balance.
-    pub fn cover(&mut self, covered: u64, count: u64, left: u64) -> u64 {
-        let (open, each) = (self.counts().waiting, self.chunk_time_max().max(1));
+    /// Raises the number of funded chunks from `covered` to at most `count`. `each` is the cost of one, and
+    /// `left` the fund's balance, in microseconds of CPU time. Returns the new balance.
+    pub fn cover(&mut self, covered: u64, count: u64, each: u64, left: u64) -> u64 {
+        let (open, each) = (self.counts().waiting, each.max(1));
         let more = (left / each).min(count.min(open).saturating_sub(covered));
         let covered = covered + more;
         self.covered = (covered < open).then_some(covered as u32);
@@ -350,18 +379,24 @@ impl AcceptedJob {
 
     /// True if chunks could start as soon as they are funded.
     pub fn is_ready(&self) -> bool {
-        !self.control.is_held && self.control.begin_at.is_none() && self.dependencies.is_empty()
+        !self.control.is_held && !self.is_over_budget && self.control.begin_at.is_none() && self.dependencies.is_empty()
     }
 
     /// What each chunk needs from a worker now.
     pub fn shape(&self) -> JobShape {
         let placement = self.placement.as_ref().map(|placement| placement.nodes.clone());
-        JobShape { memory: self.control.memory, placement, ..self.settings.shape.clone() }
+        let admitted = self.placement.as_ref().map(|placement| placement.admitted.clone()).unwrap_or_default();
+        JobShape { memory: self.control.memory, placement, admitted, ..self.settings.shape.clone() }
     }
 
     /// True if the job may be assigned to this worker.
     pub fn is_served_by(&self, worker: &NodeRecord) -> bool {
         worker.serves(self.owner) || self.placement.as_ref().is_some_and(|it| it.nodes.contains(&worker.node))
+    }
+
+    /// True if this worker was admitted for the job, and no longer is.
+    pub fn has_dismissed(&self, worker: NodeId) -> bool {
+        self.placement.as_ref().is_some_and(|placement| placement.dismissed.contains(&worker))
     }
 
     /// The range of all chunks.
@@ -406,29 +441,16 @@ impl AcceptedJob {
     }
 
     /// Applies successful results. The attempt does not matter: the first accepted result wins.
-    pub fn succeed(&mut self, worker: NodeId, attempt: u32, runs: &[Run], clock: BillingClock) -> JobChanges {
+    pub fn succeed(&mut self, worker: NodeId, attempt: u32, runs: &[Run], stamp: WallTime) -> JobChanges {
         let mut changes = JobChanges::default();
         for run in runs {
             for range in self.open_in(run.range()) {
                 self.accept(worker, attempt, range, run);
                 self.end(range, ChunkState::Finished, &mut changes);
-                if self.payer.is_some() {
-                    let used = run
-                        .within(range)
-                        .map(|(part, result)| self.claimed_time(&result, clock).saturating_mul(part.count.into()));
-                    changes.cpu_us = used.fold(changes.cpu_us, u64::saturating_add);
-                }
             }
         }
-        self.finish(clock.stamp, &mut changes);
+        self.finish(stamp, &mut changes);
         changes
-    }
-
-    /// The billable CPU time of a chunk: at least 1 µs, and at most its CPUs multiplied by its run time.
-    pub(super) fn claimed_time(&self, result: &ChunkResult, clock: BillingClock) -> u64 {
-        let wall = result.duration_us.min(clock.since_max(self.submitted_at));
-        let used_max = (u128::from(wall) * u128::from(self.settings.limits.cpus_milli) / 1_000) as u64;
-        result.cpu_us.min(used_max).min(self.chunk_time_max()).max(1)
     }
 
     /// Applies failures of one attempt. Each chunk whose current attempt is `attempt` is retried or marked as failed;
@@ -437,6 +459,10 @@ impl AcceptedJob {
         let mut changes = JobChanges::default();
         for run in runs {
             changes.freed.extend(self.open_in(run.range()));
+            if self.settings.port.is_some() {
+                let last = run.within(run.range()).last().map(|(_, result)| ChunkResult { bundle: None, ..result });
+                self.last_failure = last.map(|result| (stamp, result));
+            }
             for (piece, tries) in self.open_at(run.range(), attempt) {
                 self.grow(piece, tries, run, memory_max, &mut changes);
                 self.fail_piece(worker, piece, tries, run, &mut changes);

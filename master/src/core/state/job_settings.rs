@@ -39,6 +39,8 @@ pub struct JobSettings {
     pub secrets: Vec<(String, String)>,
     /// True if the job uses files or directories of the worker's host.
     pub uses_machine: bool,
+    /// See `JobSpec::needs_own_workers`.
+    pub needs_own_workers: Option<&'static str>,
     pub after: Vec<Dependency>,
     /// Number of copies to compare.
     pub redundancy: Option<u32>,
@@ -84,6 +86,7 @@ impl JobSettings {
                 None => spec.command.secrets.iter().map(|name| (name.clone(), name.clone())).collect(),
             },
             uses_machine: spec.uses_machine(),
+            needs_own_workers: spec.needs_own_workers(),
             after: spec.start.after.clone(),
             redundancy: spec.redundancy,
             copy: additions.copy.clone().map(Box::new),

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ledger::{Applied, Genesis, Kind, Ledger, MeteredWork, Name, PublicKey, SignedCommand, StoredShard, TaskRunEnd};
+use ledger::{Applied, Genesis, Kind, Ledger, Machine, Name, PublicKey, SignedCommand, StoredShard, TaskRunEnd};
 
 use wire::event::LogEvent;
-use wire::job::JobSpec;
+use wire::record::NodeRecord;
 use wire::{AccountId, ClientKey, FileClass, FileId, Hash, JobId, NodeId, Role};
 
 use super::super::entry::{ArchivedShard, Submit};
@@ -26,20 +26,21 @@ impl State {
         if let Some((number, _)) = jobs.and_then(|jobs| jobs.first()) {
             return RequestOutcome::refused(format!("this protocol pays for job {number}: wait for it, or cancel it"));
         }
+        if let Some(number) = Ledger::deleted_protocol(command).and_then(|it| self.meter.stopping_job(it, self.stamp)) {
+            let detail = format!("the stopped runs of job {number} may not all be paid yet: try again in a minute");
+            return RequestOutcome::refused(detail);
+        }
         if let Some(job) = Ledger::attached_job(command).map(JobId)
             && let Err(refused) = self.check_attached(job, account)
         {
             return refused;
         }
-        if let Some(seller) = self.bind_own_node(command, journal) {
-            return RequestOutcome::refused(format!(
-                "'{seller}' has no computer to offer: run zg invite worker, or ask an operator to run zg account bind"
-            ));
-        }
-        if let Some((uuid, cpus, memory)) = self.ledger.as_ref().and_then(|ledger| ledger.registered_node(command))
-            && let Err(refused) = self.check_capacity(NodeId(uuid), cpus, memory)
-        {
-            return refused;
+        if let Some((seller, word)) = Ledger::offered_node(command).filter(|_| self.ledger.is_some()) {
+            let stamp = self.stamp.0;
+            return match self.machine_of(seller, &word) {
+                Ok(machine) => self.change_ledger(journal, |ledger| ledger.apply_on(command, Some(&machine), stamp)),
+                Err(why) => RequestOutcome::refused(why),
+            };
         }
         if let Some(stored) = Ledger::pushed_shard(command) {
             return self.push_shard(command, &stored, journal);
@@ -103,36 +104,44 @@ impl State {
             _ if !job.copies.is_empty() => "has copies already",
             _ if job.open.len() > COMPARED_MAX => "has too many chunks to be compared: submit several jobs",
             _ if job.payer.is_some() => "is paid for by a protocol, and an agreement would pay again",
-            _ if job.settings.uses_machine => "uses host files, which other accounts' nodes do not have",
-            _ => return Ok(()),
+            _ => match job.settings.needs_own_workers {
+                Some(option) => &format!("uses {option}, which does not work on the workers of other accounts"),
+                None => return Ok(()),
+            },
         };
         Err(RequestOutcome::refused(format!("job {number} {why}")))
     }
 
-    /// Binds a seller's own worker to its ledger account, so that no operator has to. Returns the seller's name if it
-    /// has no worker to bind.
-    fn bind_own_node(&mut self, command: &[u8], journal: &mut Vec<u8>) -> Option<Name> {
-        let seller = self.ledger.as_ref()?.seller_without_node(command)?;
-        let own = self.workers_of(|owner| Name::of(owner) == seller).map(|node| node.node).next();
-        let Some(id) = own else { return Some(seller) };
-        let stamp = self.stamp.0;
-        self.change_ledger(journal, |ledger| ledger.bind_own_node(seller, id.0, stamp));
-        None
-    }
-
-    /// Refuses a reservation offer that exceeds the node's capacity. `memory` is in MiB.
-    fn check_capacity(&self, id: NodeId, cpus: u32, memory: u32) -> Result<(), RequestOutcome> {
-        let node = self.nodes.get(&id).filter(|node| node.role == Role::Worker);
-        let Some(node) = node else {
-            return Err(RequestOutcome::refused(format!("there is no worker {id}: see zg node list")));
+    /// Finds the worker that a seller offers, by its name or uuid. An empty word stands for the seller's only worker.
+    fn machine_of(&self, seller: Name, word: &str) -> Result<Machine, String> {
+        let cluster = self.ledger.as_ref().map(Ledger::cluster_account);
+        let is_own = |node: &&NodeRecord| {
+            node.role == Role::Worker && self.owner_of_node(node.node).map(Name::of).or(cluster) == Some(seller)
         };
-        let (cpus_max, memory_max) = (node.cpus_milli / 1_000, node.memory >> 20);
-        if cpus <= cpus_max && u64::from(memory) <= memory_max {
-            return Ok(());
+        let is_named =
+            |node: &&NodeRecord| word.is_empty() || node.name == word || word.parse().ok() == Some(node.node);
+        let found: Vec<&NodeRecord> = self.nodes.values().filter(is_own).filter(is_named).take(2).collect();
+        let node = match found[..] {
+            [node] => node,
+            [] if word.is_empty() => return Err(format!("'{seller}' has no worker to offer: run zg invite worker")),
+            [] => return Err(format!("'{seller}' owns no worker '{word}': see zg node list")),
+            _ if word.is_empty() => return Err(format!("'{seller}' has several workers: name one with --node")),
+            _ => return Err(format!("'{seller}' has several workers '{word}': use the uuid of one")),
+        };
+        if self.owner_of_node(node.node).is_some() && !node.offer.isolates {
+            return Err(format!(
+                "{} cannot build the sandbox that hides its files and its network from the jobs of others: see its log",
+                node.name
+            ));
         }
-        let detail =
-            format!("node {} has {cpus_max} CPUs and {memory_max} MiB of memory: offer at most that", node.name);
-        Err(RequestOutcome::refused(detail))
+        let (uuid, name) = (node.node.0, node.name.clone());
+        Ok(Machine {
+            uuid,
+            node_id: ledger::node_id(&uuid),
+            name,
+            cpus: (node.cpus_milli / 1_000).max(1),
+            memory: node.memory >> 20,
+        })
     }
 
     /// True if this is the gateway account and it needs to store this file as the image of a new task.
@@ -173,7 +182,8 @@ impl State {
         if !is_run && self.known_job(submit.job, submit.frame).is_some() {
             return RequestOutcome::refused(format!("job {} already exists and is not a task run", submit.job));
         }
-        if !is_run && let Err(refused) = self.payer(&submit.spec) {
+        if !is_run && let Err(refused) = self.check_project(&submit.spec, owner).and_then(|()| self.payer(&submit.spec))
+        {
             return refused;
         }
         let is_hidden = |file: &FileId| {
@@ -197,13 +207,14 @@ impl State {
         outcome
     }
 
-    pub(super) fn tick_ledger(&mut self, alive: &[Name], journal: &mut Vec<u8>) -> RequestOutcome {
+    pub(super) fn tick_ledger(&mut self, alive: &[NodeId], journal: &mut Vec<u8>) -> RequestOutcome {
         let stamp = self.stamp.0;
         if self.ledger.as_ref().is_some_and(|ledger| ledger.height().is_multiple_of(EXPIRY_CHECK_BLOCKS)) {
             self.end_logins(journal);
         }
         if !alive.is_empty() {
-            self.change_ledger(journal, |ledger| ledger.on_worker_heartbeats(alive, stamp));
+            let nodes: Vec<_> = alive.iter().map(|node| node.0).collect();
+            self.change_ledger(journal, |ledger| ledger.on_nodes_up(&nodes, stamp));
         }
         self.change_ledger(journal, |ledger| ledger.tick(stamp))
     }
@@ -218,68 +229,6 @@ impl State {
         let hash = ledger.hash();
         self.ledger = Some(ledger);
         RequestOutcome::Replied { reply: Vec::new(), hash }
-    }
-
-    /// The owner of the protocol that pays for a new job. `None` if the job is unpaid.
-    pub fn payer(&self, spec: &JobSpec) -> Result<Option<Name>, RequestOutcome> {
-        let Some(payment) = spec.payment else { return Ok(None) };
-        let refused = |why: String| RequestOutcome::refused(format!("cannot fund this job: {why}"));
-        let ledger = self.ledger.as_ref().ok_or_else(|| refused("this cluster has no ledger".into()))?;
-        let found = ledger.protocol_for(payment.protocol.map(Name::of), Name::of(payment.researcher));
-        let (owner, _) = found.map_err(|why| refused(format!("{}. See: zg protocol add", why.message)))?;
-        if spec.limits.time_limit_ms.is_none() {
-            return Err(refused("its cost is unknown without a time limit. Add one, such as --time-limit 1h".into()));
-        }
-        Ok(Some(owner))
-    }
-
-    /// Limits each paid job to the number of chunks that its fund covers. The log does not record which chunks are
-    /// running, so each job first keeps the share of the fund that it already has. The remainder goes to the jobs in
-    /// order of their numbers.
-    pub(super) fn cover_jobs(&mut self, events: &mut Vec<LogEvent<'_>>) {
-        let Some(ledger) = &self.ledger else { return };
-        for ((owner, researcher), jobs) in &self.paid {
-            // Skip jobs that have copies: only the copies run.
-            let jobs = jobs.iter().filter(|(_, id)| self.jobs[id].copies.is_empty());
-            let before: Vec<_> = jobs.map(|(_, id)| (*id, self.jobs[id].dispatch_control())).collect();
-            let mut left = ledger.covered_time(*owner, *researcher);
-            let is_free = left == u64::MAX;
-            for (id, _) in &before {
-                let job = self.jobs.get_mut(id).expect("paid jobs are live");
-                left = job.cover(0, job.covered_count(), left);
-            }
-            for (id, control) in before {
-                let job = self.jobs.get_mut(&id).expect("paid jobs are live");
-                if is_free {
-                    job.covered = None;
-                } else if job.is_ready() {
-                    left = job.cover(job.covered_count(), u64::MAX, left);
-                }
-                if job.dispatch_control() != control {
-                    events.push(LogEvent::JobChanged { job: id, control: job.dispatch_control() });
-                }
-            }
-        }
-    }
-
-    /// Records the CPU time of accepted results, if a protocol pays for the job. `epoch` identifies the load balancer
-    /// that assigned the chunks.
-    pub(super) fn meter(&mut self, job: JobId, (worker, epoch): (NodeId, u64), cpu_us: u64, journal: &mut Vec<u8>) {
-        let number = self.number_for_programs(&self.jobs[&job]);
-        let Some(ledger) = self.ledger.as_mut().filter(|_| cpu_us > 0) else { return };
-        let Some((owner, researcher)) = self.jobs[&job].protocol() else { return };
-        let dispatcher = self.dispatchers.get(&epoch).copied().unwrap_or_default();
-        let account = self.nodes.get(&worker).and_then(|node| node.account);
-        let work = MeteredWork {
-            job: number,
-            owner,
-            researcher,
-            worker: worker.0,
-            worker_owner: account.filter(|account| !account.is_operators()).map(Name::of),
-            dispatcher: dispatcher.0,
-            cpu_us,
-        };
-        journal.extend(ledger.meter(&work, self.stamp.0).record);
     }
 
     /// Reports ended jobs to the ledger: the results of task runs, and the work to pay for.
@@ -367,7 +316,7 @@ fn expect_content(bytes: &[u8], shard: u16, (file, hash, length): (FileId, Hash,
     if (content::hash_bytes(bytes), bytes.len() as u64) == (hash, length) {
         return Ok(());
     }
-    Err(RequestOutcome::refused(format!("file {file} does not match shard {shard}: see zg contract shards")))
+    Err(RequestOutcome::refused(format!("file {file} does not match shard {shard}: see zg ledger contract shards")))
 }
 
 /// Parses a task's repository of the form `file:UUID`.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::job::WorkerKind;
 use wire::record::NodeRecord;
-use wire::{AccountId, NodeId, Role};
+use wire::{NodeId, Role};
 
 use super::State;
 
@@ -70,12 +70,6 @@ impl State {
     /// Each kind of worker, with the workers of that kind.
     pub(crate) fn worker_kinds(&self) -> impl Iterator<Item = (&WorkerKind, impl Iterator<Item = &NodeRecord>)> {
         self.node_index.kinds.iter().map(|(kind, workers)| (kind, workers.iter().map(|node| &self.nodes[node])))
-    }
-
-    /// The workers that serve only one account, if that account is a wanted one.
-    pub(crate) fn workers_of(&self, is_wanted: impl Fn(AccountId) -> bool) -> impl Iterator<Item = &NodeRecord> {
-        let kinds = self.worker_kinds().filter(move |(kind, _)| kind.account.is_some_and(&is_wanted));
-        kinds.flat_map(|(_, workers)| workers)
     }
 
     /// The workers with this name, each with its kind.

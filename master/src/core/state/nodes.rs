@@ -35,7 +35,12 @@ impl State {
         let is_new_worker = known.is_none() && record.role == Role::Worker;
         self.set_node(record.clone(), applied);
         if is_new_worker {
-            self.share_new_worker(&record, applied);
+            for job in self.redundant.clone() {
+                self.place_copies(job, applied);
+            }
+        }
+        if record.role == Role::Worker {
+            self.place_paid_jobs(applied);
         }
         1
     }

@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use ledger::{ActiveWorkload, Category, ReservedContainer, ResultState, WorkloadId};
+use ledger::{ActiveWorkload, Category, ReservedContainer, ResultState};
 use wire::event::LogEvent;
 use wire::job::{IMAGE_PATH, Input, JobAdditions, JobBody, JobSpec, RetryOn, RetryPolicy, Service, Volume};
 use wire::{AccountId, Cause, FileId, FixedPart, Hash, JobId, JobState, NodeId, Record, SubmitJob, WallTime};
@@ -21,27 +21,28 @@ const PORT_FIRST: u32 = 31_000;
 const SERVICE_WAIT_MS: u64 = 1_000;
 /// Time until a running container is certain to appear in its worker's heartbeats, in microseconds.
 const REPORTED_AFTER_US: u64 = 3_000_000;
+/// A container that has failed twice counts as failing for this long after its last failure, in microseconds. That is
+/// longer than the pause before its next start.
+const FAILING_US: u64 = 15_000_000;
 const GIB: u64 = 1 << 30;
 
+/// What the leader knows from heartbeats at the start of a block.
+pub(super) struct Liveness<'a> {
+    /// The leased nodes that are up.
+    pub nodes: &'a [NodeId],
+    /// The jobs of the containers that run.
+    pub jobs: &'a BTreeSet<JobId>,
+}
+
 impl State {
-    /// Starts and stops the containers of reservations, and reports the result of each workload. `running` contains the
-    /// jobs that nodes report as running, if known.
-    pub(super) fn serve_reservations(&mut self, running: Option<&BTreeSet<JobId>>, applied: &mut AppliedEntry<'_>) {
+    /// Starts and stops the containers of reservations, and reports the result of each workload.
+    pub(super) fn serve_reservations(&mut self, liveness: Option<&Liveness<'_>>, applied: &mut AppliedEntry<'_>) {
         let Some(ledger) = &self.ledger else { return };
-        let active: Vec<ActiveWorkload> = ledger.active_workloads().collect();
-        let runs = |workload: &ActiveWorkload| running.map(|running| running.contains(&JobId(workload.job)));
-        let alive: Vec<WorkloadId> =
-            active.iter().filter(|workload| runs(workload) == Some(true)).map(|workload| workload.id).collect();
-        if !alive.is_empty() {
-            let stamp = self.stamp.0;
-            let record = self.ledger.as_mut().map(|ledger| ledger.on_container_heartbeats(&alive, stamp).record);
-            applied.journal.extend(record.unwrap_or_default());
-        }
-        for workload in active {
-            let is_running = runs(&workload);
+        for workload in ledger.active_workloads().collect::<Vec<ActiveWorkload>>() {
+            let is_running = liveness.map(|liveness| liveness.jobs.contains(&JobId(workload.job)));
             let report = match (workload.category, workload.is_ending) {
                 (Category::Container, true) => self.end_service(workload, is_running, applied),
-                (Category::Container, false) => self.keep_service(workload, is_running, applied),
+                (Category::Container, false) => self.keep_service(workload, liveness, applied),
                 (_, true) => Some((ResultState::Deleted, String::new(), String::new())),
                 (Category::Kubernetes, false) => {
                     Some((ResultState::Error, "nodes cannot run Kubernetes".into(), String::new()))
@@ -65,7 +66,7 @@ impl State {
     fn keep_service(
         &mut self,
         workload: ActiveWorkload,
-        is_running: Option<bool>,
+        liveness: Option<&Liveness<'_>>,
         applied: &mut AppliedEntry<'_>,
     ) -> Option<(ResultState, String, String)> {
         let failed = |why: String| Some((ResultState::Error, why, String::new()));
@@ -88,10 +89,24 @@ impl State {
             return Some((state, format!("its program has ended: see zg job info {}", job.number), String::new()));
         }
         let (number, port) = (job.number, job.settings.port?);
-        let node = job.placement.as_ref().and_then(|placement| placement.nodes.first());
-        let host = node.map_or("", |node| self.host_of(*node));
+        let (liveness, node) = (liveness?, *job.placement.as_ref()?.nodes.first()?);
+        let host = self.host_of(node);
         let data = format!(r#"{{"endpoint":"{host}:{port}","job":{number}}}"#);
-        (is_running == Some(true)).then(|| (ResultState::Ok, format!("reachable at {host}:{port}"), data))
+        let failure =
+            job.last_failure.filter(|(at, _)| self.stamp.0 < at.0 + FAILING_US && job.tries.of(0).failures() > 1);
+        let (state, message) = match failure {
+            _ if !liveness.nodes.contains(&node) => (ResultState::Error, "its node is down".into()),
+            Some((_, result)) => {
+                let how = match (result.cause, result.exit_code) {
+                    (Cause::Exit, Some(code)) => format!("exit code {code}"),
+                    (cause, _) => format!("the cause '{cause}'"),
+                };
+                (ResultState::Error, format!("it keeps failing with {how}: see zg job logs {number}"))
+            }
+            None if liveness.jobs.contains(&id) => (ResultState::Ok, format!("reachable at {host}:{port}")),
+            None => return None,
+        };
+        Some((state, message, data))
     }
 
     fn start_service(&mut self, workload: ActiveWorkload, applied: &mut AppliedEntry<'_>) -> Result<(), String> {
@@ -115,7 +130,7 @@ impl State {
         let submit = submit_of(&frame).map_err(|error| error.to_string())?;
         let number = self.add_job(&submit, owner);
         let job = self.jobs.get_mut(&submit.job).expect("it was just added");
-        job.placement = Some(JobPlacement { nodes: BTreeSet::from([node]), is_exclusive: false });
+        job.placement = Some(JobPlacement::on(node));
         let owner = self.owner_of(&self.jobs[&submit.job]);
         let accepted = Cow::Owned(frame.clone());
         applied.events.push(LogEvent::JobAccepted { number, submitted_at: self.stamp, owner, frame: accepted });
@@ -133,11 +148,9 @@ impl State {
         (PORT_FIRST..).find(|port| !taken.contains(port)).expect("there are more ports than containers")
     }
 
-    /// The address of a node's machine, or the node's name if it has no endpoint.
+    /// The address of a node's machine, or the node's name if it has announced none.
     fn host_of(&self, node: NodeId) -> &str {
-        let Some(node) = self.nodes.get(&node) else { return "" };
-        let host = node.endpoint.strip_prefix("tcp://").and_then(|address| address.rsplit_once(':'));
-        host.map_or(&node.name, |(host, _)| host)
+        self.nodes.get(&node).map_or("", |node| if node.offer.host.is_empty() { &node.name } else { &node.offer.host })
     }
 
     /// Stops a container. Its resources are free once its node no longer runs it.
@@ -148,10 +161,8 @@ impl State {
         applied: &mut AppliedEntry<'_>,
     ) -> Option<(ResultState, String, String)> {
         let id = JobId(workload.job);
-        if let Some(job) = self.jobs.get(&id).filter(|job| job.is_live()) {
-            let (range, stamp) = (job.range(), self.stamp);
-            let changes = self.change(id, |job| job.cancel(range, &[], stamp)).expect("found above");
-            self.finish_changes(id, changes, applied);
+        if self.jobs_live.contains(&id) {
+            self.cancel_whole(id, applied);
             return None;
         }
         // A container that has just started does not appear in heartbeats yet.

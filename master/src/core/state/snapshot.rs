@@ -95,7 +95,7 @@ impl State {
             let is_in_place = *id == job.job && job.number <= self.last_job_number && !self.forgotten.names(*id);
             require(is_new && is_in_place, "two jobs have the same uuid or number")?;
         }
-        let mut copies = self.jobs.values().flat_map(|job| &job.copies);
+        let mut copies = self.jobs.values().flat_map(|job| &job.copies).chain(&self.checks);
         require(copies.all(|copy| self.jobs.contains_key(copy)), "a copy of a job is missing")
     }
 

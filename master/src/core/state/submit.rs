@@ -49,6 +49,7 @@ impl State {
         if let Some(missing) = submit.body.inputs.iter().find(|file| !self.may_read(**file, owner)) {
             return Err(RequestOutcome::UnknownFile { file: *missing });
         }
+        self.check_project(&submit.spec, owner)?;
         self.payer(&submit.spec)?;
         if submit.additions != JobAdditions::default() {
             return Err(RequestOutcome::refused("only masters may create job copies and reserved containers"));
@@ -91,6 +92,9 @@ impl State {
         if let Some(protocol) = job.protocol() {
             self.paid.entry(protocol).or_default().insert((number, submit.job));
         }
+        job.project = self.project_of(&submit.spec);
+        job.is_over_budget = self.usage.obstacle(&job).is_some();
+        self.meter.open(&job);
         self.tallies.add(&job);
         self.redundant.extend(job.settings.redundancy.map(|_| submit.job));
         self.jobs.insert(submit.job, job);
@@ -107,10 +111,14 @@ impl State {
 
     /// Records the dependencies of a new job. It may be released or aborted at once.
     pub(super) fn wait_for_others(&mut self, job: JobId, applied: &mut AppliedEntry<'_>) {
-        let AcceptedJob { payer, control, settings, .. } = &self.jobs[&job];
-        // It must not start before its fund covers it, or without the time limit of its account.
-        if payer.is_some() || control.time_limit_ms != settings.limits.time_limit_ms {
+        let AcceptedJob { payer, control, settings, is_over_budget, .. } = &self.jobs[&job];
+        // It must not start before its fund and its budgets cover it, or without the time limit of its account.
+        let is_paid = payer.is_some();
+        if is_paid || *is_over_budget || control.time_limit_ms != settings.limits.time_limit_ms {
             self.report_control(job, applied);
+        }
+        if is_paid && self.jobs[&job].settings.redundancy.is_none() {
+            self.place_paid_job(job, applied);
         }
         let known = &self.jobs[&job];
         self.begins.extend(known.control.begin_at.map(|at| (at, job)));

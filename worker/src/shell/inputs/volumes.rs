@@ -2,8 +2,8 @@
 //!
 //! `volumes/<reservation>-<workload>/` contains a file system image of the reserved size (`disk`), its mount point
 //! (`data`), and a file with the end time of the reservation and the jobs that use the volume (`users`). The volume is
-//! deleted when the end time has passed or one of these jobs is canceled, which happens when the reservation ends
-//! early.
+//! deleted when one of these jobs is canceled, which happens when the reservation ends, or when the end time has passed
+//! and none of them is live. A reservation may have been extended beyond that time.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -110,7 +110,10 @@ pub(crate) fn sweep(directory: Directory, masters: MasterQueries) -> io::Result<
         // A container may exit before its reservation ends, so only a canceled job counts. If the query fails, the
         // volume is kept.
         let is_canceled = |job: JobId| masters.job(job).is_ok_and(|job| job.state == JobState::Canceled);
-        is_over || lines.filter_map(|job| job.parse().ok()).any(is_canceled)
+        let is_gone =
+            |job: JobId| masters.job(job).map_or_else(|why| why.contains("no job"), |job| job.state.is_terminal());
+        let jobs: Vec<JobId> = lines.filter_map(|job| job.parse().ok()).collect();
+        jobs.iter().copied().any(is_canceled) || is_over && jobs.into_iter().all(is_gone)
     };
     let look = move || {
         loop {

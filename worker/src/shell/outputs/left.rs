@@ -149,7 +149,8 @@ fn collect(slot: &Path, current: &CurrentRun, directory: &Directory, limits: Out
 /// Runs the packer in a slot process without a sandbox, and waits for it.
 fn pack(slot: &Path, order: PackOrder) -> io::Result<()> {
     let directory = c_string(slot.as_os_str().as_bytes()).map_err(io::Error::other)?;
-    let settings = SlotSettings { level: SandboxLevel::None, directory, hidden: Vec::new(), group: Vec::new() };
+    let settings =
+        SlotSettings { level: SandboxLevel::None, directory, hidden: Vec::new(), is_foreign: false, group: Vec::new() };
     let mut link = SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?;
     let number = order.number;
     link.pack(order).map_err(io::Error::other)?;

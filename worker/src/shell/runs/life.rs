@@ -129,6 +129,7 @@ impl Shell {
             places: current.run.places().filter(|_| level != SandboxLevel::None),
             account: Some(current.run.job.user_id.unwrap_or_else(|| rustix::process::geteuid().as_raw())),
             is_shared: current.run.memory.is_none(),
+            is_foreign: current.run.job.is_foreign,
         };
         // The memory of a run with a limit is taken from the others first. They may have grown since they were measured.
         if let Err(error) = self.runs.slots.limit_shared(self.runs.memory)

@@ -439,8 +439,8 @@ impl BaseEnvironment {
         if let Some(line) = run.row.cell(LINE_COLUMN) {
             variables.set(b"ZG_ENTRY", line);
         }
-        if let Some(service) = &run.job.additions.service {
-            variables.set(b"PORT", service.port.to_string().as_bytes());
+        if let Some(port) = run.job.container_port() {
+            variables.set(b"PORT", port.to_string().as_bytes());
         }
         variables.0.into_iter().map(|(name, value)| c_string([&name[..], b"=", &value[..]].concat())).collect()
     }

@@ -71,6 +71,8 @@ pub(crate) struct Slot {
     places: Option<Hash>,
     /// See `SlotNeeds::is_shared`.
     is_shared: bool,
+    /// See `SlotSettings::is_foreign`.
+    is_foreign: bool,
     group: Option<Group>,
     /// The CPU time of its group in microseconds, and when it was read.
     cpu_time_read: Option<(u64, Instant)>,
@@ -96,6 +98,15 @@ pub(crate) struct SlotNeeds {
     pub(crate) places: Option<Hash>,
     /// True if it has no memory limit, so that its slot must be in the shared control group.
     pub(crate) is_shared: bool,
+    /// See `SlotSettings::is_foreign`.
+    pub(crate) is_foreign: bool,
+}
+
+impl SlotNeeds {
+    /// The needs of a slot that has no run yet.
+    pub(crate) fn idle(level: SandboxLevel, mount: Option<u64>) -> Self {
+        Self { level, mount, account: None, places: None, is_shared: true, is_foreign: false }
+    }
 }
 
 /// All slots that have been used, with one descriptor that is readable when any of them has an event.
@@ -129,7 +140,7 @@ impl SlotPool {
     ) -> io::Result<SandboxLevel> {
         let best = if geteuid().is_root() { SandboxLevel::Full } else { SandboxLevel::User };
         for level in [best, SandboxLevel::None] {
-            self.make_ready(index, SlotNeeds { level, mount, account: None, places: None, is_shared: true }, sweeper)?;
+            self.make_ready(index, SlotNeeds::idle(level, mount), sweeper)?;
             let link = self.at(index).link.as_mut().expect("it was just started");
             if link.wait_until_ready()? {
                 return Ok(level);
@@ -137,6 +148,21 @@ impl SlotPool {
             self.at(index).link = None;
         }
         Err(io::Error::other("a slot process exited before it was ready"))
+    }
+
+    /// Tries the sandbox for jobs of other accounts in the unused slot at `index`.
+    pub(crate) fn can_isolate(
+        &mut self,
+        index: SlotIndex,
+        level: SandboxLevel,
+        sweeper: &mut Sweeper,
+    ) -> io::Result<bool> {
+        if level == SandboxLevel::None {
+            return Ok(false);
+        }
+        self.at(index).link = None;
+        self.make_ready(index, SlotNeeds { is_foreign: true, ..SlotNeeds::idle(level, None) }, sweeper)?;
+        self.at(index).link.take().expect("it was just started").wait_until_ready()
     }
 
     /// Returns the slot, which may not be ready yet.
@@ -154,6 +180,7 @@ impl SlotPool {
             mount: None,
             places: None,
             is_shared: true,
+            is_foreign: false,
             group: None,
             cpu_time_read: None,
             changes: 0,
@@ -262,18 +289,26 @@ impl SlotPool {
         let has_groups = self.groups.limits_memory();
         let slot = self.at(index);
         let is_in_other_group = has_groups && slot.is_shared != needs.is_shared;
-        let is_foreign = needs.account.zip(slot.account).is_some_and(|(next, last)| next != last);
+        let is_of_other = needs
+            .account
+            .zip(slot.account)
+            .is_some_and(|(next, last)| next != last || needs.is_foreign != slot.is_foreign);
         let has_other_places = slot.places.is_some() && slot.places != needs.places;
         let is_outdated = needs.mount.is_some() && slot.mount != needs.mount || has_other_places || is_in_other_group;
         if let Some(link) = &slot.link
-            && (is_foreign || is_outdated || link.level() != needs.level || link.is_dying() || slot.is_replaced)
+            && (is_of_other
+                || slot.is_foreign != needs.is_foreign
+                || is_outdated
+                || link.level() != needs.level
+                || link.is_dying()
+                || slot.is_replaced)
         {
             slot.is_replaced |= !link.is_dying();
             link.close();
             return Ok(false);
         }
         slot.remove_leftover_container().map_err(io::Error::other)?;
-        if is_foreign {
+        if is_of_other {
             for name in ["zg", "overlay", CONTAINER] {
                 sweeper.discard(&slot.path.join(name))?;
             }
@@ -292,6 +327,7 @@ impl SlotPool {
             }
             slot.mount = needs.mount;
             slot.is_shared = needs.is_shared;
+            slot.is_foreign = needs.is_foreign;
             slot.is_replaced = false;
             self.spawn(index, needs.level)?;
         }
@@ -306,8 +342,8 @@ impl SlotPool {
         slot.cpu_time_read = None;
         slot.group.clone_from(&group);
         let group = group.iter().flat_map(|group| group.directories()).map(|path| c_path(path));
-        let settings =
-            SlotSettings { level, directory, hidden: self.hidden.clone(), group: group.collect::<io::Result<_>>()? };
+        let (group, is_foreign) = (group.collect::<io::Result<_>>()?, slot.is_foreign);
+        let settings = SlotSettings { level, directory, hidden: self.hidden.clone(), group, is_foreign };
         let link = {
             let _gate = lock(&self.gate);
             SlotLink::spawn(Path::new(WORKER_EXECUTABLE), settings)?
@@ -445,7 +481,8 @@ impl Slot {
         let service = current.run.job.additions.service.as_ref().filter(|_| current.port.is_none());
         let Some((service, image)) = service.zip(current.image.as_ref()) else { return Ok(()) };
         let address = SocketAddr::from((host, service.port as u16));
-        let port = Port::open(address, image.process_finder(&self.path));
+        let inside = current.run.job.container_port().expect("it is a reserved container");
+        let port = Port::open(address, inside, image.process_finder(&self.path));
         current.port = Some(port.map_err(|error| format!("cannot open the container's port at {address}: {error}"))?);
         Ok(())
     }

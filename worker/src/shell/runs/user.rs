@@ -30,9 +30,13 @@ impl UnixUser {
     /// The user that runs this job's programs. `None` = the worker's user or, for operators, the container image's
     /// user.
     pub(crate) fn of_job(job: &JobDetails, level: SandboxLevel) -> Result<Option<Self>, String> {
+        if job.is_foreign && (job.spec.uses_machine() || level == SandboxLevel::None && job.spec.inputs.image.is_none())
+        {
+            return Err("this worker runs the jobs of other accounts only in a sandbox".into());
+        }
         let Some(id) = job.user_id else { return Ok(None) };
         let (has_image, is_operator) = (job.spec.inputs.image.is_some(), id == USER_ID_FIRST);
-        if !geteuid().is_root() || has_image && is_operator {
+        if !geteuid().is_root() || has_image && is_operator && !job.is_foreign {
             return Ok(None);
         }
         if level == SandboxLevel::None && !has_image {

@@ -1,0 +1,101 @@
+//! Usage, budgets and projects.
+
+use ledger::Name;
+use serde_json::Value;
+use wire::AccountId;
+use wire::change::AccessChange;
+use wire::query::{ListProjects, ListUsage, Paging};
+use wire::usage::{
+    Budget, BudgetUnit, DAY_US, HOUR_US, MeteredUse, ProjectRecord, ProjectStep, UsageGroup, UsageRecord,
+};
+
+use crate::{ClientError, Connection};
+
+/// The number of days of a report, unless it says otherwise.
+pub const DAYS_DEFAULT: u32 = 30;
+
+impl Connection {
+    /// The usage of the last `days` days, with today. `of` selects an account or a project.
+    pub fn usage(&mut self, by: UsageGroup, days: u32, of: Option<AccountId>) -> Result<Vec<UsageRecord>, ClientError> {
+        let since = ((self.clock().wall().0 / DAY_US) as u32 + 1).saturating_sub(days);
+        self.list(ListUsage { by, since, of, page: Paging::default() })
+    }
+
+    /// Sets a budget, or removes it. Returns false if nothing was new.
+    pub fn set_budget(
+        &mut self,
+        holder: AccountId,
+        unit: BudgetUnit,
+        budget: Option<Budget>,
+    ) -> Result<bool, ClientError> {
+        self.change_access(&AccessChange::SetBudget { holder, unit, budget })
+    }
+
+    /// Returns false if nothing was new.
+    pub fn change_project(&mut self, name: AccountId, step: ProjectStep) -> Result<bool, ClientError> {
+        self.change_access(&AccessChange::ChangeProject { name, step })
+    }
+
+    pub fn project(&mut self, name: AccountId) -> Result<Option<ProjectRecord>, ClientError> {
+        Ok(self.list(ListProjects::default())?.into_iter().find(|project| project.name == name))
+    }
+
+    /// The ledger's view of the protocol that is the fund of a project. `None` if there is no such project or fund.
+    pub fn fund_of(&mut self, name: AccountId) -> Result<Option<Value>, ClientError> {
+        let Some(project) = self.project(name)? else { return Ok(None) };
+        match self.view(&format!("protocols/{}/{}", name_in_ledger(project.owner), Name::of(name))) {
+            Ok(view) => Ok(Some(view.body)),
+            // The second means that the cluster has no ledger.
+            Err(ClientError::Ledger(_) | ClientError::Refused { code: wire::ErrorCode::InvalidRequest, .. }) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// The name under which an account of the cluster signs.
+pub fn name_in_ledger(account: AccountId) -> Name {
+    if account.is_operators() { ledger::OPERATOR_ACCOUNT.parse().expect("a valid name") } else { Name::of(account) }
+}
+
+pub fn hours(microseconds: u64) -> f64 {
+    microseconds as f64 / HOUR_US as f64
+}
+
+/// Formats hours with three significant digits, or as a whole number.
+pub fn hours_text(hours: f64) -> String {
+    if hours == 0.0 {
+        return "0".into();
+    }
+    let decimals = (2 - hours.log10().floor() as i32).clamp(0, 6) as usize;
+    format!("{hours:.decimals$}")
+}
+
+/// The part of what was held that was used; `None` if nothing was held.
+pub fn efficiency(used: u64, held: u64) -> Option<f64> {
+    (held > 0).then(|| used as f64 / held as f64)
+}
+
+/// What runs have held, and how much of it they have used, in one line. `None` if nothing has run.
+pub fn summary(used: &MeteredUse) -> Option<String> {
+    let percent = |part: Option<f64>| format!("{:.0} %", 100.0 * part.unwrap_or(0.0));
+    let cpu = percent(Some(efficiency(used.cpu_used_us, used.cpus_held_us)?));
+    let memory = percent(efficiency(used.memory_used_mib_ms, used.memory_held_mib_ms));
+    let gpus = if used.gpus_held_us > 0 {
+        format!(", {} gpu-hours", hours_text(hours(used.gpus_held_us)))
+    } else {
+        String::new()
+    };
+    Some(format!(
+        "{} cpu-hours{gpus}; used {cpu} of the CPUs and {memory} of the memory",
+        hours_text(hours(used.cpus_held_us))
+    ))
+}
+
+/// Formats billionths of a ZIG with the ledger's four decimals, or with more if it would look like nothing.
+pub fn cost_text(nanos: u64) -> String {
+    let decimals = if (1..1_000_000).contains(&nanos) { 7 } else { 4 };
+    let fraction = format!("{:09}", nanos % 1_000_000_000);
+    format!("{}.{} ZIG", nanos / 1_000_000_000, &fraction[..decimals])
+}

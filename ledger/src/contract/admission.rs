@@ -1,0 +1,139 @@
+//! Admission: the owner of a protocol lets a node of another account run its jobs, with a stated number of CPUs.
+//!
+//! A node reports its own run times, so they cannot be trusted. The number of CPUs bounds what it can be paid.
+
+use std::collections::BTreeMap;
+
+use crate::arguments::unpack;
+use crate::event::emit;
+use crate::ledger::{Applied, Ledger};
+use crate::record::LedgerInput;
+use crate::reply::{ensure, require};
+use crate::table::jobs::{ContributorRole, ProtocolKey};
+use crate::table::registry::{AdmissionEnd, AdmittedWorker, Protocol};
+use crate::{Name, NodeUuid, Offer, Result};
+
+impl Ledger {
+    /// The nodes that run the jobs of a protocol now, each with its number of admitted CPUs.
+    pub fn admitted_nodes(&self, owner: Name, researcher: Name) -> BTreeMap<NodeUuid, u32> {
+        let Some(protocol) = self.protocol(owner, researcher) else { return BTreeMap::new() };
+        let admitted = protocol.admitted.iter();
+        let working = admitted.filter(|(node, _)| self.admission_obstacle(protocol, researcher, **node).is_none());
+        working.map(|(node, worker)| (*node, worker.cpus)).collect()
+    }
+
+    /// Why an admitted node gets no work, in a word.
+    pub(crate) fn admission_obstacle(
+        &self,
+        protocol: &Protocol,
+        researcher: Name,
+        node: NodeUuid,
+    ) -> Option<&'static str> {
+        match (protocol.admitted[&node].end, self.offer(node)) {
+            (Some((end, _)), _) => Some(end.word()),
+            (None, Some(offer)) if offer.serves(researcher) => {
+                (!self.meets_price(protocol, offer)).then_some("too_dear")
+            }
+            (None, _) => Some("not_offered"),
+        }
+    }
+
+    fn meets_price(&self, protocol: &Protocol, offer: &Offer) -> bool {
+        let (price, pay) = (offer.cpu_price().hourly(), protocol.pay.hourly());
+        price.amount == 0
+            || (protocol.tokencontract, pay.symbol) == self.market.rules.token && pay.amount >= price.amount
+    }
+
+    /// The protocol whose workers `sender` chooses: its own, or the main one if it acts for the jobs contract.
+    fn protocol_of_sender(&self, sender: Name, researcher: Name) -> Result<ProtocolKey> {
+        if self.protocol(sender, researcher).is_some() {
+            return self.expect_connected().map(|()| (sender, researcher));
+        }
+        self.expect_jobs_authority(sender)?;
+        self.registry.main_of(researcher)
+    }
+
+    /// Registers a worker for a researcher, and admits its node if it has offered one.
+    pub(crate) fn register_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let (worker, researcher, cpus, node) =
+            unpack(body, |from| (from.name(), from.name(), from.appended(|from| from.u32()), from.node()))?;
+        let key = self.protocol_of_sender(sender, researcher)?;
+        self.accounts.expect(worker)?;
+        let is_selling = self.market.offers.values().any(|offer| offer.seller == worker && offer.serves(researcher));
+        if !is_selling && cpus.is_none() && node.is_empty() {
+            return self.add_contributor(ContributorRole::Worker, worker, researcher);
+        }
+        let (offer, protocol) = (self.market.offer_of(worker, &node)?, &self.registry.protocols[&key]);
+        let (name, offered) = (&offer.machine.name, offer.machine.cpus);
+        ensure!(offer.serves(researcher), "not_offered", "'{worker}' has not offered {name} to '{researcher}'");
+        let (price, pay) = (offer.cpu_price(), protocol.pay);
+        ensure!(
+            self.meets_price(protocol, offer),
+            "price_too_high",
+            "{name} costs {price}, but '{researcher}' pays {pay}"
+        );
+        let cpus = cpus.unwrap_or(offered);
+        require!(
+            (1..=offered).contains(&cpus).then_some(()),
+            "cpus_invalid",
+            "admit 1 to {offered} CPUs of {name}, not {cpus}"
+        );
+
+        let (node, name, now) = (offer.machine.uuid, name.clone(), self.epoch_us);
+        let admitted = &mut self.registry.protocols.get_mut(&key).expect("found above").admitted;
+        // Time that has passed stays at the number of CPUs that was admitted then.
+        let unused = admitted.get(&node).filter(|known| known.end.is_none()).map_or(0, |known| known.allowance(0, now));
+        let counted_until_us = now.saturating_sub(unused / u64::from(cpus));
+        admitted.insert(node, AdmittedWorker { seller: worker, name, cpus, counted_until_us, end: None });
+        self.jobs.contributions.entry((ContributorRole::Worker, worker, researcher)).or_default();
+        emit!(self, "jobs.worker_registered", worker, researcher, cpus = u64::from(cpus));
+        Ok(())
+    }
+
+    /// Ends the admission of a worker's nodes, or of one of them. The worker's row stays while something is owed.
+    pub(crate) fn delete_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let (worker, researcher, node) = unpack(body, |from| (from.name(), from.name(), from.node()))?;
+        let has_protocol = self.registry.main_of(researcher).is_ok();
+        let mut dismissed = 0;
+        if has_protocol {
+            let (key, now) = (self.protocol_of_sender(sender, researcher)?, self.epoch_us);
+            for (uuid, admitted) in &mut self.registry.protocols.get_mut(&key).expect("found above").admitted {
+                let is_named = node.is_empty() || admitted.name == node || crate::node_id(uuid) == node;
+                if admitted.seller == worker && is_named && admitted.end.is_none() {
+                    admitted.end = Some((AdmissionEnd::Dismissed, now));
+                    dismissed += 1;
+                }
+            }
+        } else {
+            self.expect_jobs_authority(sender)?;
+        }
+        if dismissed > 0 {
+            emit!(self, "jobs.worker_dismissed", worker, researcher, nodes = dismissed);
+            return Ok(());
+        }
+        ensure!(node.is_empty(), "not_registered", "'{researcher}' has not admitted a node '{node}' of '{worker}'");
+        self.remove_contributor(ContributorRole::Worker, worker, researcher)
+    }
+
+    /// Ends all admissions of nodes on which jobs fail that succeed elsewhere.
+    pub fn suspend(&mut self, nodes: &[NodeUuid], epoch_us: u64) -> Applied {
+        let now = self.epoch_us.max(epoch_us);
+        let mut suspended = Vec::new();
+        for ((_, researcher), protocol) in &mut self.registry.protocols {
+            for node in nodes {
+                if let Some(admitted) = protocol.admitted.get_mut(node).filter(|admitted| admitted.end.is_none()) {
+                    admitted.end = Some((AdmissionEnd::Suspect, now));
+                    suspended.push((admitted.seller, *researcher));
+                }
+            }
+        }
+        if suspended.is_empty() {
+            return self.unchanged(Ok(()));
+        }
+        self.advance_time(epoch_us);
+        for (worker, researcher) in suspended {
+            emit!(self, "jobs.worker_suspended", worker, researcher);
+        }
+        self.finish(LedgerInput::NodesSuspect(nodes.to_vec()))
+    }
+}

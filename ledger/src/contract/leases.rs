@@ -1,0 +1,116 @@
+//! The money of leases: it is locked when one begins, paid for the time that it is held, and returned when it ends.
+//!
+//! Pay depends only on the masters' clock and on the heartbeats of the node. Neither side can change it by what its
+//! programs do.
+
+use crate::event::emit;
+use crate::ledger::{Applied, Ledger};
+use crate::record::LedgerInput;
+use crate::table::earnings::Work;
+use crate::table::lease::{Lease, LeaseId, LeaseUse};
+use crate::{Name, NodeUuid, Offer, Rate};
+
+/// The time that one block of an agreement is paid as, in microseconds.
+pub(crate) const BLOCK_US: u64 = 1_000_000;
+/// Of a longer pause between two blocks, a reservation pays only this much, in microseconds.
+const PAUSE_MAX_US: u64 = 10_000_000;
+
+/// The terms of a new lease.
+pub(super) struct NewLease {
+    pub(super) buyer: Name,
+    pub(super) usage: LeaseUse,
+    pub(super) price: Rate,
+    pub(super) escrow: u64,
+}
+
+impl Ledger {
+    /// Locks the buyer's money for a lease on the node of `offer`. The caller has checked the balance.
+    pub(super) fn open_lease(&mut self, offer: &Offer, terms: NewLease) -> LeaseId {
+        let NewLease { buyer, usage, price, escrow } = terms;
+        let id = self.leases.all.len();
+        self.leases.all.push(Lease {
+            buyer,
+            seller: offer.seller,
+            node: offer.machine.uuid,
+            usage,
+            price,
+            escrow: 0,
+            held_us: 0,
+            settled_us: 0,
+            paid: 0,
+            held_since: Some(self.epoch_us),
+        });
+        self.leases.open.insert(id);
+        self.extend_lease(id, escrow);
+        id
+    }
+
+    /// Locks more of the buyer's money. The caller has checked the balance.
+    pub(super) fn extend_lease(&mut self, id: LeaseId, escrow: u64) {
+        let lease = &mut self.leases.all[id];
+        lease.escrow += escrow;
+        self.tokens.lock(self.market.rules.token.0, lease.buyer, self.market.money(escrow));
+    }
+
+    /// The nodes of which the next block needs to know whether they are up: all in every block while leases are open,
+    /// and otherwise twice per heartbeat window.
+    pub fn watched_nodes(&self) -> Vec<NodeUuid> {
+        let is_due = self.height().is_multiple_of((self.market.rules.heartbeat_window / 2).max(1));
+        let offered = self.market.offers.keys().copied().filter(|_| is_due);
+        let mut nodes: Vec<NodeUuid> = offered.chain(self.leases.open_ones().map(|lease| lease.node)).collect();
+        nodes.sort();
+        nodes.dedup();
+        nodes
+    }
+
+    /// Records that these nodes are up in this block. No signature is needed: a seller consents by making an offer.
+    pub fn on_nodes_up(&mut self, nodes: &[NodeUuid], epoch_us: u64) -> Applied {
+        self.advance_time(epoch_us);
+        for node in nodes {
+            self.count_uptime(*node);
+        }
+        for id in self.leases.open.clone() {
+            let lease = &mut self.leases.all[id];
+            let Some(since) = lease.held_since.filter(|_| nodes.contains(&lease.node)) else { continue };
+            lease.held_us += match lease.usage {
+                LeaseUse::Agreement(_) | LeaseUse::Testing(_) => BLOCK_US,
+                LeaseUse::Reservation(_) => (self.epoch_us - since.max(self.block_us)).min(PAUSE_MAX_US),
+            };
+            if let LeaseUse::Agreement(address) = lease.usage {
+                self.on_worker_up(address, id);
+            }
+        }
+        self.finish(LedgerInput::NodesUp(nodes.to_vec()))
+    }
+
+    /// Pays the seller for the time that the lease has been held. A fraction of the smallest unit waits for the next
+    /// time.
+    pub(crate) fn settle_lease(&mut self, id: LeaseId) {
+        let lease = &mut self.leases.all[id];
+        let pay = (lease.price.earned(lease.held_us).units() as u64 - lease.paid).min(lease.escrow);
+        if pay == 0 {
+            return;
+        }
+        let time = lease.held_us - lease.settled_us;
+        lease.settled_us = lease.held_us;
+        lease.escrow -= pay;
+        lease.paid += pay;
+        let Lease { buyer, seller, usage, price, .. } = *lease;
+        let quantity = self.market.money(pay);
+        self.tokens.unlock(self.market.rules.token.0, seller, quantity);
+        emit!(self, "lease.paid", buyer, seller, quantity);
+        self.earn(seller, buyer, Work::Lease { usage, time, price, paid: quantity.amount });
+    }
+
+    /// Settles a lease and returns the rest to the buyer. Does nothing if it has ended.
+    pub(super) fn close_lease(&mut self, id: LeaseId) {
+        if !self.leases.open.remove(&id) {
+            return;
+        }
+        self.settle_lease(id);
+        let lease = &mut self.leases.all[id];
+        lease.held_since = None;
+        let rest = std::mem::take(&mut lease.escrow);
+        self.tokens.unlock(self.market.rules.token.0, lease.buyer, self.market.money(rest));
+    }
+}

@@ -1,0 +1,180 @@
+//! Offers: the owner of a node says whom it serves, and at which price.
+//!
+//! An offer is the only way in which a node comes to run the work of another account. Projects admit it
+//! (`admission.rs`), and agreements and reservations lease it (`leases.rs`).
+
+use crate::arguments::{ArgumentReader, unpack};
+use crate::asset::AMOUNT_MAX;
+use crate::event::emit;
+use crate::ledger::Ledger;
+use crate::reply::{ensure, require};
+use crate::table::market::{HOUR_BLOCKS, Machine, NodeUuid, Offer, Prices, Reputation};
+use crate::{Kind, Name, PublicKey, Rate, Result, SignedCommand};
+
+/// Maximum number of projects and accounts that an offer names.
+const BUYERS_MAX: usize = 100;
+
+/// The arguments of `offer` and of `registerWorker`.
+struct OfferTerms {
+    /// The node's name or uuid; empty = the sender's only worker.
+    node: String,
+    /// Empty = the node's name.
+    name: String,
+    to: Vec<Name>,
+    prices: Result<Prices>,
+    disk: u64,
+    max_length: u64,
+    app_type: String,
+    is_tester: bool,
+    signs_orders: bool,
+}
+
+impl OfferTerms {
+    fn of_offer(from: &mut ArgumentReader<'_>) -> Self {
+        let (node, to) = (from.text(0..=256), from.list(8, |from| from.name()));
+        let (cpu, memory, disk) = (from.rate().of(crate::Symbol::MONEY), from.amount(), from.amount());
+        Self {
+            node,
+            name: String::new(),
+            to,
+            prices: cpu.map(|cpu: Rate| Prices::Hourly { cpu: cpu.hourly().amount as u64, memory, disk }),
+            disk: from.u32().into(),
+            max_length: from.u64(),
+            app_type: from.text(0..=32),
+            is_tester: from.bool(),
+            signs_orders: from.bool(),
+        }
+    }
+
+    fn of_registration(from: &mut ArgumentReader<'_>) -> Self {
+        Self {
+            max_length: from.u64(),
+            prices: per_block(from.amount()),
+            name: from.text(1..=32),
+            app_type: from.text(0..=32),
+            is_tester: from.bool(),
+            node: from.node(),
+            to: Vec::new(),
+            disk: 0,
+            signs_orders: true,
+        }
+    }
+
+    /// `None` if the command makes no offer.
+    fn of(command: &SignedCommand<'_>) -> Option<Result<Self>> {
+        let is = |kind: Kind| command.kind == kind as u16;
+        let of_offer = is(Kind::OfferNode).then(|| unpack(command.body, Self::of_offer));
+        of_offer.or_else(|| is(Kind::RegisterMarketWorker).then(|| unpack(command.body, Self::of_registration)))
+    }
+}
+
+fn per_block(price: u64) -> Result<Prices> {
+    let max = AMOUNT_MAX as u64 / HOUR_BLOCKS;
+    ensure!(price <= max, "amount_overflow", "the price of an hour exceeds 2^62 - 1 units");
+    Ok(Prices::PerBlock(price))
+}
+
+impl Ledger {
+    pub fn offer(&self, node: NodeUuid) -> Option<&Offer> {
+        self.market.offers.get(&node)
+    }
+
+    pub fn reputation(&self, name: Name) -> Reputation {
+        self.market.reputation.get(&name).copied().unwrap_or_default()
+    }
+
+    /// The node's uptime since it was first offered, in thousandths.
+    pub fn uptime(&self, offer: &Offer) -> u64 {
+        let since = self.height() - offer.registered_at;
+        let current = (self.height() - offer.last_heartbeat).min(self.market.rules.heartbeat_window);
+        (1000 * (offer.up_blocks + current)).checked_div(since).unwrap_or(1000)
+    }
+
+    /// If a command offers a node: its sender, and the node's name or uuid. Empty = the sender's only worker. The
+    /// masters look the node up, and call `apply_on`.
+    pub fn offered_node(command: &[u8]) -> Option<(Name, String)> {
+        let command = SignedCommand::decode(command).ok()?;
+        Some((command.account, OfferTerms::of(&command)?.ok()?.node))
+    }
+
+    /// Makes or replaces an offer, and returns its index. Leases keep the price at which they were bought.
+    pub(crate) fn make_offer(
+        &mut self,
+        command: &SignedCommand<'_>,
+        pubkey: PublicKey,
+        machine: Option<&Machine>,
+    ) -> Result<u32> {
+        let seller = command.account;
+        let terms = OfferTerms::of(command).expect("the command makes an offer")?;
+        let OfferTerms { name, to, prices, disk, max_length, app_type, is_tester, signs_orders, .. } = terms;
+        let prices = prices?;
+        ensure!(max_length > 0, "length_invalid", "the maximum length must be at least 1 block");
+        ensure!(to.len() <= BUYERS_MAX, "field_too_long", "an offer can name {BUYERS_MAX} projects and accounts");
+        for buyer in &to {
+            require!(self.account(*buyer), "account_unknown", "there is no project or account '{buyer}'");
+        }
+        let machine = require!(machine, "node_unknown", "'{seller}' has no such worker: run zg invite worker").clone();
+        let height = self.height();
+        let (index, registered_at, last_heartbeat, up_blocks) = match self.offer(machine.uuid) {
+            Some(known) => (known.index, known.registered_at, known.last_heartbeat, known.up_blocks),
+            None => {
+                self.market.registrations += 1;
+                (self.market.registrations - 1, height, height, 0)
+            }
+        };
+        let offer = Offer {
+            index,
+            seller,
+            pubkey,
+            name: if name.is_empty() { machine.name.clone() } else { name },
+            machine,
+            to,
+            prices,
+            disk,
+            max_length,
+            app_type,
+            is_tester,
+            signs_orders,
+            registered_at,
+            last_heartbeat,
+            up_blocks,
+        };
+        self.market.offers.insert(offer.machine.uuid, offer);
+        emit!(self, "market.worker_registered", worker = seller, index = u64::from(index));
+        Ok(index)
+    }
+
+    pub(crate) fn change_price(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let (price, node) = unpack(body, |from| (from.amount(), from.node()))?;
+        let node = self.market.offer_of(sender, &node)?.machine.uuid;
+        let prices = per_block(price)?;
+        self.market.offers.get_mut(&node).expect("found above").prices = prices;
+        emit!(self, "market.price_changed", worker = sender, price = self.market.money(price));
+        Ok(())
+    }
+
+    /// Deletes an offer. Its leases go on until one side ends them.
+    pub(crate) fn unregister_market_worker(&mut self, sender: Name, body: &[u8]) -> Result<()> {
+        let node = unpack(body, |from| from.node())?;
+        self.withdraw_offer(self.market.offer_of(sender, &node)?.machine.uuid);
+        Ok(())
+    }
+
+    pub(super) fn withdraw_offer(&mut self, node: NodeUuid) {
+        let offer = self.market.offers.remove(&node).expect("the caller has found it");
+        emit!(self, "market.worker_left", worker = offer.seller);
+    }
+
+    pub(super) fn count_uptime(&mut self, node: NodeUuid) {
+        let (height, window) = (self.height(), self.market.rules.heartbeat_window);
+        if let Some(offer) = self.market.offers.get_mut(&node) {
+            offer.up_blocks += (height - offer.last_heartbeat).min(window);
+            offer.last_heartbeat = height;
+        }
+    }
+
+    /// True if the masters recently received a heartbeat from the node.
+    pub(crate) fn is_up(&self, offer: &Offer) -> bool {
+        self.height() - offer.last_heartbeat <= self.market.rules.heartbeat_window
+    }
+}

@@ -1,0 +1,76 @@
+//! Leases: a node, or a part of one, that a buyer holds and pays for by time.
+//!
+//! Agreements, their testers and reservations all hold leases. No other money of theirs is locked.
+
+use std::collections::BTreeSet;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::agreement::Address;
+use super::market::NodeUuid;
+use crate::{Name, Rate};
+
+/// The position of a lease in `Leases::all`.
+pub(crate) type LeaseId = usize;
+
+/// What a lease was bought for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) enum LeaseUse {
+    /// The whole node, for an agreement.
+    Agreement(Address),
+    /// One CPU, while it runs the checks of an agreement.
+    Testing(Address),
+    Reservation(u32),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Lease {
+    pub(crate) buyer: Name,
+    pub(crate) seller: Name,
+    pub(crate) node: NodeUuid,
+    pub(crate) usage: LeaseUse,
+    /// The price of an hour of the whole lease.
+    pub(crate) price: Rate,
+    /// The buyer's money that is neither paid nor returned yet, in smallest units.
+    pub(crate) escrow: u64,
+    /// The time for which it was held while the node was up, in microseconds.
+    pub(crate) held_us: u64,
+    /// The part of `held_us` that is settled.
+    pub(crate) settled_us: u64,
+    /// What the seller has received, in smallest units.
+    pub(crate) paid: u64,
+    /// Since when its time counts, in microseconds since 1970. `None` = it does not count now.
+    pub(crate) held_since: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub(crate) struct Leases {
+    pub(crate) all: Vec<Lease>,
+    pub(crate) open: BTreeSet<LeaseId>,
+}
+
+impl Leases {
+    pub(crate) fn open_ones(&self) -> impl Iterator<Item = &Lease> {
+        self.open.iter().map(|id| &self.all[*id])
+    }
+
+    /// The agreement that holds the whole node, if any.
+    pub(crate) fn agreement_on(&self, node: NodeUuid) -> Option<Address> {
+        self.open_ones().filter(|lease| lease.node == node).find_map(|lease| match lease.usage {
+            LeaseUse::Agreement(address) => Some(address),
+            LeaseUse::Testing(_) | LeaseUse::Reservation(_) => None,
+        })
+    }
+
+    /// True if no part of the node is leased.
+    pub(crate) fn is_free(&self, node: NodeUuid) -> bool {
+        self.open_ones().all(|lease| lease.node != node)
+    }
+
+    pub(crate) fn check_invariants(&self) {
+        for (id, lease) in self.all.iter().enumerate() {
+            assert!(self.open.contains(&id) || lease.escrow == 0, "lease {id} has ended, but holds money");
+            assert!(lease.paid as i64 <= lease.price.earned(lease.held_us).units(), "lease {id} has paid too much");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The sandbox for jobs of other accounts than the worker's owner.
+//!
+//! An ordinary sandbox shows the machine, and hides the cluster's files. This one shows only what is listed here: the
+//! system's programs, a minimal `/etc`, and harmless devices. Its network has only its own loopback.
+
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+
+use rustix::fs::{StatVfsMountFlags, statvfs};
+use rustix::mount::{MountFlags, mount_bind_recursive, mount_remount};
+use rustix::process::{getgid, getuid};
+
+use super::credentials::{CLUSTER_USER_HOME, CLUSTER_USER_NAME};
+
+/// The system's program directories, and the files that programs need to find each other.
+const SYSTEM: &[&str] = &[
+    "usr",
+    "bin",
+    "sbin",
+    "lib",
+    "lib32",
+    "lib64",
+    "libx32",
+    "etc/alternatives",
+    "etc/ld.so.cache",
+    "etc/localtime",
+    "etc/os-release",
+];
+const DEVICES: &[&str] = &["null", "zero", "full", "random", "urandom", "tty"];
+const LINKS: &[(&str, &str)] = &[
+    ("dev/fd", "/proc/self/fd"),
+    ("dev/stdin", "/proc/self/fd/0"),
+    ("dev/stdout", "/proc/self/fd/1"),
+    ("dev/stderr", "/proc/self/fd/2"),
+    ("dev/ptmx", "pts/ptmx"),
+    ("var/tmp", "/zg/tmp"),
+];
+
+/// Fills the new root directory, except for `/proc`, `/tmp` and `/zg`.
+pub(super) fn show_system(root: &Path, memory_directories: &[impl AsRef<Path>]) -> io::Result<()> {
+    for directory in ["etc", "dev/pts", "var"] {
+        fs::create_dir_all(root.join(directory))?;
+    }
+    for directory in memory_directories {
+        fs::create_dir_all(root.join(directory.as_ref().strip_prefix("/").expect("the path is absolute")))?;
+    }
+    for path in SYSTEM {
+        show(Path::new(path), root)?;
+    }
+    protect_mounts(root)?;
+    // The slot denies the GPUs that are not the job's.
+    let names = fs::read_dir("/dev")?.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
+    for device in names.filter(|name| DEVICES.contains(&name.as_str()) || name.starts_with("nvidia")) {
+        show(&Path::new("dev").join(device), root)?;
+    }
+    for (path, target) in LINKS {
+        symlink(target, root.join(path))?;
+    }
+    let (user, group) = (getuid().as_raw(), getgid().as_raw());
+    let name = if user == 0 { "root" } else { CLUSTER_USER_NAME };
+    fs::write(root.join("etc/passwd"), format!("{name}:x:{user}:{group}::{CLUSTER_USER_HOME}:/bin/sh\n"))?;
+    fs::write(root.join("etc/group"), format!("{name}:x:{group}:\n"))?;
+    fs::write(root.join("etc/hosts"), "127.0.0.1 localhost\n::1 localhost\n")
+}
+
+/// Makes a path of the machine appear in the new root directory, if it exists.
+fn show(path: &Path, root: &Path) -> io::Result<()> {
+    let (from, to) = (Path::new("/").join(path), root.join(path));
+    let Ok(metadata) = fs::symlink_metadata(&from) else { return Ok(()) };
+    if metadata.is_symlink() {
+        return symlink(fs::read_link(&from)?, &to);
+    }
+    if metadata.is_dir() {
+        fs::create_dir(&to)?
+    } else {
+        fs::write(&to, "")?
+    }
+    Ok(mount_bind_recursive(&from, &to)?)
+}
+
+/// Makes all mounts below the new root directory read-only. Programs of a worker without root run as its own user, who
+/// may be allowed to write there.
+fn protect_mounts(root: &Path) -> io::Result<()> {
+    let table = fs::read_to_string("/proc/self/mountinfo")?;
+    for point in table.lines().filter_map(|line| line.split(' ').nth(4)).map(|point| point.replace("\\040", " ")) {
+        let is_shown = SYSTEM.iter().any(|path| Path::new(&point).starts_with(root.join(path)));
+        // A mount that is hidden below another one is listed too.
+        let Some(mount) = is_shown.then(|| statvfs(&*point).ok()).flatten() else { continue };
+        // A user namespace cannot clear the flags that the mount has inherited.
+        let inherited =
+            if mount.f_flag.contains(StatVfsMountFlags::NOEXEC) { MountFlags::NOEXEC } else { MountFlags::empty() };
+        mount_remount(&*point, MountFlags::BIND | MountFlags::RDONLY | super::sandbox::PRIVATE | inherited, c"")?;
+    }
+    Ok(())
+}
+
+/// Switches on the loopback interface of a new network namespace.
+pub(super) fn start_loopback() -> io::Result<()> {
+    // SAFETY: a zeroed `ifreq` is valid, it outlives the call, and nothing else owns the new descriptor.
+    unsafe {
+        let socket = libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0);
+        if socket < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        let socket = OwnedFd::from_raw_fd(socket);
+        let mut request: libc::ifreq = std::mem::zeroed();
+        request.ifr_name[..2].copy_from_slice(&[b'l' as libc::c_char, b'o' as libc::c_char]);
+        request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;
+        if libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &request) < 0 {
+            return Err(io::Error::last_os_error());
+        }
+    }
+    Ok(())
+}
