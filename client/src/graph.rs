@@ -143,6 +143,10 @@ impl Connection {
             draft.start_at_once();
             for mut dependency in after {
                 let Some((_, parent)) = again.iter().find(|(old, _)| old.job == dependency.job) else { continue };
+                if dependency.chunk.is_some_and(|number| parent.spec.array.index(number).is_none()) {
+                    // That chunk has finished, and does not run again.
+                    continue;
+                }
                 dependency.job = parent.job;
                 if dependency.kind == DependencyKind::Each {
                     let array = &draft.spec.array;
@@ -184,9 +188,9 @@ impl Connection {
             let parent = self.job_by_id(result.job)?;
             let is_same = result.is_same_chunk && parent.array.parts == draft.spec.array.parts;
             let kind = if is_same { DependencyKind::Each } else { DependencyKind::Ok };
-            let is_known = draft.spec.start.after.iter().any(|after| after.job == parent.job);
+            let is_known = draft.spec.start.after.iter().any(|after| after.is_on(parent.job));
             if !parent.state.is_terminal() && !is_known {
-                draft.spec.start.after.push(Dependency { kind, job: parent.job });
+                draft.spec.start.after.push(Dependency::on(kind, parent.job));
             }
             let needs_all = !result.is_same_chunk && result.path.is_empty();
             if parent.state.is_terminal() && parent.state != JobState::Finished && needs_all {

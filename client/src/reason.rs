@@ -212,7 +212,7 @@ pub fn logged_reason(job: &JobRecord) -> Option<WaitReason> {
         let needs_success = job
             .after
             .iter()
-            .any(|(kind, other)| *other == unmet && matches!(kind, DependencyKind::Ok | DependencyKind::Each));
+            .any(|after| after.job == unmet && matches!(after.kind, DependencyKind::Ok | DependencyKind::Each));
         let text = match needs_success {
             true => format!(
                 "it needs job {unmet}, which did not finish (aborted chunks: {}). See: zg job explain {unmet}",

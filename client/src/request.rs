@@ -39,7 +39,7 @@ pub use project::ProjectRequest;
 pub use table::{TableSource, TableSources, split_column};
 pub use value::{
     AccountName, After, Array, Begin, Causes, Count, Cpus, Delay, GpuAmount, Interval, JobPriority, Kept, MemoryLimit,
-    OutputPattern, PoolAmount, ProgramBytes, Signal, Text, Variable,
+    OutputPattern, PoolAmount, ProgramBytes, Signal, Tag, Text, Umask, Variable, signal_number,
 };
 
 use crate::{ClientError, JobDraft};
@@ -195,8 +195,9 @@ pub struct JobRequest {
     pub cache: Option<CacheChoice>,
     /// Set an environment variable that differs for each chunk, e.g. SEED=7%{CHUNK}
     ///
-    /// The value may contain columns, and %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), and %{NODE}, the name of
-    /// the worker. %{CHUNK:4} is padded with zeros to four digits, and %% is a percent sign.
+    /// The value may contain columns, and %{JOB}, %{CHUNK}, %{ATTEMPT}, %{RESTARTS} (the attempt minus 1), %{CPUS}, and %{NODE}, the name of
+    /// the worker. %{CHUNK:4} is padded with zeros to four digits, and %% is a percent sign. A variable with %{RESTARTS} is
+    /// not set in the first attempt.
     #[arg(long, value_name = "NAME=VALUE", help_heading = COMMAND)]
     #[serde(with = "value::variables")]
     #[schemars(with = "BTreeMap<String, Text>")]
@@ -216,6 +217,12 @@ pub struct JobRequest {
     /// Fetch all inputs completely, instead of only the parts that are read
     #[arg(long, help_heading = COMMAND)]
     pub prefetch: bool,
+    /// Note to keep with the job, e.g. run=first; can be repeated
+    ///
+    /// Tags have no effect. Every account can see them, except the one with the key `comment`.
+    #[arg(long, value_name = "KEY=VALUE", help_heading = COMMAND)]
+    #[serde(deserialize_with = "value::pair_list")]
+    pub tag: Vec<Tag>,
     /// Run nothing: each chunk succeeds as soon as it could start
     #[arg(long, help_heading = COMMAND)]
     pub noop: bool,
@@ -237,8 +244,8 @@ pub struct JobRequest {
     pub max_fails: Option<Count>,
     /// Send a signal to the program some time before its time limit, e.g. USR1@60s
     ///
-    /// The program can then save its state. With children:USR1@60s, its child processes get the signal instead. The
-    /// signal is sent only if the time limit is longer than the given time. Cannot be used with --image.
+    /// The program can then save its state. With children:USR1@60s, its child processes get the signal instead; with steps:,
+    /// those that srun has started; with all:, the program and its children. The signal is sent only if the time limit is longer than the given time. Cannot be used with --image.
     #[arg(long, value_name = "SIGNAL@TIME", help_heading = FAILURES)]
     pub signal: Option<Signal>,
     /// Time from SIGTERM to SIGKILL after a cancel or the time limit [default: 30s]
@@ -261,7 +268,7 @@ pub struct JobRequest {
     /// ok:JOB, or just JOB, waits until all chunks of JOB have finished successfully. any:JOB waits until JOB has ended
     /// in any state, and fail:JOB until it has failed. With each:JOB, each chunk waits until the chunk of JOB with the
     /// same number has finished; both jobs need the same --array. singleton waits until your earlier jobs with the same
-    /// --name have ended. If a condition can no longer be met, the chunks that wait for it are aborted.
+    /// --name have ended. ok:36.2 waits only for chunk 2 of job 36. If a condition can no longer be met, the chunks that wait for it are aborted.
     #[arg(long, value_name = "LIST", value_delimiter = ',', help_heading = START)]
     #[serde(deserialize_with = "value::comma_list")]
     pub after: Vec<After>,
@@ -321,8 +328,19 @@ pub struct JobRequest {
     #[arg(long, value_name = "PATH", help_heading = MACHINE)]
     pub stdout: Option<Text>,
     /// Append standard error to a file on the worker's machine; see --stdout
+    ///
+    /// If the chunk is canceled, or runs out of time or memory, a line in this file says so.
     #[arg(long, value_name = "PATH", help_heading = MACHINE)]
     pub stderr: Option<Text>,
+    /// Empty the files of --stdout and --stderr whenever a chunk starts
+    #[arg(long, help_heading = MACHINE)]
+    pub truncate: bool,
+    /// Read standard input from a file on the worker's machine; the path is as for --stdout
+    #[arg(long, value_name = "PATH", help_heading = MACHINE)]
+    pub host_stdin: Option<Text>,
+    /// Permissions that the program's new files do not get, e.g. 077 [default: as for the worker]
+    #[arg(long, value_name = "MASK", help_heading = MACHINE)]
+    pub umask: Option<Umask>,
     /// Show the machine's /tmp in the sandbox instead of a private one
     #[arg(long, help_heading = MACHINE)]
     pub host_tmp: bool,
@@ -403,6 +421,10 @@ impl JobRequest {
             cwd,
             stdout,
             stderr,
+            truncate,
+            host_stdin,
+            umask,
+            tag,
             host_tmp,
             no_sandbox,
             project: charge,
@@ -453,6 +475,9 @@ impl JobRequest {
                 cwd: absolute("cwd", cwd)?,
                 stdout: absolute("stdout", stdout)?,
                 stderr: absolute("stderr", stderr)?,
+                stdin: absolute("host_stdin", host_stdin)?,
+                truncates: truncate,
+                umask: umask.map(|umask| umask.0),
                 no_sandbox,
                 host_tmp,
             },
@@ -488,6 +513,7 @@ impl JobRequest {
             },
             payment: payment(researcher, protocol, referents),
             charge: charge.map(|name| name.0),
+            tags: tag.into_iter().map(|Tag { key, value }| (key, value)).collect(),
             redundancy: redundancy.map(|count| count.0),
             table,
             project,
@@ -519,6 +545,7 @@ impl JobRequest {
             project,
             requirements,
             cache,
+            tags,
         } = draft.spec.clone();
         let Requirements { gpus_milli, named, labels, nodes, excluded_nodes, is_exclusive } = requirements;
         let Invocation {
@@ -534,7 +561,7 @@ impl JobRequest {
         let shell = is_shell.then(|| std::mem::take(&mut arguments).pop()).flatten().map(Text);
         let JobInputs { prefetch, files: _, stdin: _, program: _, image: _, results: _, uses: _ } = inputs;
         let JobOutputs { patterns, save_every_ms, keep } = outputs;
-        let HostAccess { cwd, stdout, stderr, no_sandbox, host_tmp } = host;
+        let HostAccess { cwd, stdout, stderr, no_sandbox, host_tmp, stdin: host_stdin, truncates, umask } = host;
         let ChunkLimits { cpus_milli, memory, time_limit_ms, signal, grace_ms } = limits;
         let RetryPolicy { count, on, wait_ms, crash_limit, max_fails } = retry;
         let StartRules { priority, after, is_held, begin_at, is_urgent, waits_for_workers } = start;
@@ -578,7 +605,10 @@ impl JobRequest {
             grace: unless(grace_ms, standard.limits.grace_ms).map(Delay),
             save_every: save_every_ms.map(Interval),
             keep: unless(keep, standard.outputs.keep).map(Kept),
-            after: after.iter().map(|after| After::Job { kind: after.kind, job: word_of(after.job) }).collect(),
+            after: after
+                .iter()
+                .map(|after| After::Job { kind: after.kind, job: word_of(after.job), chunk: after.chunk })
+                .collect(),
             hold: is_held,
             begin: begin_at.map(Begin::At),
             priority: unless(priority, 0).map(JobPriority),
@@ -594,6 +624,10 @@ impl JobRequest {
             cwd: cwd.map(Text),
             stdout: stdout.map(Text),
             stderr: stderr.map(Text),
+            truncate: truncates,
+            host_stdin: host_stdin.map(Text),
+            umask: umask.map(Umask),
+            tag: tags.into_iter().map(|(key, value)| Tag { key, value }).collect(),
             host_tmp,
             no_sandbox,
             project: charge.map(AccountName),

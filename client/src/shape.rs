@@ -39,6 +39,7 @@ pub fn job(job: &JobRecord) -> JobJson {
         id: job.job.to_string(),
         number: job.number,
         name: text(&job.name),
+        tags: job.tags.clone(),
         state: job.state.word(),
         exit: job_exit(job),
         chunks: ChunkCountsJson {
@@ -70,7 +71,7 @@ pub fn job(job: &JobRecord) -> JobJson {
         load: job.load.map(load),
         memory_bytes: job.control.memory.unwrap_or(0),
         time_limit_s: job.control.time_limit_ms.map(|limit| limit as f64 / 1000.0),
-        after: job.after.iter().map(|(kind, number)| format!("{kind}:{number}")).collect(),
+        after: job.after.iter().map(ToString::to_string).collect(),
         graph: job.graph,
         kept_copies: job.kept_copies.clone(),
         jobs: job.num_jobs,

@@ -192,7 +192,7 @@ pub fn requests() -> Vec<Vec<u8>> {
     let file = stored_file(b"input");
     let mut frames = vec![record_file(3, &file)];
     frames.extend([submit(1, JOBS[0], &plain_spec()), submit(2, JOBS[1], &spec())]);
-    let after = vec![Dependency { kind: DependencyKind::Each, job: JOBS[0] }];
+    let after = vec![Dependency::on(DependencyKind::Each, JOBS[0])];
     let parts = [
         (JobId([21; 16]), plain_spec()),
         (JobId([22; 16]), JobSpec { start: StartRules { after, ..plain_spec().start }, ..plain_spec() }),
@@ -454,6 +454,9 @@ fn master_messages() -> Vec<Vec<u8>> {
         ReadOutput { request: 1, job_uuid: JOBS[0], attempt: 1, stream: 1, ..ReadOutput::DEFAULT }.frame(MASTER, b""),
         RequeueChunk { request: 1, job_uuid: JOBS[0], attempt: 1, ..RequeueChunk::DEFAULT }.frame(MASTER, b""),
         ChunkRequeued { request: 1, was_running: true, ..ChunkRequeued::DEFAULT }.frame(MASTER, b""),
+        wire::SignalChunk { job_uuid: JOBS[0], attempt: 1, signal: 10, ..wire::SignalChunk::DEFAULT }
+            .frame(MASTER, b""),
+        wire::ChunkSignaled { request: 1, was_running: true, ..wire::ChunkSignaled::DEFAULT }.frame(MASTER, b""),
         session(MASTER),
         ExplainJob { request: 1, job_uuid: JOBS[0], ..ExplainJob::DEFAULT }.frame(MASTER, b""),
         SessionReply { request: 1, is_found: true, ..SessionReply::DEFAULT }.frame(MASTER, b"line"),

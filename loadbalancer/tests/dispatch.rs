@@ -229,7 +229,7 @@ fn a_job_with_dependencies_starts_only_released_chunks() {
     let mut balancer = a_load_balancer();
     let mut one = Worker::number(1);
     balancer.join(&mut one);
-    let after = vec![Dependency { kind: DependencyKind::Each, job: j(9) }];
+    let after = vec![Dependency::on(DependencyKind::Each, j(9))];
     assert_eq!(
         balancer.submit_with(
             j(1),

@@ -58,7 +58,7 @@ impl JobBuilder {
     }
 
     fn after_each(mut self, job: JobId) -> Self {
-        self.spec.start.after.push(Dependency { kind: DependencyKind::Each, job });
+        self.spec.start.after.push(Dependency::on(DependencyKind::Each, job));
         self.reading(job)
     }
 }

@@ -96,6 +96,7 @@ fn the_job_of_another_account_appears_not_to_exist() {
         ForgetJob { request: 2, job_uuid: J1, ..ForgetJob::DEFAULT }.frame(CLIENT, b""),
         ReadOutput { request: 2, job_uuid: J1, stream: 1, ..ReadOutput::DEFAULT }.frame(CLIENT, b""),
         RequeueChunk { request: 2, job_uuid: J1, ..RequeueChunk::DEFAULT }.frame(CLIENT, b""),
+        wire::SignalChunk { request: 2, job_uuid: J1, ..wire::SignalChunk::DEFAULT }.frame(CLIENT, b""),
         SessionRequest { request: 2, job_uuid: J1, session: 5, ..SessionRequest::DEFAULT }.frame(CLIENT, b""),
         Watch { request: 2, job_uuid: J1, ..Watch::DEFAULT }.frame(CLIENT, b""),
         submit(2, J2, &JobSpec { inputs: JobInputs { uses: vec![J1], ..a_spec(1).inputs }, ..a_spec(1) }),

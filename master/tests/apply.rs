@@ -384,7 +384,7 @@ const J3: JobId = JobId([0x83; 16]);
 
 /// A job that starts after others.
 fn a_follower(count: u32, after: &[(DependencyKind, JobId)]) -> JobSpec {
-    let after = after.iter().map(|(kind, job)| Dependency { kind: *kind, job: *job }).collect();
+    let after = after.iter().map(|(kind, job)| Dependency::on(*kind, *job)).collect();
     JobSpec { start: StartRules { after, ..a_spec(count).start }, ..a_spec(count) }
 }
 

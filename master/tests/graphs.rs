@@ -12,7 +12,7 @@ use crate::scenario::messages::*;
 const GRAPH: JobId = JobId([0xD0; 16]);
 
 fn after(kind: DependencyKind, job: JobId) -> JobSpec {
-    JobSpec { start: StartRules { after: vec![Dependency { kind, job }], ..a_spec(1).start }, ..a_spec(1) }
+    JobSpec { start: StartRules { after: vec![Dependency::on(kind, job)], ..a_spec(1).start }, ..a_spec(1) }
 }
 
 /// Applies one request, and returns its outcome and the number of its events.

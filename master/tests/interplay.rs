@@ -144,7 +144,7 @@ impl Cluster {
     fn a_spec(&self, bits: u8, other: u8) -> JobSpec {
         use DependencyKind::{Any, Each, Fail, Ok};
         let has = |bit: u8| bits >> bit & 1 == 1;
-        let dependency = Dependency { kind: [Ok, Any, Each, Fail][usize::from(bits >> 6)], job: self.pick(other) };
+        let dependency = Dependency::on([Ok, Any, Each, Fail][usize::from(bits >> 6)], self.pick(other));
         JobSpec {
             redundancy: Some(if has(0) { 2 + u32::from(other % 2) } else { 0 }),
             start: StartRules {
@@ -246,7 +246,7 @@ fn a_job_whose_dependency_was_deleted_runs_under_an_agreement() {
         1,
         J2,
         &JobSpec {
-            start: StartRules { after: vec![Dependency { kind: DependencyKind::Ok, job: J1 }], ..held().start },
+            start: StartRules { after: vec![Dependency::on(DependencyKind::Ok, J1)], ..held().start },
             ..held()
         },
     ));

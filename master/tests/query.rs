@@ -65,7 +65,7 @@ fn a_stale_heartbeat_does_not_make_a_blocked_chunk_running() {
     master.makes_primary(1);
     master.receives(CLIENT_PEER, submit(1, J1, &a_spec(2)));
     let mut each = a_spec(2);
-    each.start.after = vec![wire::job::Dependency { kind: wire::DependencyKind::Each, job: J1 }];
+    each.start.after = vec![wire::job::Dependency::on(wire::DependencyKind::Each, J1)];
     master.receives(CLIENT_PEER, submit(2, J2, &each));
     master.receives(W1_PEER, succeeded(W1, J1, &[a_run(0, &[a_result()])]).frame());
     master.runs(J2, 0, 1, W2);

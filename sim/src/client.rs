@@ -271,7 +271,7 @@ impl Client {
         let is_alike = self.jobs[&job].plan.chunk_count == plan.chunk_count;
         let kinds = [DependencyKind::Ok, DependencyKind::Any, DependencyKind::Fail];
         let kind = if is_alike { DependencyKind::Each } else { *context.random.pick(&kinds) };
-        Dependency { kind, job }
+        Dependency::on(kind, job)
     }
 
     pub fn cancel(&mut self, job: JobId, context: &mut TurnContext<'_>) {

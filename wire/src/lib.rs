@@ -70,7 +70,7 @@ pub use resources::Resources;
 pub use session::{SessionCommand, SessionStep, TerminalSize};
 pub use status::{
     Cause, ChunkState, DependencyKind, EntryKind, Executor, FileClass, FilePart, JobState, Keep, KeyKind, NodeState,
-    OutputStream, Role, SandboxLevel, Scope, StatusState,
+    OutputStream, Role, SandboxLevel, Scope, SignalTarget, StatusState,
 };
 pub use tagged::Record;
 pub use text::{bytes_text, hex, parse_hex};

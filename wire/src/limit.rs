@@ -42,6 +42,8 @@ pub const GRAPH_JOBS_MAX: usize = 10_000;
 pub const GRAPH_SIZE_MAX: u64 = 64 * MIB as u64;
 /// Maximum length of the name of a job, a node or an input, in bytes.
 pub const NAME_SIZE_MAX: usize = 255;
+/// Maximum size of all tags of a job together, in bytes, with two separators for each.
+pub const TAGS_SIZE_MAX: usize = 2048;
 /// Maximum length of an input's path under the input directory, in bytes.
 pub const PATH_SIZE_MAX: usize = 4096;
 /// Maximum bytes of events in one `watch_batch`. A batch is larger only if a single log entry exceeds the limit.

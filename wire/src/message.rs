@@ -654,6 +654,28 @@ messages! {
     63 JobExplained "job_explained" from [Master LoadBalancer] min 33 {
         request: u64;
     } body "The record `Explanation`."
+
+    /// Sends a signal to processes of a running chunk. The leader forwards the request to the chunk's worker.
+    64 SignalChunk "signal_chunk" from [Master Gateway Client] min 67 {
+        request: u64;
+        job_uuid: JobId;
+        /// Index of the chunk.
+        chunk: u32;
+        attempt: u32;
+        /// Chosen by the client. A run does not get the signal of a repeated request again.
+        nonce: u64;
+        /// Number of the signal in Linux, from 1 to 31.
+        signal: u8;
+        /// 0 = the program, 1 = its children, 2 = the steps of `srun`, 3 = all its processes.
+        target: u8;
+    } body "None."
+
+    /// Answers `signal_chunk`.
+    65 ChunkSignaled "chunk_signaled" from [Master Worker] min 34 {
+        request: u64;
+        /// The attempt was running outside a container, and got the signal.
+        was_running: bool;
+    } body "None."
 }
 
 inbound! {
@@ -662,7 +684,7 @@ inbound! {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
         ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults ExplainJob
-        JobExplained
+        JobExplained SignalChunk ChunkSignaled
     }
 }
 
@@ -685,7 +707,7 @@ inbound! {
     /// The messages that a worker accepts.
     ToWorker Worker {
         WorkerRequest FileRequest Error NodeWelcome InventoryRequest Retract Kill ResultConfirmed LeaderHeartbeat
-        ReadOutput Answer RequeueChunk SessionRequest
+        ReadOutput Answer RequeueChunk SessionRequest SignalChunk
     }
 }
 
@@ -701,6 +723,6 @@ inbound! {
     /// The messages that a client accepts. Any node that stores or fetches a file is a client of the storage node.
     ToClient Client {
         FileResponse Error JobAccepted Committed Answer WatchBatch PutGrant PutAck PutDone HaveResponse LedgerReply
-        OutputRead ChunkRequeued SessionReply JobExplained
+        OutputRead ChunkRequeued SessionReply JobExplained ChunkSignaled
     }
 }

@@ -5,8 +5,8 @@ mod answer;
 mod totals;
 
 pub use answer::{
-    AccountRecord, AccountUse, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord, NodeHealth,
-    NodeList, NodeRecord, Placement, RunLoad, StateRecord, StatusRecord, WorkerOffer,
+    AccountRecord, AccountUse, Awaited, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord,
+    NodeHealth, NodeList, NodeRecord, Placement, RunLoad, StateRecord, StatusRecord, WorkerOffer,
 };
 pub use totals::{DURATION_BOUNDS_US, DurationCounts, Totals};
 

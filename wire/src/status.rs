@@ -111,6 +111,12 @@ numbered!(
 );
 
 numbered!(
+    /// The processes of a run that get a signal. `Children` = all that the program has started, at any depth. `Steps` =
+    /// those below a process named `srun`. `All` = the program and its children.
+    SignalTarget: u8 { Program = 0 "program", Children = 1 "children", Steps = 2 "steps", All = 3 "all" }
+);
+
+numbered!(
     /// The outputs kept from unsuccessful runs: all, only standard output and error, or none.
     Keep: u8 { All = 0 "all", Streams = 1 "streams", None = 2 "none" }
 );

@@ -66,7 +66,7 @@ fn a_full_spec() -> JobSpec {
     spec.limits.cpus_milli = 500;
     spec.limits.memory = Some(1 << 30);
     spec.limits.time_limit_ms = Some(60_000);
-    spec.limits.signal = Some(EarlySignal { number: 10, before_ms: 7, is_for_children: true });
+    spec.limits.signal = Some(EarlySignal { number: 10, before_ms: 7, target: wire::SignalTarget::Children });
     spec.limits.grace_ms = 8;
     spec.retry.count = 2;
     spec.retry.on.causes = [Cause::Exit, Cause::Oom].into();
@@ -75,7 +75,7 @@ fn a_full_spec() -> JobSpec {
     spec.retry.crash_limit = 4;
     spec.retry.max_fails = Some(0);
     spec.start.priority = -5;
-    spec.start.after = vec![Dependency { kind: DependencyKind::Each, job: JOB }];
+    spec.start.after = vec![Dependency::on(DependencyKind::Each, JOB)];
     spec.start.is_held = true;
     spec.start.begin_at = Some(WallTime(6));
     spec.payment = Some(JobPayment { researcher: "ann".parse().unwrap(), protocol: "j.smith-2".parse().ok() });

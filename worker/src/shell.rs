@@ -448,10 +448,10 @@ impl Shell {
             }
             Action::StartAgain { slot, run: _ } => self.try_start(slot),
             Action::Save { slot, run: _, save, has_files } => self.save(slot, save, has_files),
-            Action::Signal { slot, run, signal } => self.runs.slots.at(slot).signal(run, signal),
-            Action::Terminate { slot, run } => {
+            Action::Signal { slot, run, number, target } => self.runs.slots.at(slot).signal(run, number, target),
+            Action::Terminate { slot, run, reason } => {
                 self.cancel_staging(slot, libc::SIGTERM);
-                self.runs.slots.at(slot).terminate(run);
+                self.runs.slots.at(slot).terminate(run, reason, self.clock.wall());
             }
             Action::Kill { slot, run } => self.kill(slot, run),
             Action::Evict { slot, run, bytes, is_engine_to_blame } => self.evict(slot, run, bytes, is_engine_to_blame),

@@ -135,7 +135,8 @@ fn a_program_is_terminated_at_its_time_limit_and_killed_after_the_grace_period()
 #[test]
 fn a_program_gets_its_signal_before_the_time_limit_but_not_at_its_start() {
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.limits.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 200, is_for_children: false });
+    worker.spec.limits.signal =
+        Some(wire::job::EarlySignal { number: 10, before_ms: 200, target: wire::SignalTarget::Program });
     worker.spec.limits.time_limit_ms = Some(500);
     worker.assign(1, job(J1), 0, 2);
     worker.exits(job(J1), 1, RunEnd::Code(0));
@@ -147,7 +148,8 @@ fn a_program_gets_its_signal_before_the_time_limit_but_not_at_its_start() {
     assert_eq!(worker.wait_quietly(100 * MS), ["terminate 0"], "and no second signal");
 
     let mut worker = a_worker().with_one_load_balancer().build();
-    worker.spec.limits.signal = Some(wire::job::EarlySignal { number: 10, before_ms: 500, is_for_children: false });
+    worker.spec.limits.signal =
+        Some(wire::job::EarlySignal { number: 10, before_ms: 500, target: wire::SignalTarget::Program });
     worker.spec.limits.time_limit_ms = Some(500);
     worker.assign(1, job(J1), 0, 1);
     assert_eq!(worker.wait_quietly(500 * MS), ["terminate 0"]);
@@ -478,4 +480,19 @@ fn a_requeued_program_is_terminated_once_and_reported_as_requeued_unless_it_is_c
     worker.ends(job(J1), 1, RunEnd::Signal(15));
     let sent = worker.tick();
     assert!(sent.contains(&"master: batch 2 j1 attempt 1: 1+1 canceled with 0 files".to_owned()), "{sent:?}");
+}
+
+#[test]
+fn a_repeated_request_sends_its_signal_once() {
+    let mut worker = a_worker().with_one_load_balancer().build();
+    worker.assign(1, job(J1), 0, 1);
+    let signal = |attempt, nonce| {
+        wire::SignalChunk { request: 7, job_uuid: job(J1), attempt, nonce, signal: 10, ..wire::SignalChunk::DEFAULT }
+            .frame(NodeId([9; 16]), b"")
+    };
+    assert_eq!(worker.receives(MASTER, signal(2, 5)), ["master: signaled 7: false"], "another attempt");
+    for nonce in [5, 6] {
+        assert_eq!(worker.receives(MASTER, signal(1, nonce)), ["master: signaled 7: true", "signal 10 to 0"]);
+    }
+    assert_eq!(worker.receives(MASTER, signal(1, 5)), ["master: signaled 7: true"]);
 }

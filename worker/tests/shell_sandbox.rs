@@ -166,7 +166,7 @@ fn a_run_that_ignores_signals_ends_with_a_kill() {
         let start = sandboxed.script("trap '' TERM; echo begun; setsid sleep 1000 & while :; do sleep 1; done");
         let run = start.run;
         started(&mut sandboxed.slot, start);
-        sandboxed.slot.terminate(run);
+        sandboxed.slot.terminate(run, String::new());
         sandboxed.slot.kill(run);
         assert_eq!(end(&mut sandboxed.slot, run).end, RunEnd::Signal(libc::SIGKILL as u8));
         let inside = children(sandboxed.slot.pid());

@@ -225,7 +225,7 @@ fn a_program_may_handle_sigterm() {
     let run = start.run;
     started(&mut slot, start);
     dir.pid_in("ready");
-    slot.terminate(run);
+    slot.terminate(run, String::new());
     assert_eq!(end(&mut slot, run).end, RunEnd::Code(7));
 }
 
@@ -238,7 +238,7 @@ fn a_program_that_ignores_sigterm_is_killed() {
     let pid = started(&mut slot, start);
     assert_eq!(dir.pid_in("ready"), pid);
     let child = dir.pid_in("child");
-    slot.terminate(run);
+    slot.terminate(run, String::new());
     slot.kill(run);
     assert_eq!(end(&mut slot, run).end, RunEnd::Signal(libc::SIGKILL as u8));
     assert_eq!((is_alive(pid), is_alive(child)), (false, false));
@@ -253,7 +253,7 @@ fn a_waiting_run_starts_after_the_previous_one_unless_it_is_cancelled() {
     let first = started(&mut slot, dir.script("sleep 1000"));
     slot.start(dir.script("exit 2")).expect("short enough");
     slot.start(dir.script("exit 3")).expect("short enough");
-    slot.terminate(2);
+    slot.terminate(2, String::new());
     assert_eq!(end(&mut slot, 2).end, RunEnd::Signal(libc::SIGTERM as u8));
     assert!(is_alive(first));
     slot.kill(1);

@@ -7,6 +7,8 @@ pub(crate) const LIBZMQ: &str = "libzmq3-dev";
 /// Chromium, its driver, and Selenium for Python.
 pub(crate) const BROWSER: &[&str] = &["chromium", "chromium-driver", "python3-selenium"];
 
+/// For the cases of `srun --mpi`.
+pub(crate) const MPI: &[&str] = &["gcc", "openmpi-bin", "libopenmpi-dev"];
 /// Debian packages that the tests need, besides `BROWSER`.
 const PACKAGES: &[&str] = &[
     LIBZMQ,
@@ -37,6 +39,9 @@ pub(crate) const OTHER_SYSTEMS: &[&str] = &[
     "slurmctld",
     "slurmd",
     "slurm-client",
+    "slurmdbd",
+    "mariadb-server",
+    "libpmix-dev",
     "munge",
     "containerd",
     "runc",

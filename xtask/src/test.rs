@@ -25,8 +25,8 @@ pub(crate) fn test() -> Result {
     together(simulator, || run("cargo", &nextest("not package(sim)")))
 }
 
-/// Runs the checks that take more than a minute each: the released packages in other systems, the tests in
-/// `zg/tests/cluster/release.rs`, and longer fuzzing. `parts` selects among the first.
+/// Runs the checks that take more than a minute each: the released packages in other systems, the recorded
+/// answers of Slurm, the tests in `zg/tests/cluster/release.rs`, and longer fuzzing. `parts` selects among the first.
 pub(crate) fn release_check(parts: &[&str]) -> Result {
     if !is_root()? {
         return Err("`cargo xtask release-check` needs root, because it mounts small disks".into());
@@ -39,6 +39,8 @@ pub(crate) fn release_check(parts: &[&str]) -> Result {
     if !parts.is_empty() {
         return Ok(());
     }
+    setup::install(setup::MPI)?;
+    run("/usr/bin/python3", &[SLURM_CASES, "slurm"])?;
     build()?;
     let nextest = "nextest run --locked --workspace --filterset";
     execute(cargo(nextest).args(["test(/^release::/)", "--ignore-default-filter"]))?;
@@ -78,6 +80,9 @@ fn build() -> Result {
 /// Pins the tools that drive Slurm, scikit-learn, the generators of API clients, and all their dependencies.
 const TOOLS: &str = "zg/tests/tools/requirements.txt";
 
+/// Compares our Slurm commands with a real Slurm.
+const SLURM_CASES: &str = "zg/tests/slurm/run.py";
+
 /// Runs tools for Slurm, Snakemake and generated API clients against a cluster. They come unmodified from PyPI.
 pub(crate) fn tools() -> Result {
     if !is_root()? {
@@ -93,6 +98,8 @@ pub(crate) fn tools() -> Result {
     build()?;
     let programs = target()?.join("debug").to_string_lossy().into_owned();
     run(&python, &["zg/tests/deploy/tutorial.py", &programs])?;
+    setup::install(&[setup::MPI, &["iproute2"]].concat())?;
+    run(&python, &[SLURM_CASES, "ziggurat", &programs])?;
     run(&python, &["zg/tests/tools/run.py", &programs])?;
     setup::install(&["make", "gcc", "sqlite3", "parallel", "r-base-core", "libpython3.11-testsuite"])?;
     run(&python, &["zg/tests/project/run.py", &programs])

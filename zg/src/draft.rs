@@ -423,7 +423,7 @@ impl<'a> DraftBuilder<'a> {
         };
         self.connection.look_up(&needs, &mut self.referents)?;
         let parent = self.referents.job("input", wanted.job)?;
-        let is_awaited = self.referents.dependencies(&request.after)?.iter().any(|after| after.job == parent.job);
+        let is_awaited = self.referents.dependencies(&request.after)?.iter().any(|after| after.is_on(parent.job));
         // `.finished` selects the chunks that have finished by now, unless this job waits for the other one anyway.
         let do_exist =
             wanted.is_partial && !is_awaited || parent.has_ended && !wanted.is_same_chunk && !wanted.is_merged;

@@ -101,7 +101,7 @@ impl Drop for LocalResults {
 }
 
 /// The umask of this process, which can be read only by setting it.
-fn umask() -> u32 {
+pub fn umask() -> u32 {
     let mask = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     rustix::process::umask(mask);
     mask.bits()

@@ -466,12 +466,14 @@ fn info_text(output: &Output, job: &JobRecord) -> String {
     let counts = &job.counts;
     let is_graph = job.num_jobs.is_some();
     let number = |number: u64| number.to_string();
-    let after: Vec<String> = job.after.iter().map(|(kind, number)| format!("{kind}:{number}")).collect();
+    let after: Vec<String> = job.after.iter().map(ToString::to_string).collect();
+    let tags: Vec<String> = job.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let reason = reason::logged_reason(job).map(|reason| reason.text);
     let lines = [
         (if is_graph { "graph" } else { "job" }, Some(number(job.number))),
         ("id", Some(job.job.to_string())),
         ("name", Some(printable(&job.name))),
+        ("tags", (!tags.is_empty()).then(|| printable(tags.join(", ").as_bytes()))),
         ("state", Some(output.state(job.state.word(), 0))),
         ("reason", reason),
         ("after", (!after.is_empty()).then(|| after.join(", "))),

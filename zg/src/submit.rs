@@ -14,7 +14,7 @@ use super::context::{CommandResult, Context};
 use super::draft::{self, Defaults, DraftBuilder, PreparedJobs};
 use super::failure::Failure;
 use super::output::Output;
-use super::printer::{self, PrintOptions, Printer};
+use super::printer::{self, Printer};
 use super::table::{Cells, LocalRows, RemoteRows};
 use super::{graph_file, ledger, progress, reuse, transfer, unread, wait};
 
@@ -201,11 +201,10 @@ impl SubmitCommand {
 }
 
 /// Runs a job like `zg run`, with only the files and variables that the request names.
-pub fn run(context: &Context, mut request: JobRequest, label: bool) -> CommandResult {
+pub fn run(context: &Context, mut request: JobRequest) -> CommandResult {
     let command = std::mem::take(&mut request.command);
     let job = JobCommandLine { command, request, file: None, resume: None, dry_run: false };
-    let attendance = Attendance { printing: PrintOptions { label, keep_order: false }, ..Attendance::default() };
-    RunCommand { job, attendance, ignore_failures: false }.run(context, Defaults::Nothing)
+    RunCommand { job, attendance: Attendance::default(), ignore_failures: false }.run(context, Defaults::Nothing)
 }
 
 impl RunCommand {

@@ -344,7 +344,7 @@ pub fn put(
         let mut request = transfers.request("put", &url, &["put", "results", &url, &width.to_string()]);
         let (kind, chunks) =
             if is_merged { (DependencyKind::Ok, "merged") } else { (DependencyKind::Each, "%{CHUNK}") };
-        request.after.push(After::Job { kind, job: job.job.to_string() });
+        request.after.push(After::Job { kind, job: job.job.to_string(), chunk: None });
         request.input.push(format!("job:{}.{chunks}:results", job.job).into());
         if !is_merged {
             request.array = Some(client::request::Array(wire::ArraySpec { running_max: None, ..job.array.clone() }));

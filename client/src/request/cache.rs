@@ -140,7 +140,7 @@ impl JobRequest {
         let inputs = self.input.iter().filter_map(FutureResults::parse).filter(|results| results.is_same_chunk);
         let mut words: Vec<String> = inputs.map(|results| results.job.to_owned()).collect();
         for condition in &self.after {
-            if let After::Job { kind: DependencyKind::Each, job } = condition {
+            if let After::Job { kind: DependencyKind::Each, job, .. } = condition {
                 words.push(job.clone());
             }
         }

@@ -223,7 +223,7 @@ impl<'a> FutureResults<'a> {
     /// the other job in `uses`, as a printed request does.
     fn add_to(&self, spec: &mut JobSpec, parent: &ParentJob, is_listed: bool) -> Result<(), ClientError> {
         let job = parent.job;
-        let is_awaited = spec.start.after.iter().any(|after| after.job == job);
+        let is_awaited = spec.start.after.iter().any(|after| after.is_on(job));
         if self.is_partial && !is_awaited {
             let what = format!("the choice of finished chunks in '{JOB}{}'", self.word);
             return Err(ClientError::local_form("input", what, "use all results, or wait for the job with after"));
@@ -241,7 +241,7 @@ impl<'a> FutureResults<'a> {
         let is_settled = parent.has_ended && (self.is_same_chunk || is_listed);
         if !is_settled && !is_awaited {
             let kind = if self.is_same_chunk { DependencyKind::Each } else { DependencyKind::Ok };
-            spec.start.after.push(Dependency { kind, job });
+            spec.start.after.push(Dependency::on(kind, job));
         }
         add_used(spec, job);
         spec.inputs.results.push(input);

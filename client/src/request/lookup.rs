@@ -77,15 +77,15 @@ impl Referents {
     pub fn dependencies(&self, after: &[After]) -> Result<Vec<Dependency>, ClientError> {
         let mut dependencies = Vec::new();
         for condition in after {
-            let (kind, jobs) = match condition {
-                After::Singleton => (DependencyKind::Any, self.namesakes.clone()),
-                After::Job { kind: kind @ (DependencyKind::Ok | DependencyKind::Any), job } => {
-                    (*kind, self.selected("after", job)?.iter().map(|parent| parent.job).collect())
+            let (kind, jobs, chunk) = match condition {
+                After::Singleton => (DependencyKind::Any, self.namesakes.clone(), None),
+                After::Job { kind: kind @ (DependencyKind::Ok | DependencyKind::Any), job, chunk: None } => {
+                    (*kind, self.selected("after", job)?.iter().map(|parent| parent.job).collect(), None)
                 }
-                After::Job { kind, job } => (*kind, vec![self.job("after", job)?.job]),
+                After::Job { kind, job, chunk } => (*kind, vec![self.job("after", job)?.job], *chunk),
             };
             for job in jobs {
-                let dependency = Dependency { kind, job };
+                let dependency = Dependency { kind, job, chunk };
                 if !dependencies.contains(&dependency) {
                     dependencies.push(dependency);
                 }

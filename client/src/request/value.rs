@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 use wire::job::{EarlySignal, RetryOn, Variables};
 use wire::resources::{check_word, thousandths_text};
-use wire::{AccountId, ArraySpec, Cause, DependencyKind, Keep, WallTime};
+use wire::{AccountId, ArraySpec, Cause, DependencyKind, Keep, SignalTarget, WallTime};
 
 use crate::quantity::{cpus_text, parse_cpus_milli, parse_duration_ms, parse_size, parse_thousandths, parse_wait_ms};
 use crate::{ClientError, JobSelector, ParseError, array_text};
@@ -72,7 +72,7 @@ json_form!(
     ToString::to_string,
     { "type": "string" },
     AccountName, After, Array, Begin, Causes, Cpus, Delay, GpuAmount, Interval, MemoryLimit, OutputPattern, PoolAmount,
-    ProgramBytes, Signal
+    ProgramBytes, Signal, Tag, Umask
 );
 json_form!(ToString::to_string, { "type": "string", "enum": ["all", "streams", "none"] }, Kept);
 json_form!(|count| count.0, { "type": "integer", "minimum": Self::MIN, "maximum": u32::MAX }, Count, Count<1>, Count<2>);
@@ -518,7 +518,7 @@ impl Display for Causes {
 }
 
 /// The signals that a program can handle, by their names without `SIG`.
-const SIGNALS: [(&str, i32); 10] = [
+const SIGNALS: [(&str, i32); 11] = [
     ("HUP", libc::SIGHUP),
     ("INT", libc::SIGINT),
     ("QUIT", libc::SIGQUIT),
@@ -529,11 +529,18 @@ const SIGNALS: [(&str, i32); 10] = [
     ("CONT", libc::SIGCONT),
     ("URG", libc::SIGURG),
     ("XCPU", libc::SIGXCPU),
+    ("TSTP", libc::SIGTSTP),
 ];
-const CHILDREN: &str = "children:";
 
-/// A signal before the time limit, such as `USR1@90s`. A plain number is in seconds, and the default is 60. `children:`
-/// may precede the signal.
+/// The number of a signal that a program can handle, from a word such as `USR1`, `SIGUSR1` or `10`.
+pub fn signal_number(word: &str) -> Option<u8> {
+    let word = word.to_uppercase();
+    let is_named = |(name, number): &(&str, i32)| *name == word.trim_start_matches("SIG") || number.to_string() == word;
+    SIGNALS.into_iter().find(is_named).map(|(_, number)| number as u8)
+}
+
+/// A signal before the time limit, such as `USR1@90s`. A plain number is in seconds, and the default is 60. A target
+/// such as `children:` may precede the signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signal(pub EarlySignal);
 
@@ -543,23 +550,67 @@ impl FromStr for Signal {
     fn from_str(text: &str) -> Result<Self, ParseError> {
         let wrong =
             || ParseError { value: text.into(), what: "a signal and a time", examples: "USR1@60s, TERM@5m or INT@30s" };
-        let rest = text.strip_prefix(CHILDREN).unwrap_or(text);
+        let (target, rest) =
+            text.split_once(':').filter(|(target, _)| !target.contains('@')).unwrap_or(("program", text));
+        let target = SignalTarget::from_word(target).ok_or_else(wrong)?;
         let (name, before) = rest.split_once('@').unwrap_or((rest, "60"));
-        let name = name.to_uppercase();
-        let is_named =
-            |(known, number): &(&str, i32)| *known == name.trim_start_matches("SIG") || number.to_string() == name;
-        let (_, number) = SIGNALS.into_iter().find(is_named).ok_or_else(wrong)?;
+        let number = signal_number(name).ok_or_else(wrong)?;
         let before_ms = parse_wait_ms(before).or_else(|_| parse_wait_ms(&format!("{before}s"))).map_err(|_| wrong())?;
-        Ok(Self(EarlySignal { number: number as u8, before_ms, is_for_children: text.starts_with(CHILDREN) }))
+        Ok(Self(EarlySignal { number, before_ms, target }))
     }
 }
 
 impl Display for Signal {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let EarlySignal { number, before_ms, is_for_children } = self.0;
+        let EarlySignal { number, before_ms, target } = self.0;
         let name = SIGNALS.into_iter().find(|(_, known)| *known == i32::from(number));
         let name = name.map_or_else(|| number.to_string(), |(name, _)| name.to_owned());
-        write!(f, "{}{name}@{}", if is_for_children { CHILDREN } else { "" }, Delay(before_ms))
+        if target != SignalTarget::Program {
+            write!(f, "{target}:")?;
+        }
+        write!(f, "{name}@{}", Delay(before_ms))
+    }
+}
+
+/// A note on a job: `KEY=VALUE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tag {
+    pub key: String,
+    pub value: String,
+}
+
+impl FromStr for Tag {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let wrong = || ParseError { value: text.into(), what: "a tag", examples: "run=first" };
+        let (key, value) = text.split_once('=').ok_or_else(wrong)?;
+        Ok(Self { key: key.into(), value: value.into() })
+    }
+}
+
+impl Display for Tag {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.key, self.value)
+    }
+}
+
+/// A file mode creation mask, in octal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Umask(pub u32);
+
+impl FromStr for Umask {
+    type Err = ParseError;
+
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let wrong = || ParseError { value: text.into(), what: "a umask", examples: "022 or 077" };
+        u32::from_str_radix(text, 8).ok().filter(|mask| *mask <= 0o777).map(Self).ok_or_else(wrong)
+    }
+}
+
+impl Display for Umask {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{:03o}", self.0)
     }
 }
 
@@ -601,8 +652,8 @@ impl Display for AccountName {
 /// A condition for the start of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum After {
-    /// `job` is a word that selects one job or graph.
-    Job { kind: DependencyKind, job: String },
+    /// `job` is a word that selects one job or graph. With `chunk`, only the chunk of that number counts.
+    Job { kind: DependencyKind, job: String, chunk: Option<u64> },
     /// The earlier jobs of this account with the same name have ended.
     Singleton,
 }
@@ -620,8 +671,15 @@ impl FromStr for After {
         };
         let kind = DependencyKind::from_word(kind)
             .ok_or_else(|| format!("unknown condition '{kind}': expected ok, any, fail or each, e.g. ok:36"))?;
+        let (job, chunk) = match crate::selector::split_job(job) {
+            (job, Some(chunk)) => {
+                let wrong = |_| format!("'{chunk}' is not a single chunk: expected a number, e.g. ok:36.2");
+                (job, Some(chunk.parse().map_err(wrong)?))
+            }
+            (job, None) => (job, None),
+        };
         match job.parse() {
-            Ok(JobSelector::One(job)) => Ok(Self::Job { kind, job }),
+            Ok(JobSelector::One(job)) => Ok(Self::Job { kind, job, chunk }),
             _ => {
                 Err(format!("'{job}' is not a single job: expected a number, a name, last, or the beginning of a UUID"))
             }
@@ -632,7 +690,8 @@ impl FromStr for After {
 impl Display for After {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Job { kind, job } => write!(f, "{kind}:{job}"),
+            Self::Job { kind, job, chunk: None } => write!(f, "{kind}:{job}"),
+            Self::Job { kind, job, chunk: Some(chunk) } => write!(f, "{kind}:{job}.{chunk}"),
             Self::Singleton => f.write_str(SINGLETON),
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
-use wire::{ChunkState, EntryKind, JobState, NodeState, Role};
+use wire::{ChunkState, EntryKind, JobState, NodeState, Role, Scope};
 
 fn words(all: &[impl ToString]) -> Vec<String> {
     all.iter().map(ToString::to_string).collect()
@@ -64,6 +64,8 @@ pub struct JobJson {
     pub gpus: f64,
     /// True if it is served before the jobs of all accounts
     pub is_urgent: bool,
+    /// The notes of `tag`
+    pub tags: std::collections::BTreeMap<String, String>,
     /// What its running chunks use together. Null if that is not measured
     pub load: Option<LoadJson>,
     /// Memory per chunk; 0 = no limit
@@ -538,6 +540,48 @@ pub struct BudgetJson {
     pub limit: f64,
     /// What was held in the current period
     pub used: f64,
+}
+
+/// The owner of the token with which a request was sent
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Caller")]
+pub struct CallerJson {
+    /// The name of the account, as in the owner of a job. Null for an operator
+    pub account: Option<String>,
+    /// The account's id in the ledger, as in the owner of a task
+    pub ledger_id: String,
+    /// What the token allows
+    #[schemars(extend("enum" = words(Scope::ALL)))]
+    pub scope: &'static str,
+}
+
+/// The part of the cluster that an account holds now
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "AccountShare")]
+pub struct AccountShareJson {
+    /// The name of the account. Null for the operators
+    pub account: Option<String>,
+    /// What its running chunks have asked for
+    pub held: HeldJson,
+    /// The largest of its parts of all workers' CPUs, memory and GPUs, from 0 to 1
+    pub share: f64,
+    /// Its weight. Only the account itself and operators see it
+    pub weight: Option<f64>,
+    /// Running chunks
+    pub chunks_running: u64,
+    /// Waiting chunks
+    pub chunks_waiting: u64,
+}
+
+/// The parameters of a chunk
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[schemars(rename = "TableRow")]
+pub struct TableRowJson {
+    /// Number of the chunk in the array
+    pub chunk: u64,
+    /// The value of each column, in the order of the table
+    #[schemars(with = "BTreeMap<String, String>")]
+    pub row: serde_json::Map<String, Value>,
 }
 
 macro_rules! into_value {

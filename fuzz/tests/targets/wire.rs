@@ -177,7 +177,7 @@ fn bodies() -> Vec<Vec<u8>> {
         blocked: 2,
         waits_for: vec![4, 9],
         unmet: Some(4),
-        after: vec![(DependencyKind::Any, 4)],
+        after: vec![wire::record::Awaited { kind: DependencyKind::Any, job: 4, chunk: Some(2) }],
         graph: Some(5),
         ..JobRecord::new(sample::JOBS[0], 1, counts)
     };

@@ -300,6 +300,8 @@ impl<'a> LogRequest<'a> {
             | ToMaster::ReadOutput(..)
             | ToMaster::RequeueChunk(..)
             | ToMaster::ChunkRequeued(..)
+            | ToMaster::SignalChunk(..)
+            | ToMaster::ChunkSignaled(..)
             | ToMaster::SessionRequest(..)
             | ToMaster::SessionReply(..)
             | ToMaster::ExplainJob(..)

@@ -49,8 +49,8 @@ use wire::WorkerStatus;
 use wire::event::LogEvent;
 use wire::record::NodeRecord;
 use wire::{
-    ChunkRequeued, ClientKey, ErrorCode, Instant, JobId, Kind, OutputRead, PeerId, Role, SessionReply, TimerTable,
-    ToMaster, WallTime,
+    ChunkRequeued, ChunkSignaled, ClientKey, ErrorCode, Instant, JobId, Kind, OutputRead, PeerId, Role, SessionReply,
+    TimerTable, ToMaster, WallTime,
 };
 
 use crate::config::CoreConfig;
@@ -485,12 +485,16 @@ impl Core {
             ToMaster::Watch(fixed, _) => self.on_watch((from, by), &fixed, turn),
             ToMaster::ReadOutput(fixed, body) => self.relay(from, by, ChunkRequest::Read(fixed), body, turn),
             ToMaster::RequeueChunk(fixed, body) => self.relay(from, by, ChunkRequest::Requeue(fixed), body, turn),
+            ToMaster::SignalChunk(fixed, body) => self.relay(from, by, ChunkRequest::Signal(fixed), body, turn),
             ToMaster::SessionRequest(fixed, body) => self.relay(from, by, ChunkRequest::Session(fixed), body, turn),
             ToMaster::OutputRead(fixed, body) => {
                 self.outputs.on_answer(from, fixed.request, |request| OutputRead { request, ..fixed }, body, turn);
             }
             ToMaster::ChunkRequeued(fixed, body) => {
                 self.outputs.on_answer(from, fixed.request, |request| ChunkRequeued { request, ..fixed }, body, turn);
+            }
+            ToMaster::ChunkSignaled(fixed, body) => {
+                self.outputs.on_answer(from, fixed.request, |request| ChunkSignaled { request, ..fixed }, body, turn);
             }
             ToMaster::SessionReply(fixed, body) => {
                 self.outputs.on_answer(from, fixed.request, |request| SessionReply { request, ..fixed }, body, turn);

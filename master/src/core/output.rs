@@ -1,5 +1,5 @@
 //! Forwards requests for the output of running chunks to their workers, and the answers to the clients. Sessions
-//! (commands that users run next to a running chunk) and requests to requeue a chunk take the same path.
+//! (commands that users run next to a running chunk) and requests to requeue or signal a chunk take the same path.
 //! So does the question why a job waits, which goes to the primary load balancer.
 //!
 //! The leader stores no output. If a request or answer is lost, for example because the leader changed, the client asks
@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::limit::OUTPUT_READ_SIZE_MAX;
 use wire::{ChunkRange, ExplainJob};
 use wire::{
-    ChunkRequeued, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, OutputRead, OutputStream, PeerId,
-    ReadOutput, RequeueChunk, SessionReply, SessionRequest,
+    ChunkRequeued, ChunkSignaled, Duration, ErrorCode, FixedPart, Instant, JobId, Kind, NodeId, OutputRead,
+    OutputStream, PeerId, ReadOutput, RequeueChunk, SessionReply, SessionRequest, SignalChunk,
 };
 
 use super::event::{ErrorReply, Turn};
@@ -32,6 +32,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_millis(800);
 pub(super) enum ChunkRequest {
     Read(ReadOutput),
     Requeue(RequeueChunk),
+    Signal(SignalChunk),
     Session(SessionRequest),
 }
 
@@ -40,6 +41,7 @@ impl ChunkRequest {
         match self {
             Self::Read(_) => Kind::ReadOutput,
             Self::Requeue(_) => Kind::RequeueChunk,
+            Self::Signal(_) => Kind::SignalChunk,
             Self::Session(_) => Kind::SessionRequest,
         }
     }
@@ -48,6 +50,7 @@ impl ChunkRequest {
         match self {
             Self::Read(fixed) => fixed.request,
             Self::Requeue(fixed) => fixed.request,
+            Self::Signal(fixed) => fixed.request,
             Self::Session(fixed) => fixed.request,
         }
     }
@@ -56,6 +59,7 @@ impl ChunkRequest {
         match self {
             Self::Read(fixed) => fixed.job_uuid,
             Self::Requeue(fixed) => fixed.job_uuid,
+            Self::Signal(fixed) => fixed.job_uuid,
             Self::Session(fixed) => fixed.job_uuid,
         }
     }
@@ -64,6 +68,7 @@ impl ChunkRequest {
         match self {
             Self::Read(fixed) => fixed.chunk,
             Self::Requeue(fixed) => fixed.chunk,
+            Self::Signal(fixed) => fixed.chunk,
             Self::Session(fixed) => fixed.chunk,
         }
     }
@@ -72,6 +77,7 @@ impl ChunkRequest {
     fn is_for(&self, attempt: u32) -> bool {
         match self {
             Self::Requeue(fixed) => fixed.attempt == attempt,
+            Self::Signal(fixed) => fixed.attempt == attempt,
             Self::Read(_) | Self::Session(_) => true,
         }
     }
@@ -84,6 +90,7 @@ impl ChunkRequest {
                 ReadOutput { request, attempt, length, ..fixed }.frame(sender, b"")
             }
             Self::Requeue(fixed) => RequeueChunk { request, ..fixed }.frame(sender, b""),
+            Self::Signal(fixed) => SignalChunk { request, ..fixed }.frame(sender, b""),
             Self::Session(fixed) => SessionRequest { request, attempt, ..fixed }.frame(sender, body),
         }
     }
@@ -94,6 +101,7 @@ impl ChunkRequest {
         match self {
             Self::Read(_) => OutputRead { request, ..OutputRead::DEFAULT }.frame(sender, b""),
             Self::Requeue(_) => ChunkRequeued { request, ..ChunkRequeued::DEFAULT }.frame(sender, b""),
+            Self::Signal(_) => ChunkSignaled { request, ..ChunkSignaled::DEFAULT }.frame(sender, b""),
             Self::Session(_) => SessionReply { request, ..SessionReply::DEFAULT }.frame(sender, b""),
         }
     }

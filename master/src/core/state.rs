@@ -662,7 +662,7 @@ impl State {
                 compared.insert(job);
             }
             let dependents = self.dependents.get(&job).cloned().unwrap_or_default();
-            let ended = (!dependents.is_empty()).then(|| EndedChunks::in_change(&changes));
+            let ended = (!dependents.is_empty()).then(|| EndedChunks::in_change(&self.jobs[&job], &changes));
             let count = |ranges: &Vec<ChunkRange>| ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
             let [finished, failed, canceled, aborted] = changes.ended().each_ref().map(count);
             self.totals.finished += finished;

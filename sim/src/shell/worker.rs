@@ -258,7 +258,7 @@ impl WorkerShell {
             Action::Clean { .. } | Action::Evict { .. } => unreachable!("the simulated disk is never full"),
             // Simulated programs ignore warning signals, and their outputs are collected at once.
             Action::Signal { .. } | Action::StopCollecting { .. } => {}
-            Action::Terminate { run, slot: _ } => {
+            Action::Terminate { run, .. } => {
                 // Some programs ignore the signal.
                 if !context.random.happens(100) {
                     self.delay(100, 5_000, Delayed::Exited { run, end: RunEnd::Signal(15) }, context);

@@ -11,8 +11,8 @@ use super::{FILE_COLUMN, LINE_COLUMN, TableRow};
 /// A path contains a `%` that does not start a known placeholder.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{RESTARTS}}, %{{NODE}}, numbers \
-     with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
+    "unknown placeholder '{name}' in '{value}' (known: %{{JOB}}, %{{CHUNK}}, %{{ATTEMPT}}, %{{RESTARTS}}, %{{NODE}}, \
+     %{{CPUS}}, numbers with leading zeros such as %{{CHUNK:4}}, and %% for a percent sign)"
 )]
 pub struct PlaceholderError {
     pub name: String,
@@ -32,6 +32,8 @@ pub struct PlaceholderValues<'a> {
     pub attempt: u32,
     /// Name of the worker.
     pub node: &'a str,
+    /// The CPUs that the run holds, rounded up.
+    pub cpus: u32,
 }
 
 /// The names that a job replaces.
@@ -228,6 +230,7 @@ impl PlaceholderValues<'_> {
             "CHUNK" => self.chunk,
             "ATTEMPT" => self.attempt.into(),
             "RESTARTS" => self.attempt.saturating_sub(1).into(),
+            "CPUS" => self.cpus.into(),
             "NODE" if width == 0 => return Some(self.node.to_owned()),
             _ => return None,
         };
@@ -314,7 +317,7 @@ mod tests {
 
     #[test]
     fn placeholders_in_paths_are_replaced() {
-        let values = PlaceholderValues { job: 7, chunk: 12, attempt: 2, node: "w1" };
+        let values = PlaceholderValues { job: 7, chunk: 12, attempt: 2, node: "w1", cpus: 1 };
         let expand = |pattern: &str| expand(pattern.as_bytes(), &values).map(|path| String::from_utf8(path).unwrap());
         assert_eq!(expand("/a/%{JOB}/%{CHUNK}.%%out"), Ok("/a/7/12.%out".into()));
         assert_eq!(expand("%{NODE}-%{ATTEMPT}-%{CHUNK:4}%{JOB:1}"), Ok("w1-2-00127".into()));

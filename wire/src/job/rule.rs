@@ -64,6 +64,10 @@ pub enum SpecError {
     Conflict(String),
     #[error("{0}")]
     Secret(String),
+    #[error("{0}")]
+    Tag(String),
+    #[error("{umask:o} is not a umask from 0 to 777")]
+    Umask { umask: u32 },
     #[error("{number} is not a signal from 1 to 31")]
     Signal { number: u8 },
     #[error("a program in a container image cannot get a signal before its time limit")]
@@ -86,15 +90,50 @@ impl JobSpec {
         self.requirements.check().map_err(SpecError::Requirement)?;
         self.check_cache().and_then(|()| self.check_transfer()).map_err(SpecError::Conflict)?;
         self.check_secrets().map_err(SpecError::Secret)?;
+        self.check_tags().map_err(SpecError::Tag)?;
+        self.check_host()?;
         for path in self.command.submit_dir.iter().chain(&self.outputs.patterns) {
             no_nul("path", path)?;
         }
-        for pattern in [&self.host.cwd, &self.host.stdout, &self.host.stderr].into_iter().flatten() {
+        for pattern in [&self.host.cwd, &self.host.stdin, &self.host.stdout, &self.host.stderr].into_iter().flatten() {
             no_nul("path", pattern)?;
             check_placeholders(pattern)?;
         }
         check_size("the job's name", self.name.len(), limit::NAME_SIZE_MAX)?;
         no_nul("name", &self.name)
+    }
+
+    fn check_tags(&self) -> Result<(), String> {
+        let size: usize = self.tags.iter().map(|(key, value)| key.len() + value.len() + 2).sum();
+        if size > limit::TAGS_SIZE_MAX {
+            return Err(format!("the job's tags have {size} bytes, the limit is {}", limit::TAGS_SIZE_MAX));
+        }
+        match self.tags.iter().find(|(key, value)| key.is_empty() || key.contains(['=', '\0']) || value.contains('\0'))
+        {
+            Some((key, _)) => Err(format!("'{key}' is not a tag such as run=first")),
+            None => Ok(()),
+        }
+    }
+
+    fn check_host(&self) -> Result<(), SpecError> {
+        let host = &self.host;
+        if let Some(umask) = host.umask.filter(|umask| *umask > 0o777) {
+            return Err(SpecError::Umask { umask });
+        }
+        let (has_stdin, has_image) = (host.stdin.is_some(), self.inputs.image.is_some());
+        let has_other_stdin = self.inputs.stdin.is_some()
+            || self.project.chunk_inputs.iter().any(|input| input.to.as_deref() == Some(super::STDIN_PATH));
+        let conflicts = [
+            (has_stdin && has_other_stdin, "--host-stdin cannot be used with --stdin"),
+            (has_stdin && self.cache.is_some(), "--host-stdin cannot be used with --cache: use --stdin"),
+            (has_stdin && has_image, "--host-stdin cannot be used with --image: use --stdin"),
+            (host.umask.is_some() && has_image, "--umask cannot be used with --image"),
+            (host.truncates && host.stdout.is_none() && host.stderr.is_none(), "--truncate needs --stdout or --stderr"),
+        ];
+        match conflicts.into_iter().find(|(applies, _)| *applies) {
+            Some((_, conflict)) => Err(SpecError::Conflict(conflict.into())),
+            None => Ok(()),
+        }
     }
 
     fn check_secrets(&self) -> Result<(), String> {

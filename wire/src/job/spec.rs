@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ChunkValues, JobCache, JobTable, Project, TemplateNames};
 use crate::resources::NamedAmounts;
-use crate::{AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, WallTime};
+use crate::{AccountId, ArraySpec, Cause, DependencyKind, Hash, JobId, Keep, SignalTarget, WallTime};
 
 /// Everything about a job except the bytes of its program and the uuids of its inputs.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
@@ -48,6 +48,9 @@ pub struct JobSpec {
     /// The project that its usage is charged to.
     #[bilrost(17)]
     pub charge: Option<AccountId>,
+    /// Notes of its owner, which have no effect. Every account can see them, except `PRIVATE_TAG`.
+    #[bilrost(18)]
+    pub tags: Tags,
 }
 
 /// A job of one chunk, without a command.
@@ -70,6 +73,7 @@ impl Default for JobSpec {
             requirements: Requirements::default(),
             cache: None,
             charge: None,
+            tags: Tags::new(),
         }
     }
 }
@@ -119,9 +123,10 @@ impl JobSpec {
 
     /// The option that keeps the job off the workers of other accounts, which show it neither their files nor a network.
     pub fn needs_own_workers(&self) -> Option<&'static str> {
-        let HostAccess { cwd, stdout, stderr, no_sandbox, host_tmp } = &self.host;
+        let HostAccess { cwd, stdin, stdout, stderr, no_sandbox, host_tmp, truncates: _, umask: _ } = &self.host;
         let options = [
             ("--cwd", cwd.is_some()),
+            ("--host-stdin", stdin.is_some()),
             ("--stdout", stdout.is_some()),
             ("--stderr", stderr.is_some()),
             ("--no-sandbox", *no_sandbox),
@@ -137,6 +142,12 @@ impl JobSpec {
         self.host != HostAccess::default()
     }
 }
+
+/// The tags of a job, by key.
+pub type Tags = BTreeMap<String, String>;
+
+/// The key of the tag that only those see who may read the job.
+pub const PRIVATE_TAG: &str = "comment";
 
 /// Environment variables, by name.
 pub type Variables = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -287,6 +298,15 @@ pub struct HostAccess {
     /// Show the machine's /tmp instead of a private one.
     #[bilrost(5)]
     pub host_tmp: bool,
+    /// File to read as standard input.
+    #[bilrost(tag(6), encoding(plainbytes))]
+    pub stdin: Option<Vec<u8>>,
+    /// Each attempt empties the files of `stdout` and `stderr` first.
+    #[bilrost(7)]
+    pub truncates: bool,
+    /// The program's file mode creation mask, at most 0o777; `None` = that of the worker.
+    #[bilrost(8)]
+    pub umask: Option<u32>,
 }
 
 /// The resources and the time that each chunk gets.
@@ -346,9 +366,8 @@ pub struct EarlySignal {
     /// Time before the limit, in milliseconds.
     #[bilrost(2)]
     pub before_ms: u64,
-    /// The signal goes to the processes that the program has started, instead of the program itself.
     #[bilrost(3)]
-    pub is_for_children: bool,
+    pub target: SignalTarget,
 }
 
 /// What happens after a chunk has failed.
@@ -429,6 +448,21 @@ pub struct Dependency {
     pub kind: DependencyKind,
     #[bilrost(2)]
     pub job: JobId,
+    /// The number, in the array of `job`, of the only chunk that counts; `None` = the whole job.
+    #[bilrost(3)]
+    pub chunk: Option<u64>,
+}
+
+impl Dependency {
+    /// A dependency on a whole job.
+    pub fn on(kind: DependencyKind, job: JobId) -> Self {
+        Self { kind, job, chunk: None }
+    }
+
+    /// True if this waits for all of `job`, or for all of it chunk by chunk.
+    pub fn is_on(&self, job: JobId) -> bool {
+        self.job == job && self.chunk.is_none()
+    }
 }
 
 /// Who pays for a job.

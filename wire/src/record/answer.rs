@@ -338,9 +338,9 @@ pub struct JobRecord {
     /// Thousandths of a CPU that each chunk needs.
     #[bilrost(17)]
     pub cpus_milli: u32,
-    /// Numbers of the jobs that this job depends on, except deleted ones.
+    /// The jobs that this job depends on, except deleted ones.
     #[bilrost(18)]
-    pub after: Vec<(DependencyKind, u64)>,
+    pub after: Vec<Awaited>,
     /// Number of the graph that it belongs to.
     #[bilrost(19)]
     pub graph: Option<u64>,
@@ -376,6 +376,28 @@ pub struct JobRecord {
     /// Numbers of the copies of an ended job that were kept, because their outputs differed.
     #[bilrost(tag(30), encoding(packed))]
     pub kept_copies: Vec<u64>,
+    #[bilrost(31)]
+    pub tags: crate::job::Tags,
+}
+
+/// A dependency of a job. It is displayed as `--after` takes it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct Awaited {
+    #[bilrost(1)]
+    pub kind: DependencyKind,
+    /// Number of the other job.
+    #[bilrost(2)]
+    pub job: u64,
+    /// See `Dependency::chunk`.
+    #[bilrost(3)]
+    pub chunk: Option<u64>,
+}
+
+impl std::fmt::Display for Awaited {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.kind, self.job)?;
+        self.chunk.map_or(Ok(()), |chunk| write!(f, ".{chunk}"))
+    }
 }
 
 impl JobRecord {
@@ -412,6 +434,7 @@ impl JobRecord {
             used: MeteredUse::default(),
             over_budget: None,
             kept_copies: Vec::new(),
+            tags: crate::job::Tags::new(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use wire::AccountId;
-use wire::job::{CacheMark, EarlySignal, JobAdditions, JobBody, JobSpec};
+use wire::job::{CacheMark, JobAdditions, JobBody, JobSpec};
 use wire::query::AnyQuestion;
 use wire::record::RunLoad;
 use wire::record::{InputCounts, NodeRecord, StoredFile};
@@ -416,16 +416,19 @@ pub enum Action {
         /// Include the output directory.
         has_files: bool,
     },
-    /// Send the warning signal that the job requested before its time limit.
+    /// Send a signal that the job's owner has asked for.
     Signal {
         slot: SlotIndex,
         run: u64,
-        signal: EarlySignal,
+        number: u8,
+        target: wire::SignalTarget,
     },
     /// Send SIGTERM to all processes of the run.
     Terminate {
         slot: SlotIndex,
         run: u64,
+        /// Why, in the words of Slurm, which tools look for after `CANCELLED AT` and a time.
+        reason: &'static str,
     },
     /// Send SIGKILL to all processes of the run.
     Kill {

@@ -24,7 +24,7 @@ pub(super) enum StagingState {
 
 #[derive(Debug)]
 pub(super) struct WorkerJob {
-    shape: JobShape,
+    pub(super) shape: JobShape,
     pub(super) need: ChunkNeed,
     /// Number of its chunks that hold resources: the running ones, and the first of the queued ones.
     pub(super) holding: u32,

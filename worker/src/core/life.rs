@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use wire::result::ChunkResult;
 use wire::{
-    Cause, ChunkRange, ChunkRequeued, Duration, ErrorCode, Executor, FixedPart, Instant, JobId, Kind, OutputRead,
-    OutputStream, PeerId, ReadOutput, Record, RequeueChunk, SandboxLevel, SessionReply, SessionRequest, SessionStep,
-    StatusState, WallTime, WorkerRequest, WorkerStatus, limit::OUTPUT_READ_SIZE_MAX,
+    Cause, ChunkRange, ChunkRequeued, ChunkSignaled, Duration, ErrorCode, Executor, FixedPart, Instant, JobId, Kind,
+    OutputRead, OutputStream, PeerId, ReadOutput, Record, RequeueChunk, SandboxLevel, SessionReply, SessionRequest,
+    SessionStep, SignalChunk, SignalTarget, StatusState, WallTime, WorkerRequest, WorkerStatus,
+    limit::OUTPUT_READ_SIZE_MAX,
 };
 
 use super::event::{Action, Disturbance, JobDetails, KeyedRun, RunEnd, SlotIndex, Take, Usage};
@@ -97,6 +98,29 @@ impl Worker {
         self.send(from, answer, b"", actions);
         if let Some((slot, _)) = found {
             self.end_run(slot, StopReason::Requeued, now, actions);
+        }
+    }
+
+    pub(super) fn on_signal(&mut self, from: PeerId, request: &SignalChunk, actions: &mut Vec<Action>) {
+        let SignalChunk { request, job_uuid, chunk, attempt, nonce, signal, target, .. } = *request;
+        // With an image, the program that this worker has started is the container runtime.
+        let has_image = self.jobs.at(job_uuid).is_some_and(|job| job.shape.has_image);
+        let found = self
+            .running_attempt(job_uuid, chunk, attempt)
+            .filter(|_| !has_image)
+            .zip(SignalTarget::from_number(target));
+        self.send(
+            from,
+            ChunkSignaled { request, was_running: found.is_some(), ..ChunkSignaled::DEFAULT },
+            b"",
+            actions,
+        );
+        let Some(((slot, run), target)) = found else { return };
+        let nonces = &mut self.slots.at(slot).expect("it was just found").signal_nonces;
+        if !nonces.contains(&Some(nonce)) {
+            nonces.rotate_right(1);
+            nonces[0] = Some(nonce);
+            actions.push(Action::Signal { slot, run, number: signal, target });
         }
     }
 
@@ -194,6 +218,7 @@ impl Worker {
                 failed_starts: FailedStarts::default(),
                 retry: None,
                 is_warned: false,
+                signal_nonces: [None; 4],
                 disturbance,
                 deadline: None,
                 held_until: None,
@@ -240,7 +265,12 @@ impl Worker {
         let Some(run) = self.slots.at(slot) else { return };
         run.is_warned = true;
         let signal = self.jobs.at(run.job).and_then(|job| job.signal);
-        actions.extend(signal.map(|signal| Action::Signal { slot, run: run.run, signal }));
+        actions.extend(signal.map(|signal| Action::Signal {
+            slot,
+            run: run.run,
+            number: signal.number,
+            target: signal.target,
+        }));
     }
 
     /// Requests a tick if chunks without a program are ready. Only a tick carries the wall time that their results
@@ -311,7 +341,7 @@ impl Worker {
         // A run that waits for the retry of its start has no processes, and ends at the next tick.
         let is_paused = self.end_pause(slot, now);
         if !was_stopped && !has_ended && !is_paused {
-            actions.push(Action::Terminate { slot, run: number });
+            actions.push(Action::Terminate { slot, run: number, reason: stop.words() });
         }
     }
 

@@ -313,6 +313,7 @@ impl Worker {
             ToWorker::Answer(answer, body) => self.on_answer(&answer, body, actions),
             ToWorker::ReadOutput(request, _) => self.on_read_output(from, &request, actions),
             ToWorker::RequeueChunk(request, _) => self.on_requeue(from, &request, now, actions),
+            ToWorker::SignalChunk(request, _) => self.on_signal(from, &request, actions),
             ToWorker::SessionRequest(request, body) => self.on_session(from, &request, body, actions),
         }
     }

@@ -33,6 +33,19 @@ pub(super) enum StopReason {
     Canceled,
 }
 
+impl StopReason {
+    /// See `Action::Terminate`.
+    pub(super) fn words(self) -> &'static str {
+        match self {
+            Self::No | Self::Canceled => "",
+            Self::TimedOut => " DUE TO TIME LIMIT",
+            Self::Overfull => " DUE TO A FULL DISK",
+            Self::Requeued | Self::WorkerEnded => " DUE TO JOB REQUEUE",
+            Self::OutOfMemory => " DUE TO OUT OF MEMORY",
+        }
+    }
+}
+
 /// A chunk in a slot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SlotRun {
@@ -52,6 +65,8 @@ pub(super) struct SlotRun {
     pub(super) retry: Option<Retry>,
     /// True once the warning signal before the time limit was sent.
     pub(super) is_warned: bool,
+    /// The nonces of the latest `signal_chunk` requests, newest first.
+    pub(super) signal_nonces: [Option<u64>; 4],
     pub(super) disturbance: Option<Disturbance>,
     /// Time at which the run is killed, or at which the reading of its files is stopped.
     pub(super) deadline: Option<Instant>,

@@ -190,13 +190,13 @@ impl SlotLink {
     }
 
     /// Sends SIGTERM to all processes of a run. The run's report shows how it ended.
-    pub fn terminate(&mut self, run: u64) {
-        self.send_if_unfinished(run, &SlotCommand::Terminate { run });
+    pub fn terminate(&mut self, run: u64, notice: String) {
+        self.send_if_unfinished(run, &SlotCommand::Terminate { run, notice });
     }
 
     /// Sends a signal to the program of a run, or to the processes that it has started.
-    pub fn signal(&mut self, run: u64, number: u8, is_for_children: bool) {
-        self.send_if_unfinished(run, &SlotCommand::Signal { run, number, is_for_children });
+    pub fn signal(&mut self, run: u64, number: u8, target: wire::SignalTarget) {
+        self.send_if_unfinished(run, &SlotCommand::Signal { run, number, target });
     }
 
     /// Sends SIGKILL to all processes of a run. Its report follows when none is left.

@@ -20,6 +20,7 @@ mod credentials;
 mod foreign;
 mod grace;
 pub mod group;
+mod host_file;
 mod link;
 mod mount_point;
 mod pack;

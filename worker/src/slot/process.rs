@@ -14,12 +14,10 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use libc::{pid_t, sigset_t};
-use rustix::fs::{FileType, Mode, OFlags};
-use rustix::io::Errno;
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{
     Gid, Pid, Resource, Rlimit, Signal, Uid, WaitOptions, getpriority_process, getrlimit, kill_process,
     kill_process_group, waitpid,
@@ -32,6 +30,7 @@ use super::clock::now;
 use super::credentials::AsUser;
 use super::grace::{self, Grace};
 use super::group::{CpuTime, Group, GroupExit, Memory, OomScore};
+use super::host_file::{self, ErrorFile};
 use super::pack::{self, PackOrder, PackScope};
 use super::process_tree::{self as tree, ProcessTree};
 use super::protocol::{
@@ -191,6 +190,7 @@ struct SlotProcess {
     terminations: Terminations,
     sandbox: Sandbox,
     streams: Streams,
+    error_file: ErrorFile,
     all_cpus: CpuSet,
     /// A signal mask that blocks everything but SIGCHLD. It is in effect only while the loop waits, so that no child's
     /// exit is missed.
@@ -238,6 +238,7 @@ impl SlotProcess {
             terminations: Terminations::open()?,
             sandbox,
             streams: Streams::new()?,
+            error_file: ErrorFile::default(),
             all_cpus: sched_getaffinity(None)?,
             waiting_mask: all_signals_but(Some(libc::SIGCHLD)),
             incoming,
@@ -354,8 +355,9 @@ impl SlotProcess {
                 }
                 self.waiting.push_back(start);
             }
-            SlotCommand::Terminate { run } => {
+            SlotCommand::Terminate { run, notice } => {
                 if self.has_run(run) {
+                    self.error_file.note(&notice);
                     let grace = Grace::begin(&self.processes_of_run());
                     self.running.as_mut().expect("checked above").grace = Some(grace);
                 }
@@ -367,11 +369,10 @@ impl SlotProcess {
                 }
                 self.drop_waiting(run, Signal::KILL);
             }
-            SlotCommand::Signal { run, number, is_for_children } => {
+            SlotCommand::Signal { run, number, target } => {
                 let main = self.running.as_ref().filter(|_| self.is_running(run)).map(|running| running.main);
                 if let Some((main, signal)) = main.zip(Signal::from_named_raw(number.into())) {
-                    let only_main = || ProcessTree::from([(main, tree::own_pid())]);
-                    tree::signal(&if is_for_children { tree::descendants(main) } else { only_main() }, signal);
+                    tree::signal(&tree::targets(main, target), signal);
                 }
             }
             SlotCommand::Pack(order) => self.pack(&order),
@@ -559,6 +560,7 @@ impl SlotProcess {
                 self.report(&SlotReport::Started { run, pid: main.unsigned_abs() });
             }
             Err(error) => {
+                std::mem::take(&mut self.error_file).note(&format!("zg: {}\n", error.message));
                 self.streams.end();
                 self.report(&SlotReport::Failed { run, error });
             }
@@ -577,7 +579,7 @@ impl SlotProcess {
         })?;
         self.use_cpus(start).map_err(in_slot)?;
         self.streams.begin(start.output_size_max).map_err(in_slot)?;
-        let stdin = match &start.stdin_files {
+        let mut stdin = match &start.stdin_files {
             Some(files) => self
                 .sandbox
                 .open_input(files, &start.stdin, OFlags::RDONLY)
@@ -587,12 +589,16 @@ impl SlotProcess {
         };
         let as_user = |errno| not_startable("cannot change the user for", &start.program, errno);
         let acting = AsUser::of(start.user.as_ref()).map_err(as_user)?;
+        if let Some(file) = &start.stdin_file {
+            stdin = host_file::open_input(&self.sandbox, file)
+                .map_err(|errno| not_startable("cannot read standard input from", file, errno))?;
+        }
         let mut output = |what: &str, spool: &CStr, file: Option<&CStr>| {
             // Create the pipes as the user, so that the program can reopen them as /dev/stdout.
             let Some(file) = file else {
                 return self.streams.pipe_to(self.sandbox.host_path(spool)).map_err(in_slot);
             };
-            let opened = open_stream(&self.sandbox, file, start.is_runtime)
+            let opened = host_file::open_output(&self.sandbox, file, start)
                 .map_err(|errno| not_startable(&format!("cannot write standard {what} to"), file, errno))?;
             if start.is_runtime {
                 self.streams.pipe_to_open(opened.into(), start.user.clone()).map_err(in_slot)
@@ -606,6 +612,7 @@ impl SlotProcess {
             output("error", &start.stderr, start.stderr_file.as_deref())?,
         ];
         drop(acting);
+        self.error_file = ErrorFile::of(start, &files[2]);
         let user = start.user.as_ref().filter(|_| !start.is_runtime);
         self.is_exposed = user.is_none();
         OomScore::start_first_victim(self.oom_score.as_ref(), || {
@@ -641,6 +648,10 @@ impl SlotProcess {
             }
         }
         self.kill_all();
+        let error_file = std::mem::take(&mut self.error_file);
+        if is_out_of_memory {
+            error_file.note("zg: *** oom-kill: the job has run out of memory ***\n");
+        }
         let overflow = self.streams.end();
         // Discard a late alarm: the run has already ended.
         self.streams.take_alarm();
@@ -811,22 +822,6 @@ impl SlotProcess {
 fn open(what: &str, sandbox: &Sandbox, path: &CStr, flags: OFlags) -> Result<OwnedFd, StartError> {
     let flags = flags | OFlags::CLOEXEC | OFlags::NOCTTY | OFlags::NOFOLLOW;
     rustix::fs::open(&*sandbox.host_path(path), flags, Mode::empty()).map_err(|errno| not_startable(what, path, errno))
-}
-
-/// Opens the file of `--stdout` or `--stderr`. `is_copied` means that this process writes to it, which must not wait
-/// for a reader.
-fn open_stream(sandbox: &Sandbox, path: &CStr, is_copied: bool) -> Result<OwnedFd, Errno> {
-    let path = Path::new(OsStr::from_bytes(path.to_bytes()));
-    let file = sandbox.open_for_job(path, OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND)?;
-    if !is_copied {
-        rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;
-        return Ok(file);
-    }
-    let found = rustix::fs::fstat(&file)?;
-    let is_null = FileType::from_raw_mode(found.st_mode).is_char_device() && found.st_rdev == rustix::fs::makedev(1, 3);
-    // The kernel's own files have no blocks, and check the rights of each writer.
-    let is_plain = FileType::from_raw_mode(found.st_mode).is_file() && rustix::fs::fstatfs(&file)?.f_blocks > 0;
-    if is_null || is_plain { Ok(file) } else { Err(Errno::NOTSUP) }
 }
 
 fn signal_child(pid: pid_t, signal: Signal) {

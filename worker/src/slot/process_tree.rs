@@ -89,6 +89,24 @@ fn is_in_overlay(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|found| found.f_type == libc::OVERLAYFS_SUPER_MAGIC)
 }
 
+/// The processes that `target` names, if `main` is the program of a run.
+pub(super) fn targets(main: pid_t, target: wire::SignalTarget) -> ProcessTree {
+    let mut program = ProcessTree::from([(main, own_pid())]);
+    if target == wire::SignalTarget::Program {
+        return program;
+    }
+    let children = descendants(main);
+    if target == wire::SignalTarget::Children {
+        return children;
+    }
+    program.extend(children);
+    if target == wire::SignalTarget::All {
+        return program;
+    }
+    let is_srun = |pid: &pid_t| status_field(*pid, "Name:").is_some_and(|name| name.trim() == "srun");
+    program.into_keys().filter(is_srun).flat_map(descendants).collect()
+}
+
 /// Sends a signal once to all processes in the tree.
 pub(super) fn signal(tree: &ProcessTree, signal: Signal) {
     for (pid, parent) in tree {

@@ -131,6 +131,15 @@ pub struct StartProgram {
     /// Device files that the program must not open: the GPUs of other runs.
     #[bilrost(tag(26), encoding(unpacked<CText>))]
     pub denied_devices: Vec<CString>,
+    /// A file that is opened as the run's user, instead of `stdin`.
+    #[bilrost(tag(27), encoding(CText))]
+    pub stdin_file: Option<CString>,
+    /// Empty `stdout_file` and `stderr_file` first.
+    #[bilrost(28)]
+    pub truncates: bool,
+    /// For the program, and for those two files; `None` = that of the slot process.
+    #[bilrost(29)]
+    pub umask: Option<u32>,
 }
 
 /// A directory that programs see at an absolute path.
@@ -156,9 +165,9 @@ pub enum SlotCommand {
     #[bilrost(2)]
     Start(StartProgram),
     /// Send SIGTERM to all processes of a run, which then lasts until the last of them has ended. A waiting run is
-    /// dropped.
+    /// dropped. `notice` is first appended to the run's `stderr_file`.
     #[bilrost(tag(3), message)]
-    Terminate { run: u64 },
+    Terminate { run: u64, notice: String },
     /// Send SIGKILL to all processes of a run until none is left. A waiting run is dropped.
     #[bilrost(tag(4), message)]
     Kill { run: u64 },
@@ -176,7 +185,7 @@ pub enum SlotCommand {
         run: u64,
         #[bilrost(encoding(varint))]
         number: u8,
-        is_for_children: bool,
+        target: wire::SignalTarget,
     },
     /// Copy the files of the run that has just ended, or of the current run, into a pack. Answered by `Packed`.
     #[bilrost(8)]
@@ -340,6 +349,9 @@ mod tests {
             stderr: string(b"/tmp/err"),
             stdout_file: Some(string(b"/home/u/log")),
             stderr_file: None,
+            stdin_file: Some(string(b"/home/u/in")),
+            truncates: true,
+            umask: Some(0o077),
             inputs: Some(string(b"/run/in")),
             program_directory: Some(string(b"/w/bin")),
             previous: Some(string(b"/w/previous/7")),
@@ -368,7 +380,7 @@ mod tests {
         let commands = [
             SlotCommand::Open(settings),
             SlotCommand::Start(a_start()),
-            SlotCommand::Terminate { run: 8 },
+            SlotCommand::Terminate { run: 8, notice: "stopped".into() },
             SlotCommand::Kill { run: u64::MAX },
             SlotCommand::Join { session: 9, start: a_start() },
             SlotCommand::Leave { run: 8, session: 9 },
@@ -388,7 +400,7 @@ mod tests {
                 free_bytes_min: 7,
             }),
             SlotCommand::StopPack { number: 3 },
-            SlotCommand::Signal { run: 8, number: 10, is_for_children: true },
+            SlotCommand::Signal { run: 8, number: 10, target: wire::SignalTarget::Steps },
         ];
         for command in commands {
             let mut buffer = Vec::new();

@@ -209,7 +209,7 @@ impl Sandbox {
     pub(super) fn open_for_job(&self, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
         let flags = flags | OFlags::CLOEXEC;
         let flags = if flags.contains(OFlags::PATH) { flags } else { flags | OFlags::NONBLOCK | OFlags::NOCTTY };
-        let mode = Mode::from_raw_mode(if flags.contains(OFlags::CREATE) { 0o644 } else { 0 });
+        let mode = Mode::from_raw_mode(if flags.contains(OFlags::CREATE) { 0o666 } else { 0 });
         let opened = match &self.host {
             Some(host) => open_in_root(host, path, flags, mode)?,
             None => openat2(CWD, path, flags, mode, ResolveFlags::NO_MAGICLINKS)?,

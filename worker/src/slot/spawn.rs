@@ -79,8 +79,8 @@ impl Launcher {
             return Err(not_startable("cannot run", &start.program, Errno::LOOP));
         }
         let spawn = |program, arguments: &[*const c_char]| {
-            let (has_terminal, directory) = (self.has_terminal, &directory);
-            NewProcess { program, arguments, variables: &variables, files, directory, has_terminal, errno: None }
+            let (has_terminal, directory, umask) = (self.has_terminal, &directory, start.umask);
+            NewProcess { program, arguments, variables: &variables, files, directory, has_terminal, umask, errno: None }
                 .spawn()
         };
         let started = match spawn(&program, &arguments) {
@@ -105,7 +105,8 @@ impl Launcher {
         let own = CString::new(WORKER_EXECUTABLE).expect("it has no NUL");
         let program = if arguments[0].to_bytes() == WORKER_NAME.as_bytes() { &own } else { &arguments[0] };
         let (arguments, variables, files, directory) = (&arguments_list[..], &[ptr::null()][..], &files, &directory);
-        NewProcess { program, arguments, variables, files, directory, has_terminal: false, errno: None }.spawn()
+        NewProcess { program, arguments, variables, files, directory, has_terminal: false, umask: None, errno: None }
+            .spawn()
     }
 }
 
@@ -118,6 +119,7 @@ struct NewProcess<'a> {
     files: &'a [OwnedFd; 3],
     directory: &'a OwnedFd,
     has_terminal: bool,
+    umask: Option<u32>,
     /// Set by the new process if it fails.
     errno: Option<Errno>,
 }
@@ -155,6 +157,9 @@ impl NewProcess<'_> {
             dup2_stdin(rustix::fs::open(c"/proc/self/fd/1", OFlags::RDWR, Mode::empty())?)?;
         }
         fchdir(self.directory)?;
+        if let Some(umask) = self.umask {
+            rustix::process::umask(Mode::from_raw_mode(umask));
+        }
         // SAFETY: this process has its own copy of the descriptors, and uses none of them again. `sigemptyset`
         // overwrites the zeroed mask. The strings outlive the call, and both lists end in a null pointer.
         unsafe {

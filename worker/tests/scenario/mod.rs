@@ -371,7 +371,7 @@ impl Scenario {
             Action::Save { run, save, has_files, .. } => {
                 format!("save {} as {save}{}", self.chunk_of(*run), if *has_files { " with files" } else { "" })
             }
-            Action::Signal { slot, signal, .. } => format!("signal {} to {slot}", signal.number),
+            Action::Signal { slot, number, .. } => format!("signal {number} to {slot}"),
             Action::Terminate { slot, .. } => format!("terminate {slot}"),
             Action::StopCollecting { slot, run } => format!("stop collecting r{run} in slot {slot}"),
             Action::Kill { slot, .. } => format!("kill {slot}"),
@@ -487,6 +487,7 @@ fn message_text(frame: &[u8]) -> String {
         ),
         Message::Killed(killed, _) => format!("killed {}", killed.request),
         Message::NodeHello(hello, _) => format!("hello {}", hello.request - FIRST_HELLO + 1),
+        Message::ChunkSignaled(m, _) => format!("signaled {}: {}", m.request, m.was_running),
         Message::ChunkRequeued(m, _) => format!("requeued {}: {}", m.request, m.was_running),
         Message::OutputRead(read, _) => format!("output {} of attempt {}", read.request, read.attempt),
         other => format!("{other:?}"),

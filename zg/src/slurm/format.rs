@@ -57,15 +57,41 @@ pub fn of_letters(format: &str, letters: &[(char, &str, &str)]) -> Result<Vec<Fo
     Ok(pieces)
 }
 
-/// Parses a list of fields, each with its width after `separator`. A negative width aligns the values left.
-pub fn of_names(format: &str, separator: char, width: usize, is_right: bool) -> Vec<Column> {
+/// Parses the list of `squeue --Format`, in which each field is `NAME[:[.][WIDTH][SUFFIX]]`.
+pub fn of_long_names(format: &str, letters: &[(char, &str, &str)]) -> Vec<FormatPiece> {
+    let mut pieces = Vec::new();
+    for part in format.split(',').filter(|part| !part.is_empty()) {
+        let (field, size) = part.split_once(':').unwrap_or((part, "20"));
+        let (is_right, size) = (size.starts_with('.'), size.trim_start_matches('.'));
+        let (width, suffix) = size.split_at(size.find(|it: char| !it.is_ascii_digit()).unwrap_or(size.len()));
+        let known = letters.iter().find(|(_, known, _)| known.eq_ignore_ascii_case(field));
+        let header = known.map_or_else(|| field.to_uppercase().replace("NUM", ""), |(_, _, header)| (*header).into());
+        // Here, `JobID` is an element's own id.
+        let field = if field.eq_ignore_ascii_case("JobID") { "JobIDRaw" } else { field };
+        pieces.push(FormatPiece::Column(Column {
+            field: field.into(),
+            header,
+            width: width.parse().unwrap_or(0),
+            is_right,
+        }));
+        pieces.push(FormatPiece::Text(suffix.into()));
+    }
+    pieces
+}
+
+pub fn columns(pieces: &[FormatPiece]) -> impl Iterator<Item = &Column> {
+    pieces.iter().filter_map(|piece| if let FormatPiece::Column(column) = piece { Some(column) } else { None })
+}
+
+/// Parses a list of fields, each with its width after `%`. A negative width aligns the values left.
+pub fn of_names(format: &str, width: usize) -> Vec<Column> {
     let column = |part: &str| {
-        let (field, size) = part.split_once(separator).unwrap_or((part, ""));
+        let (field, size) = part.split_once('%').unwrap_or((part, ""));
         let size = size.trim_start_matches('.');
         let is_left = size.starts_with('-');
         let width = size.trim_start_matches('-').parse().unwrap_or(width);
         let field = field.trim();
-        Column { field: field.into(), header: field.into(), width, is_right: is_right && !is_left }
+        Column { field: field.into(), header: field.into(), width, is_right: !is_left }
     };
     format.split(',').filter(|part| !part.trim().is_empty()).map(column).collect()
 }
@@ -97,7 +123,7 @@ mod tests {
 
     #[test]
     fn names_have_a_width_and_an_alignment() {
-        let columns = of_names("JobID%-6,State%3,User", '%', 10, true);
+        let columns = of_names("JobID%-6,State%3,User", 10);
         let cells: Vec<String> = columns.iter().map(|column| column.cell("ab")).collect();
         assert_eq!(cells, ["ab    ", " ab", "        ab"]);
     }

@@ -25,6 +25,18 @@ pub fn of_element(job: u64, element: u64) -> u64 {
     job.saturating_mul(ELEMENTS).saturating_add(element)
 }
 
+/// Joins ascending numbers into the parts of an array.
+pub fn runs(numbers: impl IntoIterator<Item = u64>) -> Vec<(u64, u64, u64)> {
+    let mut parts: Vec<(u64, u64, u64)> = Vec::new();
+    for number in numbers {
+        match parts.last_mut().filter(|(_, last, _)| last + 1 == number) {
+            Some((_, last, _)) => *last = number,
+            None => parts.push((number, number, 1)),
+        }
+    }
+    parts
+}
+
 impl std::str::FromStr for SlurmId {
     type Err = ParseError;
 

@@ -1,4 +1,4 @@
-//! The options of `sbatch` and `srun`, each of which is supported, ignored or refused.
+//! The options of `sbatch` and `srun`, each of which is supported, a hint, or refused.
 //!
 //! `doc/slurm.md` documents them; a test checks that it lists them all.
 
@@ -8,6 +8,8 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::super::failure::Failure;
+use super::super::output::eprint;
+use super::CLUSTER;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Takes {
@@ -20,8 +22,8 @@ pub enum Takes {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Support {
     Met,
-    /// Accepted without effect.
-    Ignored,
+    /// Changes no result, and is accepted with a note.
+    Hint,
     /// Refused with this reason, or with an option to use instead.
     Refused(&'static str),
 }
@@ -37,8 +39,11 @@ const fn option(long: &'static str, short: char, takes: Takes, support: Support)
     SlurmOption { long, short: if short == ' ' { None } else { Some(short) }, takes, support }
 }
 
-use Support::{Ignored, Met, Refused};
+use Support::{Hint, Met, Refused};
 use Takes::{Maybe, Nothing, Value};
+
+/// Other names that scripts use, each with its option.
+const ALIASES: [(&str, &str); 2] = [("job", "job-name"), ("tasks-per-node", "ntasks-per-node")];
 
 const ONE_NODE: &str = "a job runs on one node";
 
@@ -48,32 +53,48 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("array", 'a', Value, Met),
     option("begin", 'b', Value, Met),
     option("chdir", 'D', Value, Met),
+    option("clusters", 'M', Value, Met),
+    option("comment", ' ', Value, Met),
     option("constraint", 'C', Value, Met),
+    option("cpus-per-gpu", ' ', Value, Met),
     option("cpus-per-task", 'c', Value, Met),
     option("dependency", 'd', Value, Met),
     option("error", 'e', Value, Met),
+    option("exact", ' ', Nothing, Met),
     option("exclude", 'x', Value, Met),
     option("exclusive", ' ', Maybe, Met),
     option("export", ' ', Value, Met),
+    option("get-user-env", ' ', Maybe, Met),
     option("gpus", 'G', Value, Met),
     option("gpus-per-node", ' ', Value, Met),
     option("gpus-per-task", ' ', Value, Met),
     option("gres", ' ', Value, Met),
     option("hold", 'H', Nothing, Met),
+    option("ignore-pbs", ' ', Nothing, Met),
     option("input", 'i', Value, Met),
     option("job-name", 'J', Value, Met),
+    option("kill-on-bad-exit", 'K', Maybe, Met),
+    option("kill-on-invalid-dep", ' ', Value, Met),
     option("label", 'l', Nothing, Met),
     option("licenses", 'L', Value, Met),
     option("mem", ' ', Value, Met),
     option("mem-per-cpu", ' ', Value, Met),
+    option("mem-per-gpu", ' ', Value, Met),
+    option("mincpus", ' ', Value, Met),
+    option("mpi", ' ', Value, Met),
     option("nice", ' ', Maybe, Met),
     option("no-requeue", ' ', Nothing, Met),
     option("nodelist", 'w', Value, Met),
     option("nodes", 'N', Value, Met),
     option("ntasks", 'n', Value, Met),
     option("ntasks-per-node", ' ', Value, Met),
+    option("open-mode", ' ', Value, Met),
     option("output", 'o', Value, Met),
+    option("overcommit", 'O', Nothing, Met),
+    option("overlap", ' ', Nothing, Met),
     option("parsable", ' ', Nothing, Met),
+    option("partition", 'p', Value, Met),
+    option("qos", 'q', Value, Met),
     option("quiet", 'Q', Nothing, Met),
     option("requeue", ' ', Nothing, Met),
     option("signal", ' ', Value, Met),
@@ -82,54 +103,46 @@ pub const OPTIONS: &[SlurmOption] = &[
     option("wait", 'W', Maybe, Met),
     option("wrap", ' ', Value, Met),
 
-    option("acctg-freq", ' ', Value, Ignored),
-    option("clusters", 'M', Value, Ignored),
-    option("comment", ' ', Value, Ignored),
-    option("contiguous", ' ', Nothing, Ignored),
-    option("cpu-bind", ' ', Value, Ignored),
-    option("cpu-freq", ' ', Value, Ignored),
-    option("delay-boot", ' ', Value, Ignored),
-    option("distribution", 'm', Value, Ignored),
-    option("exact", ' ', Nothing, Ignored),
-    option("get-user-env", ' ', Maybe, Ignored),
-    option("hint", ' ', Value, Ignored),
-    option("ignore-pbs", ' ', Nothing, Ignored),
-    option("immediate", 'I', Maybe, Ignored),
-    option("jobid", ' ', Value, Ignored),
-    option("kill-on-bad-exit", 'K', Maybe, Ignored),
-    option("kill-on-invalid-dep", ' ', Value, Ignored),
-    option("mail-type", ' ', Value, Ignored),
-    option("mail-user", ' ', Value, Ignored),
-    option("mem-bind", ' ', Value, Ignored),
-    option("mincpus", ' ', Value, Ignored),
-    option("mpi", ' ', Value, Ignored),
-    option("no-kill", 'k', Maybe, Ignored),
-    option("ntasks-per-core", ' ', Value, Ignored),
-    option("ntasks-per-socket", ' ', Value, Ignored),
-    option("open-mode", ' ', Value, Ignored),
-    option("overcommit", 'O', Nothing, Ignored),
-    option("overlap", ' ', Nothing, Ignored),
-    option("oversubscribe", 's', Maybe, Ignored),
-    option("partition", 'p', Value, Ignored),
-    option("profile", ' ', Value, Ignored),
-    option("propagate", ' ', Maybe, Ignored),
-    option("qos", 'q', Value, Ignored),
-    option("switches", ' ', Value, Ignored),
-    option("threads-per-core", ' ', Value, Ignored),
-    option("time-min", ' ', Value, Ignored),
-    option("tmp", ' ', Value, Ignored),
-    option("unbuffered", 'u', Nothing, Ignored),
-    option("verbose", 'v', Nothing, Ignored),
-    option("wckey", ' ', Value, Ignored),
+    option("acctg-freq", ' ', Value, Hint),
+    option("contiguous", ' ', Nothing, Hint),
+    option("cores-per-socket", ' ', Value, Hint),
+    option("cpu-bind", ' ', Value, Hint),
+    option("cpu-freq", ' ', Value, Hint),
+    option("delay-boot", ' ', Value, Hint),
+    option("distribution", 'm', Value, Hint),
+    option("gpu-bind", ' ', Value, Hint),
+    option("gres-flags", ' ', Value, Hint),
+    option("hint", ' ', Value, Hint),
+    option("mail-type", ' ', Value, Hint),
+    option("mail-user", ' ', Value, Hint),
+    option("mem-bind", ' ', Value, Hint),
+    option("no-kill", 'k', Maybe, Hint),
+    option("ntasks-per-core", ' ', Value, Hint),
+    option("ntasks-per-socket", ' ', Value, Hint),
+    option("oversubscribe", 's', Maybe, Hint),
+    option("prefer", ' ', Value, Hint),
+    option("profile", ' ', Value, Hint),
+    option("sockets-per-node", ' ', Value, Hint),
+    option("spread-job", ' ', Nothing, Hint),
+    option("switches", ' ', Value, Hint),
+    option("threads-per-core", ' ', Value, Hint),
+    option("time-min", ' ', Value, Hint),
+    option("tmp", ' ', Value, Hint),
+    option("unbuffered", 'u', Nothing, Hint),
+    option("use-min-nodes", ' ', Nothing, Hint),
+    option("verbose", 'v', Nothing, Hint),
+    option("wckey", ' ', Value, Hint),
 
     option("container", ' ', Value, Refused("use zg submit --image")),
-    option("cpus-per-gpu", ' ', Value, Refused("use --cpus-per-task")),
     option("deadline", ' ', Value, Refused("use --time")),
     option("gid", ' ', Value, Refused("submit as that user")),
     option("gpus-per-socket", ' ', Value, Refused("use --gpus")),
-    option("mem-per-gpu", ' ', Value, Refused("use --mem")),
+    option("immediate", 'I', Maybe, Refused("a job waits until it can run")),
+    option("jobid", ' ', Value, Refused("to run a command in a job, use zg job shell")),
+    option("multi-prog", ' ', Nothing, Refused("choose the program by $SLURM_PROCID")),
     option("nodefile", 'F', Value, Refused("use --nodelist")),
     option("priority", ' ', Value, Refused("use --nice")),
+    option("propagate", ' ', Maybe, Refused("set the limits with ulimit in the script")),
     option("pty", ' ', Nothing, Refused("use zg job shell")),
     option("reservation", ' ', Value, Refused("see zg ledger reservation")),
     option("uid", ' ', Value, Refused("submit as that user")),
@@ -139,6 +152,7 @@ pub const OPTIONS: &[SlurmOption] = &[
 pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, Failure> {
     let args = OPTIONS.iter().map(|option| {
         let arg = Arg::new(option.long).long(option.long).overrides_with(option.long);
+        let arg = arg.aliases(ALIASES.iter().filter(|(_, long)| *long == option.long).map(|(alias, _)| *alias));
         let arg = if let Some(short) = option.short { arg.short(short) } else { arg };
         match option.takes {
             Takes::Nothing => arg.action(ArgAction::SetTrue),
@@ -156,13 +170,66 @@ pub fn parse(program: &'static str, words: Vec<OsString>) -> Result<ArgMatches, 
     })?;
     for option in OPTIONS {
         if let Support::Refused(why) = option.support
-            && matches.value_source(option.long) == Some(ValueSource::CommandLine)
-            && text(&matches, option.long).is_none_or(|value| value != "none" && !value.ends_with(":0"))
+            && is_given(&matches, option.long)
+            && text(&matches, option.long)
+                .is_none_or(|value| !value.eq_ignore_ascii_case("none") && !value.ends_with(":0"))
         {
             return Err(Failure::usage(format!("{program}: --{}: {why}", option.long)).hint("See doc/slurm.md"));
         }
     }
+    check_values(&matches)?;
     Ok(matches)
+}
+
+/// Refuses the values that are not supported, of options that are.
+fn check_values(matches: &ArgMatches) -> Result<(), Failure> {
+    let allowed: [(&str, &[&str]); 4] = [
+        ("clusters", &["all", CLUSTER]),
+        ("kill-on-bad-exit", &["0", "1", ""]),
+        ("kill-on-invalid-dep", &["yes"]),
+        ("open-mode", &["append", "truncate", "a", "t"]),
+    ];
+    for (option, words) in allowed {
+        if let Some(value) = text(matches, option).filter(|value| !words.contains(value)) {
+            return Err(Failure::usage(format!(
+                "--{option}: '{value}' is not supported; use {}",
+                words[..words.len().min(2)].join(" or ")
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub fn is_given(matches: &ArgMatches, option: &str) -> bool {
+    matches.value_source(option) == Some(ValueSource::CommandLine)
+}
+
+/// Says in one line which of the given options have no effect.
+pub fn note_hints(program: &str, matches: &ArgMatches) {
+    let hints = OPTIONS.iter().filter(|option| option.support == Hint && is_given(matches, option.long));
+    let names: Vec<String> = hints.map(|option| format!("--{}", option.long)).collect();
+    if !names.is_empty() && !matches.get_flag("quiet") {
+        eprint(&format!("{program}: note: without effect here: {}\n", names.join(" ")));
+    }
+}
+
+pub fn help(usage: &str) -> String {
+    let mut help = format!("Usage: {usage}\n\nOptions, as in Slurm:\n");
+    let (mut hints, mut refused) = (String::new(), String::new());
+    for SlurmOption { long, short, takes, support } in OPTIONS {
+        let short = short.map_or("   ".into(), |short| format!("-{short},"));
+        let value = match takes {
+            Nothing => "",
+            Value => "=VALUE",
+            Maybe => "[=VALUE]",
+        };
+        match support {
+            Met => help += &format!("  {short} --{long}{value}\n"),
+            Hint => hints += &format!("  {short} --{long}{value}\n"),
+            Refused(why) => refused += &format!("  {short} --{long}: {why}\n"),
+        }
+    }
+    format!("{help}\nAccepted without effect:\n{hints}\nRefused:\n{refused}")
 }
 
 /// The value of an option.
@@ -181,6 +248,11 @@ pub fn count(matches: &ArgMatches, option: &str) -> Result<Option<u32>, Failure>
 
 /// Fails if the job needs several nodes.
 pub fn check_nodes(matches: &ArgMatches) -> Result<(), Failure> {
+    if let (Some(tasks), Some(each)) = (count(matches, "ntasks")?, count(matches, "ntasks-per-node")?)
+        && tasks > each
+    {
+        return Err(Failure::usage(format!("--ntasks {tasks} with --ntasks-per-node {each}: {ONE_NODE}")));
+    }
     match count(matches, "nodes")? {
         None | Some(1) => Ok(()),
         Some(nodes) => Err(Failure::usage(format!("--nodes {nodes}: {ONE_NODE}")).hint("Use an array: --array 1-4")),
@@ -214,10 +286,16 @@ mod tests {
     }
 
     #[test]
-    fn every_option_is_documented() {
+    fn the_manual_lists_each_option_in_its_row() {
         let document = include_str!("../../../doc/slurm.md");
         for option in OPTIONS {
-            assert!(document.contains(&format!("`--{}`", option.long)), "--{}", option.long);
+            let start = match option.support {
+                Met => "| works ",
+                Hint => "| accepted ",
+                Refused(_) => "| refused ",
+            };
+            let row = document.lines().find(|line| line.starts_with(start)).expect("the row exists");
+            assert!(row.contains(&format!("`--{}`", option.long)), "--{}", option.long);
         }
     }
 }

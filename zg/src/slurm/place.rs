@@ -31,7 +31,7 @@ pub fn request(matches: &ArgMatches, tasks: u32) -> Result<JobRequest, Failure> 
     for item in items("constraint") {
         request.require.extend(label_rules(item).map_err(wrong("constraint"))?);
     }
-    let hosts = |option| host_list(text(matches, option).unwrap_or_default()).map_err(wrong(option));
+    let hosts = |option| host_list(text(matches, option).unwrap_or_default(), NAMED_NODES_MAX).map_err(wrong(option));
     Ok(JobRequest { node: hosts("nodelist")?, exclude_node: hosts("exclude")?, ..request })
 }
 
@@ -83,9 +83,14 @@ fn label_rules(constraint: &str) -> Result<Vec<String>, String> {
     constraint.split('&').map(rule).collect()
 }
 
-/// Expands a list such as `gpu[01-03,7],login`.
-fn host_list(list: &str) -> Result<Vec<String>, String> {
-    let wrong = || format!("'{list}' is not a list of at most {NAMED_NODES_MAX} nodes, such as a,b or n[01-04]");
+/// Expands a list of nodes to select or print.
+pub fn hosts(list: &str) -> Result<Vec<String>, Failure> {
+    host_list(list, 100_000).map_err(Failure::usage)
+}
+
+/// Expands a list such as `gpu[01-03,7],login` into at most `max` names.
+fn host_list(list: &str, max: usize) -> Result<Vec<String>, String> {
+    let wrong = || format!("'{list}' is not a list of at most {max} nodes, such as a,b or n[01-04]");
     let (mut hosts, mut prefixes, mut rest) = (Vec::new(), vec![String::new()], list);
     while let Some(at) = rest.find([',', '[']) {
         prefixes.iter_mut().for_each(|prefix| *prefix += &rest[..at]);
@@ -101,7 +106,7 @@ fn host_list(list: &str) -> Result<Vec<String>, String> {
             let bounds = first.parse::<u64>().ok().zip(last.parse::<u64>().ok()).filter(|(from, to)| from <= to);
             for number in bounds.map(|(from, to)| from..=to).ok_or_else(wrong)? {
                 longer.extend(prefixes.iter().map(|prefix| format!("{prefix}{number:0width$}", width = first.len())));
-                if hosts.len() + longer.len() > NAMED_NODES_MAX {
+                if hosts.len() + longer.len() > max {
                     return Err(wrong());
                 }
             }

@@ -1,22 +1,21 @@
-//! `squeue`, `sacct` and `sinfo`: tables for people and for the tools that parse them.
+//! `squeue` and `sacct`: tables for people and for the tools that parse them.
 
 use std::ffi::OsString;
 
-use chrono::{Local, NaiveDateTime, NaiveTime};
 use clap::Parser;
 use client::Connection;
-use wire::record::{JobRecord, NodeRecord};
-use wire::resources::WHOLE;
-use wire::{ErrorCode, NodeState, Role, WallTime};
+use wire::ErrorCode;
+use wire::record::JobRecord;
 
 use super::super::context::{CommandResult, Context};
 use super::super::failure::Failure;
 use super::super::output::print;
-use super::format::{Column, FormatPiece, line, of_letters, of_names};
+use super::format::{Column, FormatPiece, columns, line, of_letters, of_long_names, of_names};
 use super::id::{SlurmId, parse_list};
-use super::place::gres;
-use super::row::{PENDING, RUNNING, Row, RowFilter, STATES, Style, parse_states, read};
-use super::{CLUSTER, PARTITION, user_name};
+use super::place::hosts;
+use super::row::{PENDING, RUNNING, Row, RowFilter, STATES, Style, add_requests, parse_states, read, tag};
+use super::time::moment;
+use super::{CLUSTER, user_name};
 
 /// How long `squeue` still lists a job after its end. This is Slurm's `MinJobAge`.
 const ENDED_AGE_MAX_US: u64 = 300 * 1_000_000;
@@ -46,7 +45,6 @@ const QUEUE_LETTERS: &[(char, &str, &str)] = &[
     ('c', "MinCPUs", "MIN_CPUS"),
     ('e', "EndTime", "END_TIME"),
     ('f', "Features", "FEATURES"),
-    ('g', "GroupName", "GROUP"),
     ('h', "OverSubscribe", "OVER_SUBSCRIBE"),
     ('i', "JobID", "JOBID"),
     ('j', "Name", "NAME"),
@@ -59,9 +57,22 @@ const QUEUE_LETTERS: &[(char, &str, &str)] = &[
     ('r', "Reason", "REASON"),
     ('t', "StateCompact", "ST"),
     ('u', "UserName", "USER"),
+    ('y', "Nice", "NICE"),
 ];
 const QUEUE_FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
 const QUEUE_FORMAT_LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
+const QUEUE_FORMAT_START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %R";
+const QUEUE_ORDER: &str = "P,t,-p";
+/// The headers and default widths of the fields of `sacct`. Others are 10 wide, and have the header that was typed.
+#[rustfmt::skip]
+const ACCOUNTING_COLUMNS: &[(&str, usize)] = &[
+    ("Account", 10), ("AllocCPUS", 10), ("AllocTRES", 10), ("AveRSS", 10), ("Cluster", 10), ("Comment", 14),
+    ("CPUTime", 10), ("CPUTimeRAW", 10), ("Elapsed", 10), ("ElapsedRaw", 10), ("Eligible", 19), ("End", 19),
+    ("ExitCode", 8), ("JobID", 12), ("JobIDRaw", 12), ("JobName", 10), ("MaxRSS", 10), ("NCPUS", 10), ("NNodes", 8),
+    ("NodeList", 15), ("NTasks", 8), ("Partition", 10), ("QOS", 10), ("Reason", 22), ("ReqCPUS", 8), ("ReqMem", 10),
+    ("ReqTRES", 10), ("Start", 19), ("State", 10), ("Submit", 19), ("Timelimit", 10), ("TotalCPU", 10), ("User", 9),
+    ("WorkDir", 20),
+];
 const ACCOUNTING_FORMAT: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 
 /// The job filters shared by `squeue`, `sacct` and `scancel`.
@@ -74,16 +85,28 @@ pub struct Choice {
     user: Option<String>,
     #[arg(long)]
     me: bool,
-    #[arg(long = "name", alias = "jobname", value_name = "LIST")]
+    #[arg(short = 'n', long = "name", alias = "jobname", value_name = "LIST")]
     name: Option<String>,
     #[arg(short = 't', long = "states", alias = "state", value_name = "LIST")]
     pub states: Option<String>,
     #[arg(short = 'p', long = "partition", value_name = "LIST")]
     partition: Option<String>,
     #[arg(short = 'M', long = "clusters", value_name = "LIST")]
-    clusters: Option<String>,
+    pub clusters: Option<String>,
     #[arg(short = 'A', long = "account", alias = "accounts", value_name = "LIST")]
     account: Option<String>,
+    #[arg(short, long, value_name = "LIST")]
+    qos: Option<String>,
+    #[arg(short = 'w', long, value_name = "LIST")]
+    nodelist: Option<String>,
+}
+
+/// Refuses a `--clusters` that does not name this one.
+pub fn check_cluster(list: Option<&str>) -> Result<(), Failure> {
+    match list.filter(|list| !list.split(',').any(|name| name == "all" || name == CLUSTER)) {
+        Some(list) => Err(Failure::usage(format!("--clusters {list} is not supported: this cluster is {CLUSTER}"))),
+        None => Ok(()),
+    }
 }
 
 impl Choice {
@@ -93,10 +116,10 @@ impl Choice {
         Ok(lists.concat())
     }
 
-    /// Fails if there is a filter that cannot be applied, for example because jobs do not record what it compares.
+    /// Fails if the selection may be wider than what was meant.
     pub fn check_exact(&self, ids: &[String]) -> Result<(), Failure> {
         // An empty value is usually an unset variable, and must not widen the selection.
-        let mut values = ids.iter().chain(&self.jobs).chain(&self.user).chain(&self.name).chain(&self.states);
+        let mut values = ids.iter().chain(&self.jobs).chain(self.filters()).chain(&self.states);
         if values.any(|value| value.trim_matches([' ', ',']).is_empty()) {
             return Err(Failure::usage("an empty job id or filter is not supported, so nothing was canceled"));
         }
@@ -104,27 +127,37 @@ impl Choice {
             let message = format!("{step}: canceling a step is not supported, so nothing was canceled");
             return Err(Failure::usage(message).hint("To cancel the whole job, give only its id"));
         }
-        let is_other = |clusters: &&String| !clusters.split(',').any(|name| name == "all" || name == CLUSTER);
-        let filters = [
-            ("--me with --user", self.user.as_ref().filter(|_| self.me)),
-            ("--partition", self.partition.as_ref()),
-            ("--account", self.account.as_ref()),
-            ("--clusters", self.clusters.as_ref().filter(is_other)),
-        ];
-        let Some((option, value)) = filters.into_iter().find_map(|(option, value)| Some((option, value?))) else {
-            return Ok(());
-        };
-        let message = format!("{option} {value}: this filter is not supported, so nothing was canceled");
-        Err(Failure::usage(message).hint("Select the jobs by their ids, or with --name, --user or --state"))
+        if self.me && self.user.is_some() {
+            return Err(Failure::usage("--me with --user is not supported, so nothing was canceled"));
+        }
+        Ok(())
     }
 
-    /// True if the options filter jobs by user or name.
+    fn filters(&self) -> impl Iterator<Item = &String> {
+        [&self.user, &self.name, &self.partition, &self.account, &self.qos, &self.nodelist].into_iter().flatten()
+    }
+
+    /// True if the options filter jobs by more than ids and states.
     pub fn is_narrow(&self) -> bool {
-        self.me || self.user.is_some() || self.name.is_some()
+        self.me || self.filters().next().is_some()
     }
 
-    /// Returns the jobs that match the user and name filters and `ids`. `ended` includes jobs that have ended.
+    /// Reads the rows of these jobs that are on the chosen nodes.
+    pub fn rows(
+        &self,
+        connection: &mut Connection,
+        jobs: Vec<JobRecord>,
+        filter: &RowFilter,
+    ) -> Result<Vec<Row>, Failure> {
+        let nodes = self.nodelist.as_deref().map(hosts).transpose()?;
+        let mut rows = read(connection, jobs, filter)?;
+        rows.retain(|row| nodes.as_ref().is_none_or(|nodes| nodes.contains(&row.node)));
+        Ok(rows)
+    }
+
+    /// Returns the jobs that match the filters and `ids`. `ended` includes jobs that have ended.
     pub fn jobs(&self, connection: &mut Connection, ids: &[SlurmId], ended: bool) -> Result<Vec<JobRecord>, Failure> {
+        check_cluster(self.clusters.as_deref())?;
         let own = user_name();
         let users: Vec<&str> = self.user.iter().flat_map(|users| users.split(',')).collect();
         let is_own = self.me || !users.is_empty() && users.iter().all(|user| *user == own);
@@ -134,15 +167,23 @@ impl Choice {
             let owner = client::shape::owner(job);
             let is_of_user = is_own || users.is_empty() || users.contains(&owner.as_deref().unwrap_or(&own));
             let has_name = names.is_empty() || names.iter().any(|name| name.as_bytes() == job.name);
-            is_of_user && has_name && (ids.is_empty() || ids.iter().any(|id| id.job == job.number))
+            let has_tag = |(key, wanted): (&str, &Option<String>)| {
+                let is_listed = |list: &String| tag(job, key).split(',').any(|own| list.split(',').any(|it| it == own));
+                wanted.as_ref().is_none_or(is_listed)
+            };
+            let has_tags = [("partition", &self.partition), ("account", &self.account), ("qos", &self.qos)]
+                .into_iter()
+                .all(has_tag);
+            is_of_user && has_name && has_tags && (ids.is_empty() || ids.iter().any(|id| id.job == job.number))
         });
         Ok(jobs)
     }
 }
 
+/// List the jobs that wait or run
 #[derive(Parser)]
 #[command(name = "squeue", no_binary_name = true, disable_help_flag = true, infer_long_args = true)]
-struct SqueueCommand {
+pub struct SqueueCommand {
     #[command(flatten)]
     choice: Choice,
     #[arg(short = 'h', long)]
@@ -156,40 +197,52 @@ struct SqueueCommand {
     /// One row for each element of an array
     #[arg(short = 'r', long)]
     array: bool,
+    /// As fast either way
     #[arg(long = "only-job-state")]
     _only_job_state: bool,
+    /// No partition is hidden anyway
     #[arg(short = 'a', long = "all")]
     _all: bool,
-    #[arg(short = 'S', long = "sort", value_name = "LIST", allow_hyphen_values = true)]
-    _sort: Option<String>,
-    #[arg(long = "start")]
-    _start: bool,
-    #[arg(short = 'w', long = "nodelist", value_name = "LIST")]
-    _nodelist: Option<String>,
-    #[arg(short = 's', long = "steps")]
-    _steps: bool,
+    /// Letters of --format; with a minus, in descending order
+    #[arg(short = 'S', long, value_name = "LIST", allow_hyphen_values = true, default_value = QUEUE_ORDER)]
+    sort: String,
+    /// List the jobs that wait
+    #[arg(long)]
+    start: bool,
+    #[arg(short, long, hide = true)]
+    steps: bool,
 }
 
 pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
-    let command = parsed::<SqueueCommand>(with_name(words))?;
+    let command = parsed::<SqueueCommand>(words)?;
+    if command.steps {
+        return Err(Failure::usage("--steps is not supported: steps are not recorded"));
+    }
+    let order = parse_order(&command.sort)?;
     let states = match &command.choice.states {
         Some(states) => parse_states(states)?,
+        None if command.start => vec![PENDING],
         None => vec![PENDING, RUNNING],
     };
     let ids = command.choice.ids(&[])?;
     let pieces = match &command.fields {
-        Some(fields) => of_names(fields, ':', 20, false).into_iter().map(FormatPiece::Column).collect(),
+        Some(fields) => of_long_names(fields, QUEUE_LETTERS),
         None => {
-            let default = if command.long { QUEUE_FORMAT_LONG } else { QUEUE_FORMAT };
+            let default = match (command.start, command.long) {
+                (true, _) => QUEUE_FORMAT_START,
+                (false, true) => QUEUE_FORMAT_LONG,
+                (false, false) => QUEUE_FORMAT,
+            };
             let format = command.format.or_else(|| std::env::var("SQUEUE_FORMAT").ok());
             of_letters(format.as_deref().unwrap_or(default), QUEUE_LETTERS)?
         }
     };
+    check_fields(&pieces)?;
     let mut connection = context.connect()?;
     let now = connection.clock().wall();
     let wants_ended = states.iter().any(|state| ![PENDING, RUNNING].contains(state));
     let jobs = command.choice.jobs(&mut connection, &ids, wants_ended)?;
-    if let ([id], true) = (&ids[..], jobs.is_empty()) {
+    if let ([id], true) = (&ids[..], jobs.is_empty() && !command.choice.is_narrow()) {
         return Err(Failure::new(
             ErrorCode::UnknownJob,
             format!("slurm_load_jobs error: Invalid job id specified: {}", id.job),
@@ -198,22 +251,41 @@ pub fn squeue(context: &Context, words: Vec<OsString>) -> CommandResult {
     }
     let is_listed = |job: &JobRecord| job.finished_at.is_none_or(|end| now.0.saturating_sub(end.0) < ENDED_AGE_MAX_US);
     let jobs = jobs.into_iter().filter(is_listed).collect();
-    let rows = read(&mut connection, jobs, &RowFilter { ids, states, each: command.array })?;
-    if !command.noheader {
-        print(line(&pieces, |column| column.header.to_uppercase()).trim_end());
-    }
-    print_rows(&rows, &pieces, Style::Queue, now)
-}
-
-fn print_rows(rows: &[Row], pieces: &[FormatPiece], style: Style, now: WallTime) -> CommandResult {
-    let columns =
-        pieces.iter().filter_map(|piece| if let FormatPiece::Column(column) = piece { Some(column) } else { None });
-    for Column { field, .. } in columns {
-        if rows.first().is_some_and(|row| row.field(field, style, now).is_none()) {
-            return Err(Failure::usage(format!("Invalid field requested: \"{field}\"")).hint("See doc/slurm.md"));
+    let mut rows = command.choice.rows(&mut connection, jobs, &RowFilter { ids, states, each: command.array })?;
+    add_requests(&mut connection, &mut rows, columns(&pieces).map(|column| &*column.field));
+    for (field, is_descending) in order.into_iter().rev() {
+        match is_descending {
+            true => rows.sort_by_cached_key(|row| std::cmp::Reverse(row.sort_key(field, now))),
+            false => rows.sort_by_cached_key(|row| row.sort_key(field, now)),
         }
     }
-    let value = |row: &Row, column: &Column| row.field(&column.field, style, now).unwrap_or_default();
+    if !command.noheader {
+        print(&line(&pieces, |column| column.header.clone()));
+    }
+    print_rows(&rows, &pieces, |row, column| row.field(&column.field, Style::Queue, now).unwrap_or_default())
+}
+
+/// Parses a list such as `P,-p`. Returns each field, and true if it descends.
+fn parse_order(list: &str) -> Result<Vec<(&'static str, bool)>, Failure> {
+    let key = |item: &str| {
+        let found = QUEUE_LETTERS.iter().find(|(letter, ..)| item.trim_start_matches(['+', '-']) == letter.to_string());
+        let (_, field, _) =
+            found.ok_or_else(|| Failure::usage(format!("--sort: '{item}' is not a letter of --format")))?;
+        Ok((*field, item.starts_with('-')))
+    };
+    list.split(',').map(key).collect()
+}
+
+fn check_fields(pieces: &[FormatPiece]) -> Result<(), Failure> {
+    match columns(pieces).find(|column| !Row::has_field(&column.field)) {
+        Some(column) => {
+            Err(Failure::usage(format!("Invalid field requested: \"{}\"", column.field)).hint("See doc/slurm.md"))
+        }
+        None => Ok(()),
+    }
+}
+
+fn print_rows(rows: &[Row], pieces: &[FormatPiece], value: impl Fn(&Row, &Column) -> String) -> CommandResult {
     let lines: Vec<String> = rows.iter().map(|row| line(pieces, |column| value(row, column))).collect();
     if !lines.is_empty() {
         print(&lines.join("\n"));
@@ -221,9 +293,12 @@ fn print_rows(rows: &[Row], pieces: &[FormatPiece], style: Style, now: WallTime)
     Ok(0)
 }
 
+/// List the jobs of today, or those with these ids
 #[derive(Parser)]
 #[command(name = "sacct", no_binary_name = true, disable_help_flag = true, infer_long_args = true)]
-struct SacctCommand {
+#[command(mut_arg("name", |it| it.short(None)), mut_arg("partition", |it| it.short('r')))]
+#[command(mut_arg("states", |it| it.short('s')), mut_arg("nodelist", |it| it.short('N')))]
+pub struct SacctCommand {
     #[command(flatten)]
     choice: Choice,
     /// Omit job steps
@@ -233,111 +308,86 @@ struct SacctCommand {
     noheader: bool,
     #[arg(short = 'P', long)]
     parsable2: bool,
-    #[arg(long)]
+    #[arg(short, long)]
     parsable: bool,
     #[arg(long, default_value = "|")]
     delimiter: String,
-    #[arg(short = 'o', long, value_name = "FIELDS", default_value = ACCOUNTING_FORMAT)]
-    format: String,
+    #[arg(short = 'o', long, alias = "fields", value_name = "FIELDS")]
+    format: Vec<String>,
     #[arg(short = 'S', long, value_name = "TIME")]
     starttime: Option<String>,
     #[arg(short = 'E', long, value_name = "TIME")]
     endtime: Option<String>,
-    #[arg(short = 'a', long = "allusers")]
-    _allusers: bool,
+    #[arg(short = 'a', long)]
+    allusers: bool,
+    /// Ids are never used twice
     #[arg(short = 'D', long = "duplicates")]
     _duplicates: bool,
+    /// There is one cluster
     #[arg(short = 'L', long = "allclusters")]
     _allclusters: bool,
-    #[arg(long = "noconvert")]
-    _noconvert: bool,
-    #[arg(long = "units", value_name = "UNIT")]
-    _units: Option<String>,
-    #[arg(short = 'N', long = "nodelist", value_name = "LIST")]
-    _nodelist: Option<String>,
+    /// Show memory in the unit in which it is recorded
+    #[arg(long)]
+    noconvert: bool,
+    #[arg(long, value_name = "UNIT", value_parser = ["K", "M", "G", "T"])]
+    units: Option<String>,
     #[arg(short, long)]
     brief: bool,
 }
 
-/// The default width of a `sacct` column.
-fn width(field: &str) -> usize {
-    match field.to_ascii_lowercase().as_str() {
-        "submit" | "start" | "end" | "eligible" => 19,
-        "reason" => 26,
-        "nodelist" | "jobidraw" => 15,
-        "jobid" => 12,
-        "exitcode" => 8,
-        _ => 10,
-    }
+/// Writes an amount such as `2048M` in `unit`, or else in the largest unit that divides it.
+pub fn converted(amount: &str, unit: Option<&str>) -> String {
+    const UNITS: [&str; 4] = ["K", "M", "G", "T"];
+    let kibibytes =
+        (0..).zip(UNITS).find_map(|(at, unit)| Some(amount.strip_suffix(unit)?.parse::<u64>().ok()? << (10 * at)));
+    let Some(kibibytes) = kibibytes.filter(|kibibytes| *kibibytes > 0) else { return amount.into() };
+    let is_whole = |at: &usize| kibibytes % (1 << (10 * at)) == 0;
+    let at = UNITS.iter().position(|known| Some(*known) == unit).or((0..UNITS.len()).rfind(is_whole)).unwrap_or(0);
+    let number = kibibytes as f64 / (1_u64 << (10 * at)) as f64;
+    format!("{number:.decimals$}{}", UNITS[at], decimals = if is_whole(&at) { 0 } else { 2 })
 }
 
-/// Parses a time such as `2026-01-31T08:00`, `2026-01-31`, `08:00`, `now` or `now-2days`.
-fn time(text: &str) -> Result<WallTime, Failure> {
-    let now = Local::now();
-    let wrong = || Failure::usage(format!("'{text}' is not a time such as 2026-01-31T08:00, 08:00 or now-2days"));
-    let at = |time: NaiveDateTime| {
-        let local = time.and_local_timezone(Local).earliest().ok_or_else(wrong)?;
-        Ok(WallTime(u64::try_from(local.timestamp_micros()).unwrap_or(0)))
-    };
-    if let Some(before) = text.strip_prefix("now") {
-        let before = before.trim_start_matches('-');
-        let digits = before.find(|character: char| !character.is_ascii_digit()).unwrap_or(before.len());
-        let (number, unit) = before.split_at(digits);
-        let seconds = match unit.trim_end_matches('s') {
-            "" | "second" => 1,
-            "minute" => 60,
-            "hour" => 3_600,
-            "day" => 86_400,
-            "week" => 604_800,
-            _ => return Err(wrong()),
-        };
-        let number: u64 = if number.is_empty() { 0 } else { number.parse().map_err(|_| wrong())? };
-        let seconds = number.saturating_mul(seconds);
-        return Ok(WallTime((now.timestamp_micros() as u64).saturating_sub(seconds.saturating_mul(1_000_000))));
+fn accounting_columns(format: &str) -> Vec<Column> {
+    let mut columns = of_names(format, 0);
+    for column in &mut columns {
+        let known = ACCOUNTING_COLUMNS.iter().find(|(header, _)| header.eq_ignore_ascii_case(&column.field));
+        let (header, width) = known.map_or((column.header.clone(), 10), |(header, width)| ((*header).into(), *width));
+        column.header = header;
+        if column.width == 0 {
+            column.width = width;
+            column.is_right = !column.header.starts_with("JobID");
+        }
     }
-    let dates = ["%Y-%m-%dT%H:%M:%S", "%Y-%m-%dT%H:%M"];
-    if let Some(date) = dates.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok()) {
-        return at(date);
-    }
-    if let Ok(day) = chrono::NaiveDate::parse_from_str(text, "%Y-%m-%d") {
-        return at(day.and_time(NaiveTime::MIN));
-    }
-    let hours = ["%H:%M:%S", "%H:%M"].iter().find_map(|format| NaiveTime::parse_from_str(text, format).ok());
-    at(now.date_naive().and_time(hours.ok_or_else(wrong)?))
+    columns
 }
 
 pub fn sacct(context: &Context, words: Vec<OsString>) -> CommandResult {
-    // These letters mean something else in the other commands.
-    let words = words.into_iter().map(|word| match word.to_str() {
-        Some("-p") => "--parsable".into(),
-        Some("-s") => "--states".into(),
-        _ => word,
-    });
-    let words = words.collect();
-    let command = parsed::<SacctCommand>(words)?;
+    let mut command = parsed::<SacctCommand>(words)?;
     let ids = command.choice.ids(&[])?;
     let states = command.choice.states.as_deref().map(parse_states).transpose()?.unwrap_or(STATES.to_vec());
-    let format = if command.brief { "JobID,State,ExitCode" } else { &command.format };
-    let mut columns = of_names(format, '%', 0, true);
-    for column in columns.iter_mut().filter(|column| column.width == 0) {
-        column.width = width(&column.field);
+    command.choice.me |= ids.is_empty() && command.choice.user.is_none() && !command.allusers;
+    command.format.extend(command.brief.then(|| "JobID,State,ExitCode".into()));
+    if command.format.is_empty() {
+        command.format.push(std::env::var("SACCT_FORMAT").unwrap_or_else(|_| ACCOUNTING_FORMAT.into()));
     }
+    let columns = accounting_columns(&command.format.join(","));
     let mut connection = context.connect()?;
     let now = connection.clock().wall();
     // Without a start time or job IDs, list the jobs since midnight.
-    let since = command.starttime.as_deref().or(ids.is_empty().then_some("00:00")).map(time).transpose()?;
-    let until = command.endtime.as_deref().map(time).transpose()?;
+    let since = command.starttime.as_deref().or(ids.is_empty().then_some("00:00")).map(moment).transpose()?;
+    let until = command.endtime.as_deref().map(moment).transpose()?;
     let mut jobs = command.choice.jobs(&mut connection, &ids, true)?;
     jobs.retain(|job| {
         let is_late = job.finished_at.zip(since).is_none_or(|(end, since)| end >= since);
         is_late && until.is_none_or(|until| job.submitted_at <= until)
     });
     let mut rows = Vec::new();
-    for row in read(&mut connection, jobs, &RowFilter { ids, states, each: false })? {
-        let has_step = !command.allocations && row.state != PENDING;
+    for row in command.choice.rows(&mut connection, jobs, &RowFilter { ids, states, each: false })? {
+        let has_step = !command.allocations && row.has_started();
         rows.push(row.clone());
         rows.extend(has_step.then(|| row.step()));
     }
+    add_requests(&mut connection, &mut rows, columns.iter().map(|column| &*column.field));
     let is_parsable = command.parsable || command.parsable2;
     let mut pieces = Vec::new();
     for (position, column) in columns.iter().enumerate() {
@@ -347,132 +397,28 @@ pub fn sacct(context: &Context, words: Vec<OsString>) -> CommandResult {
         pieces
             .push(FormatPiece::Column(Column { width: if is_parsable { 0 } else { column.width }, ..column.clone() }));
     }
-    if command.parsable {
-        pieces.push(FormatPiece::Text(command.delimiter));
+    if !command.parsable2 {
+        pieces.push(FormatPiece::Text(if is_parsable { command.delimiter } else { " ".into() }));
     }
+    check_fields(&pieces)?;
     if !command.noheader {
         print(&line(&pieces, |column| column.header.clone()));
         if !is_parsable {
             print(&line(&pieces, |column| "-".repeat(column.width)));
         }
     }
-    print_rows(&rows, &pieces, Style::Accounting, now)
-}
-
-#[derive(Parser)]
-#[command(name = "sinfo", no_binary_name = true, disable_help_flag = true, infer_long_args = true)]
-struct SinfoCommand {
-    #[arg(short = 'h', long)]
-    noheader: bool,
-    #[arg(short = 'o', long, value_name = "FORMAT")]
-    format: Option<String>,
-    /// One row for each node
-    #[arg(short = 'N', long = "Node")]
-    node: bool,
-    #[arg(short = 'l', long = "long")]
-    _long: bool,
-    #[arg(short = 's', long = "summarize")]
-    _summarize: bool,
-    #[arg(short = 'a', long = "all")]
-    _all: bool,
-    #[arg(short = 'e', long = "exact")]
-    _exact: bool,
-    #[arg(short = 'p', long = "partition", value_name = "LIST")]
-    _partition: Option<String>,
-    #[arg(short = 'M', long = "clusters", value_name = "LIST")]
-    _clusters: Option<String>,
-    #[arg(short = 't', long = "states", value_name = "LIST")]
-    _states: Option<String>,
-    #[arg(short = 'n', long = "nodes", value_name = "LIST")]
-    _nodes: Option<String>,
-}
-
-const INFO_LETTERS: &[(char, &str, &str)] = &[
-    ('A', "nodes_ai", "NODES(A/I)"),
-    ('C', "cpus_aiot", "CPUS(A/I/O/T)"),
-    ('D', "nodes", "NODES"),
-    ('F', "nodes_aiot", "NODES(A/I/O/T)"),
-    ('G', "gres", "GRES"),
-    ('N', "nodelist", "NODELIST"),
-    ('P', "partition", "PARTITION"),
-    ('R', "partition_name", "PARTITION"),
-    ('T', "state", "STATE"),
-    ('a', "up", "AVAIL"),
-    ('c', "cpus", "CPUS"),
-    ('f', "features", "AVAIL_FEATURES"),
-    ('l', "infinite", "TIMELIMIT"),
-    ('m', "memory", "MEMORY"),
-    ('n', "nodelist", "HOSTNAMES"),
-    ('t', "state", "STATE"),
-];
-
-pub fn sinfo(context: &Context, words: Vec<OsString>) -> CommandResult {
-    let command = parsed::<SinfoCommand>(words)?;
-    let default = if command.node { "%N %.6D %.9P %6t" } else { "%.9P %.5a %.10l %.6D %.6t %N" };
-    let pieces = of_letters(command.format.as_deref().unwrap_or(default), INFO_LETTERS)?;
-    let mut nodes = context.connect()?.nodes()?;
-    nodes.retain(|node| node.role == Role::Worker);
-    if !command.noheader {
-        print(line(&pieces, |column| column.header.clone()).trim_end());
-    }
-    // Nodes in the same state and of the same size share a row.
-    let size = |node: &NodeRecord| (node_state(node), node.kind());
-    let mut groups: Vec<Vec<NodeRecord>> = Vec::new();
-    for node in nodes {
-        match groups.iter_mut().find(|group| !command.node && size(&group[0]) == size(&node)) {
-            Some(group) => group.push(node),
-            None => groups.push(vec![node]),
+    print_rows(&rows, &pieces, |row, column| {
+        let mut value = row.field(&column.field, Style::Accounting, now).unwrap_or_default();
+        let is_memory = ["ReqMem", "MaxRSS", "AveRSS"].contains(&&*column.header);
+        if is_memory && !command.noconvert {
+            value = converted(&value, command.units.as_deref());
         }
-    }
-    let mut lines: Vec<String> =
-        groups.iter().map(|group| line(&pieces, |column| info_field(group, &column.field))).collect();
-    // `%P` alone lists the partition once.
-    lines.dedup();
-    if !lines.is_empty() {
-        print(&lines.join("\n"));
-    }
-    Ok(0)
-}
-
-fn node_state(node: &NodeRecord) -> &'static str {
-    match node.state {
-        NodeState::Lost => "down",
-        NodeState::Draining => "drain",
-        _ if node.health.chunks_running == 0 => "idle",
-        _ if node.health.chunks_running * 1_000 >= node.cpus_milli.into() => "alloc",
-        _ => "mix",
-    }
-}
-
-/// The value of a field for nodes in the same state.
-fn info_field(nodes: &[NodeRecord], field: &str) -> String {
-    let (count, state) = (nodes.len(), node_state(&nodes[0]));
-    let cpus: u64 = nodes.iter().map(|node| u64::from(node.cpus_milli / 1_000)).sum();
-    let used: u64 = nodes.iter().map(|node| node.health.held.cpus_milli.div_ceil(1_000)).sum::<u64>().min(cpus);
-    let (is_down, is_idle) = (["down", "drain"].contains(&state), state == "idle");
-    let [allocated, idle, other] = [!is_down && !is_idle, is_idle, is_down].map(|is_it| if is_it { count } else { 0 });
-    let listed = |words: Vec<String>| if words.is_empty() { "(null)".into() } else { words.join(",") };
-    match field {
-        "nodes_ai" => format!("{allocated}/{idle}"),
-        "nodes_aiot" => format!("{allocated}/{idle}/{other}/{count}"),
-        "cpus_aiot" if is_down => format!("0/0/{cpus}/{cpus}"),
-        "cpus_aiot" => format!("{used}/{}/0/{cpus}", cpus - used),
-        "nodes" => count.to_string(),
-        "nodelist" => nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(","),
-        "partition" => format!("{PARTITION}*"),
-        "partition_name" => PARTITION.into(),
-        "state" => state.into(),
-        "cpus" => (nodes[0].cpus_milli / 1_000).to_string(),
-        "memory" => (nodes[0].memory >> 20).to_string(),
-        "gres" => listed(gres(u64::from(nodes[0].offer.gpus) * WHOLE, &nodes[0].offer.pools)),
-        "features" => listed(nodes[0].offer.labels.iter().map(|(key, value)| format!("{key}={value}")).collect()),
-        word => word.into(),
-    }
-}
-
-/// Rewrites `-n` to `--name`. The shared options cannot define it, because for `sacct` it means `--noheader`.
-pub fn with_name(words: Vec<OsString>) -> Vec<OsString> {
-    words.into_iter().map(|word| if word == "-n" { "--name".into() } else { word }).collect()
+        // A plus shows that a value was cut.
+        if column.width > 0 && value.chars().count() > column.width {
+            value = value.chars().take(column.width - 1).chain(['+']).collect();
+        }
+        value
+    })
 }
 
 /// Parses the arguments of a Slurm command.
@@ -501,13 +447,11 @@ mod tests {
         ] {
             assert!(parsed::<SacctCommand>(words(line)).is_ok(), "{line}");
         }
-        assert!(time("now-2days").unwrap() < time("now").unwrap());
-        assert!(time("2026-01-31").is_ok() && time("soon").is_err());
     }
 
     #[test]
     fn formats_use_known_letters() {
-        for format in [QUEUE_FORMAT, QUEUE_FORMAT_LONG] {
+        for format in [QUEUE_FORMAT, QUEUE_FORMAT_LONG, QUEUE_FORMAT_START] {
             assert!(of_letters(format, QUEUE_LETTERS).is_ok());
         }
     }

@@ -4,16 +4,36 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use chrono::{DateTime, Local};
-use client::{ClientError, Connection, array_text, shape};
-use wire::record::{ChunkRecord, JobRecord};
-use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, ErrorCode, JobState, NodeId, WallTime};
+use client::{ClientError, Connection, JobRequest, array_text, shape};
+use wire::job::{PlaceholderValues, expand};
+use wire::record::{Awaited, ChunkRecord, JobRecord};
+use wire::{
+    ArraySpec, ChunkRange, ChunkSet, ChunkState, DependencyKind, ErrorCode, JobId, JobState, NodeId, WallTime,
+    bytes_text,
+};
 
 use super::super::failure::Failure;
-use super::id::{SlurmId, of_element};
-use super::{CLUSTER, PARTITION, user_name};
+use super::id::{SlurmId, of_element, runs};
+use super::queue::converted;
+use super::{CLUSTER, PARTITION, QOS, user_name};
 
 /// Number of chunk records in one request.
 const PAGE_LENGTH: u32 = 10_000;
+
+/// The fields that need a job's request, which takes a query for each job.
+const OF_REQUEST: [&str; 11] = [
+    "workdir",
+    "stdout",
+    "stderr",
+    "numtasks",
+    "ntasks",
+    "cpus-per-task",
+    "requeue",
+    "uid",
+    "userid",
+    "gid",
+    "groupid",
+];
 
 /// The abbreviation and the full name of a state.
 pub type SlurmState = (&'static str, &'static str);
@@ -80,7 +100,9 @@ pub struct Row {
     part: RowPart,
     pub state: SlurmState,
     chunk: Option<ChunkRecord>,
-    node: String,
+    pub node: String,
+    /// Set by `add_requests`, unless the job belongs to another account.
+    request: Option<Rc<JobRequest>>,
     /// True for the row of the batch step, which `sacct` adds for each job that has started.
     is_step: bool,
 }
@@ -117,13 +139,42 @@ pub fn read(connection: &mut Connection, jobs: Vec<JobRecord>, wanted: &RowFilte
                     JobState::Failed => ("F", "FAILED"),
                     JobState::Canceled | JobState::Aborted => ("CA", "CANCELLED"),
                 };
-                rows.push(Row { job, part: RowPart::Whole, state, chunk: None, node: String::new(), is_step: false });
+                rows.push(Row {
+                    job,
+                    part: RowPart::Whole,
+                    state,
+                    chunk: None,
+                    node: String::new(),
+                    is_step: false,
+                    request: None,
+                });
             }
             Err(error) => return Err(error.into()),
         }
     }
     rows.retain(|row| wanted.states.contains(&row.state));
     Ok(rows)
+}
+
+/// Reads the requests of the rows' jobs, if one of these fields needs them.
+pub fn add_requests<'a>(connection: &mut Connection, rows: &mut [Row], mut fields: impl Iterator<Item = &'a str>) {
+    if !fields.any(|field| OF_REQUEST.contains(&&*field.to_lowercase())) {
+        return;
+    }
+    let mut requests: BTreeMap<JobId, Option<Rc<JobRequest>>> = BTreeMap::new();
+    for row in rows {
+        let read = || connection.request_of(&row.job).ok().flatten().map(Rc::new);
+        row.request = requests.entry(row.job.job).or_insert_with(read).clone();
+    }
+}
+
+/// The `partition`, `account` or `qos` of a job.
+pub fn tag(job: &JobRecord, key: &str) -> String {
+    job.tags.get(key).cloned().unwrap_or_else(|| match key {
+        "partition" => PARTITION.into(),
+        "qos" => QOS.into(),
+        _ => job.project.map(|project| project.to_string()).or_else(|| shape::owner(job)).unwrap_or_else(user_name),
+    })
 }
 
 fn read_job(
@@ -139,6 +190,7 @@ fn read_job(
         node: chunk.node.and_then(|node| names.get(&node)).cloned().unwrap_or_default(),
         chunk: Some(chunk),
         is_step: false,
+        request: None,
     };
     if !is_array(job) {
         return Ok(connection.chunks_from(job.job, 0, 1)?.into_iter().map(row).collect());
@@ -163,18 +215,19 @@ fn read_job(
         }
     }
     let waiting: Vec<u64> = waiting.iter().map(|chunk| job.array.number(chunk)).collect();
-    let pending =
-        |part| Row { job: job.clone(), part, state: PENDING, chunk: None, node: String::new(), is_step: false };
+    let pending = |part| Row {
+        job: job.clone(),
+        part,
+        state: PENDING,
+        chunk: None,
+        node: String::new(),
+        is_step: false,
+        request: None,
+    };
     if wanted.each {
         rows.extend(waiting.into_iter().map(|number| pending(RowPart::Element(number))));
     } else if !waiting.is_empty() {
-        let mut parts: Vec<(u64, u64, u64)> = Vec::new();
-        for number in waiting {
-            match parts.last_mut().filter(|(_, last, _)| last + 1 == number) {
-                Some((_, last, _)) => *last = number,
-                None => parts.push((number, number, 1)),
-            }
-        }
+        let parts = runs(waiting);
         rows.push(pending(RowPart::Waiting(ArraySpec { parts, running_max: job.control.running_max })));
     }
     Ok(rows)
@@ -224,6 +277,79 @@ impl Row {
         Self { is_step: true, ..self }
     }
 
+    pub fn has_started(&self) -> bool {
+        self.times().0 != WallTime(0)
+    }
+
+    pub fn has_field(name: &str) -> bool {
+        let job = Rc::new(JobRecord::new(JobId::NIL, 1, Default::default()));
+        let row = Self {
+            job,
+            part: RowPart::Whole,
+            state: PENDING,
+            chunk: None,
+            node: String::new(),
+            is_step: false,
+            request: None,
+        };
+        row.field(name, Style::Queue, WallTime(0)).is_some()
+    }
+
+    /// Orders the rows by a field of `squeue`.
+    pub fn sort_key(&self, field: &str, now: WallTime) -> (u64, u64, String) {
+        let limit_s = self.job.control.time_limit_ms.map_or(u64::MAX, |limit| limit / 1_000);
+        let number = match field {
+            "JobID" | "JobIDRaw" => return (self.job.number, self.element().unwrap_or(u64::MAX), String::new()),
+            "State" | "StateCompact" => STATES.iter().position(|state| *state == self.state).unwrap_or(0) as u64,
+            "TimeUsed" => self.elapsed_s(now),
+            "TimeLimit" => limit_s,
+            "TimeLeft" => limit_s.saturating_sub(self.elapsed_s(now)),
+            "MinMemory" => self.job.control.memory.unwrap_or(0),
+            _ => {
+                let text = self.field(field, Style::Queue, now).unwrap_or_default();
+                return (text.parse().unwrap_or(0), 0, text);
+            }
+        };
+        (number, 0, String::new())
+    }
+
+    /// False after `--no-requeue`.
+    fn may_requeue(&self) -> bool {
+        self.request.as_ref().is_none_or(|request| request.crash_limit.is_none_or(|limit| limit.0 > 1))
+    }
+
+    /// A variable that `sbatch` has set.
+    fn variable(&self, name: &str) -> Option<String> {
+        let variables = &self.request.as_ref()?.env;
+        Some(variables.iter().find(|it| it.name.0 == name.as_bytes())?.value.as_ref()?.to_string())
+    }
+
+    /// A path of the request, with its placeholders replaced.
+    fn path(&self, pick: fn(&JobRequest) -> &Option<client::request::Text>) -> String {
+        let Some(pattern) = self.request.as_deref().and_then(|request| pick(request).as_ref()) else {
+            return String::new();
+        };
+        let (job, chunk) = (self.job.number, self.element().unwrap_or(0));
+        let values = PlaceholderValues { job, chunk, node: &self.node, ..PlaceholderValues::default() };
+        bytes_text(&expand(&pattern.0, &values).unwrap_or_else(|_| pattern.0.clone()))
+    }
+
+    /// The dependencies that are not met yet.
+    fn dependencies(&self) -> String {
+        let text = |after: &Awaited| {
+            let kind = match after.kind {
+                DependencyKind::Ok => "ok",
+                DependencyKind::Any => "any",
+                DependencyKind::Fail => "notok",
+                DependencyKind::Each => "corr",
+            };
+            let element = after.chunk.map(|chunk| format!("_{chunk}")).unwrap_or_default();
+            format!("after{kind}:{}{element}(unfulfilled)", after.job)
+        };
+        let open = self.job.after.iter().filter(|after| self.job.waits_for.contains(&after.job));
+        open.map(text).collect::<Vec<_>>().join(",")
+    }
+
     /// The start and end times; zero = not yet.
     fn times(&self) -> (WallTime, WallTime) {
         self.chunk.as_ref().map_or((WallTime(0), WallTime(0)), |chunk| {
@@ -268,8 +394,8 @@ impl Row {
     fn reason(&self, now: WallTime) -> &'static str {
         let job = &self.job;
         match self.state {
+            ("CA", _) if job.unmet.is_some() => "DependencyNeverSatisfied",
             PENDING if job.control.is_held => "JobHeldUser",
-            PENDING if job.unmet.is_some() => "DependencyNeverSatisfied",
             PENDING if !job.waits_for.is_empty() || job.blocked > 0 => "Dependency",
             PENDING if job.control.begin_at.is_some_and(|at| at > now) => "BeginTime",
             PENDING if job.control.running_max.is_some_and(|max| job.counts.running >= max.into()) => {
@@ -299,6 +425,7 @@ impl Row {
         let memory = format!("{}M", job.control.memory.unwrap_or(0) >> 20);
         let batch = |id: String| if self.is_step { format!("{id}.batch") } else { id };
         let of_job = |value: String| if self.is_step { String::new() } else { value };
+        let or_null = |value: String| if value.is_empty() && style == Style::Queue { "(null)".into() } else { value };
         let nodes = || {
             if self.node.is_empty() && style == Style::Accounting { "None assigned".into() } else { self.node.clone() }
         };
@@ -316,13 +443,14 @@ impl Row {
             "state" => self.state.1.into(),
             "statecompact" => self.state.0.into(),
             "user" | "username" => of_job(shape::owner(job).unwrap_or_else(user_name)),
-            "account" => {
-                job.project.map(|project| project.to_string()).or_else(|| shape::owner(job)).unwrap_or_else(user_name)
-            }
-            "partition" => of_job(PARTITION.into()),
+            "account" => tag(job, "account"),
+            "partition" => of_job(tag(job, "partition")),
             "cluster" => CLUSTER.into(),
-            "qos" => of_job("normal".into()),
+            "qos" => of_job(tag(job, "qos")),
+            "comment" => or_null(of_job(job.tags.get("comment").cloned().unwrap_or_default())),
             "exitcode" | "derivedexitcode" | "exit_code" => {
+                // Only the step shows the signal with which a job was stopped.
+                let result = result.filter(|_| self.is_step || !["CA", "TO"].contains(&self.state.0));
                 let (code, signal) =
                     result.map_or((0, 0), |result| (result.exit_code.unwrap_or(0), result.signal.unwrap_or(0)));
                 format!("{code}:{signal}")
@@ -331,7 +459,7 @@ impl Row {
             "elapsedraw" => self.elapsed_s(now).to_string(),
             // The meter counts whole jobs, with all attempts.
             "cputimeraw" | "cputime" | "totalcpu" | "usercpu" if job.counts.total() == 1 && job.state.is_terminal() => {
-                match name {
+                match name.to_ascii_lowercase().as_str() {
                     "cputimeraw" => (job.used.cpus_held_us / 1_000_000).to_string(),
                     "cputime" => duration(job.used.cpus_held_us / 1_000_000, style),
                     _ => duration(job.used.cpu_used_us / 1_000_000, style),
@@ -347,6 +475,9 @@ impl Row {
                 duration((job.control.time_limit_ms.unwrap_or(0) / 1_000).saturating_sub(self.elapsed_s(now)), style)
             }
             "submit" | "submittime" | "eligible" | "eligibletime" => time(job.submitted_at),
+            "start" | "starttime" if self.state == PENDING && style == Style::Queue => {
+                time(job.control.begin_at.filter(|at| *at > now).unwrap_or_default())
+            }
             "start" | "starttime" => time(start),
             "end" | "endtime" => time(end),
             "nodelist" => nodes(),
@@ -362,32 +493,42 @@ impl Row {
                 PENDING => format!("({})", self.reason(now)),
                 _ => self.node.clone(),
             },
-            "numnodes" | "nnodes" | "numtasks" | "ntasks" => "1".into(),
+            "numnodes" | "nnodes" | "allocnodes" | "reqnodes" => "1".into(),
+            "ntasks" => if self.is_step { "1" } else { "" }.into(),
+            "numtasks" => self.variable("SLURM_NTASKS").unwrap_or("1".into()),
+            "cpus-per-task" => self.variable("SLURM_CPUS_PER_TASK").unwrap_or("1".into()),
+            "uid" | "userid" => self.variable("SLURM_JOB_UID").unwrap_or_default(),
+            "gid" | "groupid" => self.variable("SLURM_JOB_GID").unwrap_or_default(),
+            "workdir" => of_job(self.path(|request| &request.cwd)),
+            "stdout" => self.path(|request| &request.stdout),
+            "stderr" => self.path(|request| &request.stderr),
+            "requeue" => u8::from(self.may_requeue()).to_string(),
+            "restartcnt" => chunk.map_or(0, |chunk| chunk.attempt.saturating_sub(1)).to_string(),
+            "nice" => job.control.priority.saturating_neg().to_string(),
             "numcpus" | "ncpus" | "alloccpus" | "reqcpus" | "mincpus" => cpus.to_string(),
-            "minmemory" | "reqmem" => {
-                if job.control.memory.is_none() {
-                    "0".into()
-                } else {
-                    memory
-                }
-            }
+            "minmemory" | "reqmem" if job.control.memory.is_none() => of_job("0".into()),
+            "minmemory" => converted(&memory, None),
+            "reqmem" => of_job(memory),
             "maxrss" | "averss" if self.is_step => {
                 result.map_or_else(String::new, |result| format!("{}K", result.max_rss_kib))
             }
             "maxrss" | "averss" => String::new(),
-            "alloctres" | "reqtres" | "tres" => format!("cpu={cpus},mem={memory},node=1,billing={cpus}"),
-            "dependency" => {
-                let after = job.after.iter().map(|(kind, job)| format!("after{kind}:{job}")).collect::<Vec<_>>();
-                if after.is_empty() { "(null)".into() } else { after.join(",") }
+            "alloctres" | "reqtres" | "tres" => {
+                let gpus = job.requirements.gpus_milli.div_ceil(1_000);
+                let gpus = if gpus == 0 { String::new() } else { format!("gres/gpu={gpus},") };
+                format!("billing={cpus},cpu={cpus},{gpus}mem={},node=1", converted(&memory, None))
             }
+            "dependency" => or_null(self.dependencies()),
             "priority" | "prioritylong" => (1_i64 << 31).saturating_add(job.control.priority.into()).to_string(),
             "command" | "submitline" => String::from_utf8_lossy(&job.command).into_owned(),
+            "gres" | "tres-per-node" if job.requirements.gpus_milli == 0 && job.requirements.named.is_empty() => {
+                "N/A".into()
+            }
             "gres" | "tres-per-node" => {
                 super::place::gres(job.requirements.gpus_milli, &job.requirements.named).join(",")
             }
-            "features" => job.requirements.labels.iter().cloned().collect::<Vec<_>>().join("&"),
-            "comment" | "admincomment" | "reservation" | "wckey" | "licenses" | "workdir" | "flags" | "group"
-            | "groupname" | "uid" | "userid" | "gid" | "groupid" | "layout" => String::new(),
+            "features" => or_null(job.requirements.labels.iter().cloned().collect::<Vec<_>>().join("&")),
+            "admincomment" | "reservation" => or_null(String::new()),
             "oversubscribe" => "OK".into(),
             _ => return None,
         })
@@ -404,7 +545,7 @@ mod tests {
     fn a_row(array: &str, part: RowPart) -> Row {
         let mut job = JobRecord::new(JobId([1; 16]), 12, ChunkCounts { waiting: 9, ..ChunkCounts::default() });
         job.array = ArraySpec::parse(array).unwrap();
-        Row { job: job.into(), part, state: PENDING, chunk: None, node: String::new(), is_step: false }
+        Row { job: job.into(), part, state: PENDING, chunk: None, node: String::new(), is_step: false, request: None }
     }
 
     #[test]

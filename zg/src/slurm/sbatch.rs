@@ -13,18 +13,38 @@ use super::super::draft::{self, Defaults};
 use super::super::failure::Failure;
 use super::super::output::{eprint, print};
 use super::super::{script, wait};
-use super::options::{parse, text};
+use super::options::{note_hints, parse, text};
 use super::request::{DefaultStreams, request};
 
 const PROGRAM: &str = "sbatch";
 const PREFIX: &str = "#SBATCH";
 /// Environment variables that set options.
-const VARIABLES: [(&str, &str); 5] = [
+const VARIABLES: &[(&str, &str)] = &[
+    ("SBATCH_ACCOUNT", "account"),
     ("SBATCH_ARRAY_INX", "array"),
+    ("SBATCH_CLUSTERS", "clusters"),
+    ("SBATCH_CONSTRAINT", "constraint"),
+    ("SBATCH_CPUS_PER_GPU", "cpus-per-gpu"),
+    ("SBATCH_ERROR", "error"),
+    ("SBATCH_EXCLUSIVE", "exclusive"),
     ("SBATCH_EXPORT", "export"),
+    ("SBATCH_GPUS", "gpus"),
+    ("SBATCH_GPUS_PER_NODE", "gpus-per-node"),
+    ("SBATCH_GPUS_PER_TASK", "gpus-per-task"),
+    ("SBATCH_GRES", "gres"),
+    ("SBATCH_INPUT", "input"),
     ("SBATCH_JOB_NAME", "job-name"),
+    ("SBATCH_MEM_PER_CPU", "mem-per-cpu"),
+    ("SBATCH_MEM_PER_GPU", "mem-per-gpu"),
     ("SBATCH_MEM_PER_NODE", "mem"),
+    ("SBATCH_OPEN_MODE", "open-mode"),
+    ("SBATCH_OUTPUT", "output"),
+    ("SBATCH_PARTITION", "partition"),
+    ("SBATCH_QOS", "qos"),
+    ("SBATCH_RESERVATION", "reservation"),
+    ("SBATCH_SIGNAL", "signal"),
     ("SBATCH_TIMELIMIT", "time"),
+    ("SBATCH_WAIT", "wait"),
 ];
 /// The name given to a script that is read from standard input.
 const STDIN_NAME: &str = "sbatch";
@@ -58,8 +78,8 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
         Some(OsString::from(format!("--{option}={value}")))
     });
-    script::warn_of_unread(PREFIX, &path, &content);
-    let of_script = script::options(PREFIX, &path, &content)?;
+    script::warn_of_unread(PREFIX, &path, &as_slurm_reads(&content));
+    let of_script = script::options(PREFIX, &path, &as_slurm_reads(&content))?;
     // All options after such a word would be taken for its arguments.
     if let Some(word) = parse(PROGRAM, of_script.clone())?.get_one::<OsString>("command") {
         let message = format!("{}: '{}' in a {PREFIX} line is not an option", path.display(), word.display());
@@ -67,8 +87,14 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
     }
     // Later options override earlier ones.
     let matches = parse(PROGRAM, [of_script, variables.collect(), words].concat())?;
+    if let Some(prefix) = other_directives(&content).filter(|_| !matches.get_flag("ignore-pbs")) {
+        let message = format!("{}: {prefix} lines are options for Slurm, but are not read here", path.display());
+        return Err(Failure::usage(message).hint("Write them as #SBATCH lines, or add --ignore-pbs"));
+    }
+    note_hints(PROGRAM, &matches);
     let name = path.file_name().unwrap_or(STDIN_NAME.as_ref()).to_os_string();
-    let request = request(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
+    let mut request = request(&matches, &name.to_string_lossy(), &DefaultStreams::File)?;
+    request.env.push("ENVIRONMENT=BATCH".to_owned().into());
     let mut connection = context.connect()?;
     let command = [&[[OsString::from("./"), name].join("".as_ref())], arguments].concat();
     let command = command.into_iter().map(Text::from).collect();
@@ -87,6 +113,40 @@ pub fn execute(context: &Context, words: Vec<OsString>) -> CommandResult {
         (false, false) => print(&format!("Submitted batch job {}", submitted.number)),
     }
     if text(&matches, "wait").is_none() { Ok(0) } else { exit_code(context, &mut connection, &submitted) }
+}
+
+/// Rewrites the option lines for `script::options`. For Slurm, no space has to follow the prefix, and a comment may begin
+/// inside a word.
+fn as_slurm_reads(content: &[u8]) -> Vec<u8> {
+    let mut rewritten = Vec::new();
+    for line in content.split_inclusive(|byte| *byte == b'\n') {
+        let options = line.strip_prefix(PREFIX.as_bytes()).filter(|rest| matches!(rest, [b' ' | b'\t' | b'-', ..]));
+        let Some(options) = options else {
+            rewritten.extend(line);
+            continue;
+        };
+        rewritten.extend(format!("{PREFIX} ").bytes());
+        let (mut quote, mut is_escaped) = (None, false);
+        for &byte in options {
+            match byte {
+                _ if is_escaped => {}
+                b'#' if quote.is_none() => rewritten.push(b' '),
+                b'"' | b'\'' if quote.is_none() => quote = Some(byte),
+                _ if quote == Some(byte) => quote = None,
+                _ => {}
+            }
+            is_escaped = !is_escaped && byte == b'\\';
+            rewritten.push(byte);
+        }
+    }
+    rewritten
+}
+
+/// The prefix of option lines for PBS or LSF, if the script has some.
+fn other_directives(content: &[u8]) -> Option<&'static str> {
+    let has =
+        |prefix: &&str| script::options(prefix, Path::new(""), content).ok().is_none_or(|words| !words.is_empty());
+    ["#PBS", "#BSUB"].into_iter().find(has)
 }
 
 /// Waits until a job has ended. Returns the highest exit code of its chunks.

@@ -1,4 +1,4 @@
-//! Slurm's commands. Third-party tools that call them are tested in `zg/tests/tools`.
+//! Slurm's commands. `zg/tests/slurm` compares them with a real Slurm, and `zg/tests/tools` runs tools that call them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +11,7 @@ const SCRIPT: &str = "#!/bin/sh
 #SBATCH --time=10:00   # ten minutes
 #SBATCH --mem 200M -J count
 echo $SLURM_JOB_ID $SLURM_ARRAY_JOB_ID $SLURM_ARRAY_TASK_ID $1 $GREETING
-srun -n 2 sh -c 'echo step $SLURM_PROCID of $SLURM_NTASKS'
+srun -O -n 2 sh -c 'echo step $SLURM_PROCID of $SLURM_NTASKS'
 exit $1
 ";
 
@@ -91,14 +91,18 @@ fn array_elements_have_ids_that_other_commands_accept(dev: &Dev) {
 fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
     dev.write(
         "again.sh",
-        "#!/bin/sh\necho $SLURM_JOB_ID $SLURM_RESTART_COUNT\n[ $SLURM_RESTART_COUNT = 1 ] || sleep 60\n",
+        "#!/bin/sh\necho $SLURM_JOB_ID $SLURM_RESTART_COUNT\n[ -n \"$SLURM_RESTART_COUNT\" ] || sleep 60\n",
     );
-    let job = slurm(dev, "sbatch --parsable --array 4-5 again.sh").expect_success().text().trim().to_owned();
+    let job = slurm(dev, "sbatch --parsable --open-mode append --array 4-5 again.sh")
+        .expect_success()
+        .text()
+        .trim()
+        .to_owned();
     let output = |element: u32| dev.folder().join(format!("slurm-{job}_{element}.out"));
     dev.wait_until("both have started", || [4, 5].iter().all(|it| output(*it).metadata().is_ok_and(|it| it.len() > 0)));
     slurm(dev, &format!("scontrol requeue 999999 {job}_5")).expect_error(1, &["999999"]);
     dev.wait_until("one has finished", || dev.job(&job)["chunks"]["finished"] == 1);
-    assert_eq!(lines(&output(5)), [format!("{job}0000000005 0"), format!("{job}0000000005 1")]);
+    assert_eq!(lines(&output(5)), [format!("{job}0000000005"), format!("{job}0000000005 1")]);
     assert_eq!(lines(&output(4)).len(), 1);
     assert_eq!(dev.json(&["job", "requeue", &job])["job"]["requeued"], 1);
     dev.expect_finished(&job);
@@ -107,7 +111,7 @@ fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
 
 fn a_signal_precedes_the_time_limit(dev: &Dev) {
     dev.write("task.sh", "trap 'echo task; exit' USR1\nsleep 5 &\nwait\n");
-    dev.write("warned.sh", "#!/bin/sh\ntrap 'echo script' USR1\nsrun -n 2 sh task.sh &\nwait\necho end\n");
+    dev.write("warned.sh", "#!/bin/sh\ntrap 'echo script' USR1\nsrun -O -n 2 sh task.sh &\nwait\necho end\n");
     let cases = [("B:USR1@59", &["end", "script"][..]), ("USR1@59", &["end", "task", "task"])];
     for (signal, expected) in cases {
         slurm(dev, &format!("sbatch --wait --time 1 --signal {signal} -o {signal}.out warned.sh")).expect_success();
@@ -173,10 +177,8 @@ fn unsupported_requests_are_refused_by_name(dev: &Dev) {
 fn scancel_cancels_nothing_that_it_was_not_asked_to(dev: &Dev) {
     let job = dev.submit(&["--hold", "--", "true"]);
     for line in [
-        "--me -p debug".into(),
-        "--me -A other".into(),
-        format!("-b -s INT {job}"),
-        format!("-s TERM {job}"),
+        format!("-b -s STOP {job}"),
+        format!("-M other {job}"),
         format!("{job}.0"),
         "--me -u ann".into(),
         "--me ,".into(),

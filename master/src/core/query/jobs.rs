@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use wire::ErrorCode;
+use wire::job::Dependency;
 use wire::limit::BLOCK_SIZE;
 use wire::query::{DefinitionPlace, ListFileUsers, ListJobs, Page, Paging, StoredInput};
-use wire::record::{ChunkCounts, JobRecord};
+use wire::record::{Awaited, ChunkCounts, JobRecord};
 
 use super::super::Core;
 use super::super::event::ErrorReply;
@@ -27,10 +28,11 @@ impl Core {
                 Some(job) => (self.job_record(job), may_see(by, job)),
                 None => graph().map(|graph| (self.graph_record(graph), self.may_see_graph(by, graph)))?,
             };
-            // Other accounts see the job, but neither its name nor its command.
+            // Other accounts see the job, but neither its name, its command nor its comment.
             if !is_seen {
                 record.name.clear();
                 record.command.clear();
+                record.tags.remove(wire::job::PRIVATE_TAG);
             }
             Some((record.number, record))
         });
@@ -85,6 +87,7 @@ impl Core {
         let files_lost =
             if lost.is_empty() { 0 } else { job.references().iter().filter(|file| lost.contains(file)).count() };
         let number_of = |other| Some(self.state.jobs.get(&other)?.number);
+        let awaited = |on: &Dependency| Some(Awaited { kind: on.kind, job: number_of(on.job)?, chunk: on.chunk });
         let waits_for: BTreeSet<u64> = job.dependencies.jobs().filter_map(number_of).collect();
         JobRecord {
             job: job.job,
@@ -104,7 +107,7 @@ impl Core {
             waits_for: waits_for.into_iter().collect(),
             unmet: job.unmet,
             cpus_milli: job.settings.limits.cpus_milli,
-            after: job.settings.after.iter().filter_map(|after| Some((after.kind, number_of(after.job)?))).collect(),
+            after: job.settings.after.iter().filter_map(awaited).collect(),
             graph: self.state.graph_of(job).map(|graph| graph.number),
             num_jobs: None,
             payer: job.payer,
@@ -117,6 +120,7 @@ impl Core {
             used: job.used,
             over_budget: self.state.usage.obstacle(job).filter(|_| job.is_live()),
             kept_copies: job.kept_copies.clone(),
+            tags: job.settings.tags.clone(),
         }
     }
 

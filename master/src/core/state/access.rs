@@ -51,6 +51,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         }
         ToMaster::ExplainJob(..) => require(!matches!(by, Caller::Worker(_)), "a worker may not ask why jobs wait"),
         ToMaster::RequeueChunk(requeue, _) => admit_to_chunk(state, sender, requeue.job_uuid, "requeue"),
+        ToMaster::SignalChunk(signal, _) => admit_to_chunk(state, sender, signal.job_uuid, "signal"),
         ToMaster::SessionRequest(session, _) => admit_to_chunk(state, sender, session.job_uuid, "run commands beside"),
         ToMaster::WorkerStatus(status, _) if status.num_runs > 0 => {
             require(has_role(&[Role::Worker]), "only workers may send results")
@@ -58,6 +59,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ToMaster::WorkerStatus(..)
         | ToMaster::OutputRead(..)
         | ToMaster::ChunkRequeued(..)
+        | ToMaster::ChunkSignaled(..)
         | ToMaster::SessionReply(..)
         | ToMaster::JobExplained(..)
         | ToMaster::LoadBalancerHeartbeat(..) => {
@@ -401,6 +403,7 @@ fn check_submit(state: &State, account: AccountId, submit: &Submit<'_>) -> Resul
         // Only an account with a Unix user can have files on the host.
         ("--host-tmp", spec.host.host_tmp && !has_unix_user),
         ("--cwd", spec.host.cwd.is_some() && !has_unix_user),
+        ("--host-stdin", spec.host.stdin.is_some() && !has_unix_user),
         ("--stdout", spec.host.stdout.is_some() && !has_unix_user),
         ("--stderr", spec.host.stderr.is_some() && !has_unix_user),
     ];

@@ -1,7 +1,8 @@
 //! The settings that control a job's chunks, extracted from its definition.
 
 use wire::job::{
-    ChunkLimits, Dependency, JobAdditions, JobCache, JobCopy, JobPayment, JobShape, JobSpec, RetryPolicy, TRANSFER_NAME,
+    ChunkLimits, Dependency, JobAdditions, JobCache, JobCopy, JobPayment, JobShape, JobSpec, RetryPolicy,
+    TRANSFER_NAME, Tags,
 };
 use wire::result::ChunkResult;
 use wire::{ArraySpec, Cause, JobId};
@@ -23,6 +24,7 @@ const WORKER_ENDS_MAX: u32 = 3;
 pub struct JobSettings {
     pub chunk_count: u32,
     pub name: Vec<u8>,
+    pub tags: Tags,
     /// The command and its arguments, shortened.
     pub command: Vec<u8>,
     pub array: ArraySpec,
@@ -73,6 +75,7 @@ impl JobSettings {
         Self {
             chunk_count,
             name: spec.name.clone(),
+            tags: spec.tags.clone(),
             command: Self::command_of(&spec.command.arguments),
             array: spec.array.clone(),
             limits: spec.limits,

@@ -64,12 +64,18 @@ impl State {
         if let Some(missing) = submit.spec.inputs.uses.iter().chain(after).find(|job| !exists(job)) {
             return Err(RequestOutcome::UnknownJob { job: *missing });
         }
-        for Dependency { kind, job } in &submit.spec.start.after {
-            let (parts, name) = match earlier.get(job) {
-                Some(parent) => (&parent.spec.array.parts, bytes_text(&parent.spec.name)),
-                None => (&self.jobs[job].settings.array.parts, self.jobs[job].number.to_string()),
+        for Dependency { kind, job, chunk } in &submit.spec.start.after {
+            let (array, name) = match earlier.get(job) {
+                Some(parent) => (&parent.spec.array, bytes_text(&parent.spec.name)),
+                None => (&self.jobs[job].settings.array, self.jobs[job].number.to_string()),
             };
-            if *kind == DependencyKind::Each && *parts != submit.spec.array.parts {
+            if let Some(chunk) = chunk.filter(|chunk| array.index(*chunk).is_none()) {
+                return Err(RequestOutcome::refused(format!("--after: job {name} has no chunk {chunk}")));
+            }
+            if *kind == DependencyKind::Each && chunk.is_some() {
+                return Err(RequestOutcome::refused(format!("--after each:{name} takes no chunk: use ok")));
+            }
+            if *kind == DependencyKind::Each && array.parts != submit.spec.array.parts {
                 return Err(RequestOutcome::refused(format!(
                     "--after each:{name} needs the same array as job {name}, with the same numbers"
                 )));

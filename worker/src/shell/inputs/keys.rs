@@ -71,6 +71,9 @@ impl Stager {
         let JobSpec { command, inputs, host, project, .. } = &job.spec;
         let mut key = KeyHasher::default();
         key.add("flags", &[&[command.is_noop, host.no_sandbox, host.host_tmp].map(u8::from)]);
+        if let Some(umask) = host.umask {
+            key.add("umask", &[&umask.to_le_bytes()]);
+        }
         for (name, value) in command.environment.iter().filter(|(name, _)| !is_ours(name)) {
             key.add("variable", &[name, value]);
         }

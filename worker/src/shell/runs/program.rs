@@ -29,6 +29,7 @@ use crate::slot::{CLUSTER_USER_HOME, SLOT, ShownDirectory, StartProgram, WORKER_
 
 /// Variables that programs inherit from the worker, each with a default in case the worker's environment lacks it.
 const INHERITED: &[(&str, &str)] = &[("PATH", "/usr/local/bin:/usr/bin:/bin"), ("HOME", "/"), ("LANG", "C.UTF-8")];
+const RESTARTS: &[u8] = b"%{RESTARTS}";
 
 /// Variables with the name of the user.
 const USER_VARIABLES: [&[u8]; 2] = [b"USER", b"LOGNAME"];
@@ -170,10 +171,22 @@ impl ChunkRun {
         Ok(inner)
     }
 
+    /// The line for the file of `--stderr` that says why the run is stopped. It has the form of Slurm's.
+    pub(crate) fn stop_notice(&self, reason: &str, at: wire::WallTime) -> String {
+        let mut job = self.job.number.to_string();
+        if self.job.spec.array != wire::ArraySpec::plain(1) {
+            job += &format!("_{}", self.chunk_number());
+        }
+        let time = at.rfc3339();
+        let (seconds, _) = time.split_once('.').expect("it has microseconds");
+        format!("zg: *** JOB {job} ON {} CANCELLED AT {seconds}Z{reason} ***\n", self.node)
+    }
+
     /// The values that replace columns and placeholders.
     pub(crate) fn values(&self) -> ChunkValues<'_> {
         let (job, chunk, attempt) = (self.job.number, self.chunk_number(), self.attempt);
-        let placeholders = PlaceholderValues { job, chunk, attempt, node: &self.node };
+        let placeholders =
+            PlaceholderValues { job, chunk, attempt, node: &self.node, cpus: self.cpus_milli.div_ceil(1000) };
         ChunkValues { row: &self.row, replace: self.job.spec.command.replace.as_deref(), placeholders }
     }
 
@@ -292,6 +305,9 @@ impl BaseEnvironment {
             stderr: path(slot.path.join("spool/stderr"))?,
             stdout_file: file_of(&spec.host.stdout)?,
             stderr_file: file_of(&spec.host.stderr)?,
+            stdin_file: file_of(&spec.host.stdin)?,
+            truncates: spec.host.truncates,
+            umask: spec.host.umask,
             inputs: if run.has_inputs() { Some(path(files.join("zg"))?) } else { None },
             program_directory: if has_program_file { Some(path(directory.program(job.id))?) } else { None },
             previous: if run.has_previous { Some(path(directory.previous(run.id))?) } else { None },
@@ -427,7 +443,10 @@ impl BaseEnvironment {
             variables.0.retain(|(name, _)| name != b"ZG_CHUNK" && name != b"ZG_CHUNK_COUNT");
         }
         for (name, pattern) in &spec.command.chunk_environment {
-            variables.set(name, &run.expand(pattern)?);
+            // Scripts for Slurm ask whether `SLURM_RESTART_COUNT` is set.
+            if run.attempt > 1 || !pattern.windows(RESTARTS.len()).any(|part| part == RESTARTS) {
+                variables.set(name, &run.expand(pattern)?);
+            }
         }
         if let Some(visible) = self.gpus.visible_to(&run.gpus) {
             variables.set(VISIBLE_DEVICES.as_bytes(), visible.as_bytes());

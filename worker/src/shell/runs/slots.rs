@@ -498,13 +498,14 @@ impl Slot {
         self.link.iter_mut().for_each(|link| link.leave(run, session));
     }
 
-    pub(crate) fn signal(&mut self, run: u64, signal: wire::job::EarlySignal) {
-        self.link.iter_mut().for_each(|link| link.signal(run, signal.number, signal.is_for_children));
+    pub(crate) fn signal(&mut self, run: u64, number: u8, target: wire::SignalTarget) {
+        self.link.iter_mut().for_each(|link| link.signal(run, number, target));
     }
 
-    pub(crate) fn terminate(&mut self, run: u64) {
+    pub(crate) fn terminate(&mut self, run: u64, reason: &str, at: WallTime) {
+        let notice = self.current.as_ref().map(|current| current.run.stop_notice(reason, at)).unwrap_or_default();
         if let Some(link) = self.link_of_ending() {
-            link.terminate(run);
+            link.terminate(run, notice);
         }
     }
 

@@ -4,7 +4,7 @@
 //! the number of ranges, not of chunks.
 
 use wire::job::Dependency;
-use wire::{ChunkRange, ChunkSet, ChunkState, DependencyKind, JobId, JobState};
+use wire::{ArraySpec, ChunkRange, ChunkSet, ChunkState, DependencyKind, JobId, JobState};
 
 use super::{AcceptedJob, JobChanges, TERMINAL};
 
@@ -27,7 +27,10 @@ pub struct EndedChunks {
     finished: Vec<ChunkRange>,
     /// Failed, canceled or aborted.
     others: Vec<ChunkRange>,
+    /// Those of `others` that were canceled.
+    canceled: Vec<ChunkRange>,
     job: Option<JobState>,
+    array: ArraySpec,
 }
 
 /// Chunks that no longer wait for their dependencies.
@@ -42,14 +45,15 @@ pub struct Settled {
 impl EndedChunks {
     /// All chunks of the job that have ended so far.
     pub fn of(job: &AcceptedJob) -> Self {
-        let mut ended = Self { job: (!job.is_live()).then(|| job.counts().job_state()), ..Self::default() };
+        let state = (!job.is_live()).then(|| job.counts().job_state());
+        let mut ended = Self { job: state, array: job.settings.array.clone(), ..Self::default() };
         job.ended_sets().for_each(|(state, set)| ended.add(state, set.ranges()));
         ended
     }
 
     /// The chunks that ended in one change.
-    pub fn in_change(changes: &JobChanges) -> Self {
-        let mut ended = Self { job: changes.end_state(), ..Self::default() };
+    pub fn in_change(job: &AcceptedJob, changes: &JobChanges) -> Self {
+        let mut ended = Self { job: changes.end_state(), array: job.settings.array.clone(), ..Self::default() };
         for (state, ranges) in TERMINAL.into_iter().zip(changes.ended()) {
             ended.add(state, ranges.iter().copied());
         }
@@ -57,7 +61,27 @@ impl EndedChunks {
     }
 
     fn add(&mut self, state: ChunkState, ranges: impl Iterator<Item = ChunkRange>) {
-        if state == ChunkState::Finished { self.finished.extend(ranges) } else { self.others.extend(ranges) }
+        for range in ranges {
+            if state == ChunkState::Finished {
+                self.finished.push(range)
+            } else {
+                self.others.push(range)
+            }
+            self.canceled.extend((state == ChunkState::Canceled).then_some(range));
+        }
+    }
+
+    /// How the subject of a dependency has ended. A single chunk ends as a job of that one chunk would.
+    fn end_of(&self, on: &Dependency) -> Option<JobState> {
+        let Some(number) = on.chunk else { return self.job };
+        let chunk = self.array.index(number)?;
+        let has_it = |ranges: &[ChunkRange]| ranges.iter().any(|range| range.contains(chunk));
+        let ends = [
+            (&self.finished, JobState::Finished),
+            (&self.canceled, JobState::Canceled),
+            (&self.others, JobState::Failed),
+        ];
+        ends.into_iter().find(|(ranges, _)| has_it(ranges)).map(|(_, state)| state)
     }
 }
 
@@ -102,7 +126,7 @@ impl Dependencies {
         let whole = ChunkRange::new(0, u32::MAX);
         let mut done = Vec::new();
         for open in self.0.iter_mut().filter(|open| open.on.job == job) {
-            let (met, unmet) = match (open.on.kind, ended.job) {
+            let (met, unmet) = match (open.on.kind, ended.end_of(&open.on)) {
                 (DependencyKind::Each, _) => (ended.finished.clone(), ended.others.clone()),
                 (_, None) => (Vec::new(), Vec::new()),
                 (kind, Some(state)) if is_met(kind, state) => (vec![whole], Vec::new()),
@@ -141,7 +165,7 @@ mod tests {
 
     fn after(dependencies: &[(DependencyKind, u8)]) -> Dependencies {
         let after: Vec<Dependency> =
-            dependencies.iter().map(|(kind, number)| Dependency { kind: *kind, job: job(*number) }).collect();
+            dependencies.iter().map(|(kind, number)| Dependency::on(*kind, job(*number))).collect();
         Dependencies::new(&after, 10)
     }
 
@@ -170,6 +194,29 @@ mod tests {
     }
 
     #[test]
+    fn a_dependency_on_one_chunk_follows_only_that_chunk() {
+        let array = ArraySpec::parse("10-14").unwrap();
+        let (all, none) = (vec![r(0, 10)], Vec::new());
+        for (kind, state, is_met) in [
+            (DependencyKind::Ok, ChunkState::Finished, true),
+            (DependencyKind::Ok, ChunkState::Failed, false),
+            (DependencyKind::Fail, ChunkState::Failed, true),
+            (DependencyKind::Fail, ChunkState::Canceled, false),
+            (DependencyKind::Any, ChunkState::Canceled, true),
+        ] {
+            let mut waits = Dependencies::new(&[Dependency { chunk: Some(12), ..Dependency::on(kind, job(1)) }], 10);
+            let ended = |range: ChunkRange| {
+                let mut ended = EndedChunks { array: array.clone(), ..EndedChunks::default() };
+                ended.add(state, [range].into_iter());
+                ended
+            };
+            assert_eq!(waits.settle(job(1), &ended(r(0, 2))), Settled::default(), "other chunks");
+            let (released, unmet) = if is_met { (all.clone(), none.clone()) } else { (none.clone(), all.clone()) };
+            assert_eq!(waits.settle(job(1), &ended(r(2, 1))), Settled { released, unmet }, "{kind} after {state}");
+        }
+    }
+
+    #[test]
     fn chunks_start_when_all_dependencies_are_met() {
         let mut waits = after(&[(DependencyKind::Each, 1), (DependencyKind::Each, 2), (DependencyKind::Any, 3)]);
         let finished = |ranges: &[ChunkRange]| EndedChunks { finished: ranges.to_vec(), ..EndedChunks::default() };
@@ -179,7 +226,7 @@ mod tests {
         assert!(waits.blocks(0) && !waits.blocks(2) && waits.blocks(4));
         // Repeating the notification changes nothing.
         assert_eq!(waits.settle(job(2), &finished(&[r(2, 8)])).released, []);
-        let others = EndedChunks { others: vec![r(5, 1)], finished: vec![r(4, 1), r(6, 4)], job: None };
+        let others = EndedChunks { others: vec![r(5, 1)], finished: vec![r(4, 1), r(6, 4)], ..EndedChunks::default() };
         assert_eq!(waits.settle(job(1), &others), Settled { released: vec![r(4, 1), r(6, 4)], unmet: vec![r(5, 1)] });
         assert_eq!(waits.blocked().ranges().collect::<Vec<_>>(), [r(0, 2)]);
     }

@@ -1,0 +1,76 @@
+//! The files of the worker's machine that a job names as its standard streams. They are opened as the job's user.
+
+use std::ffi::{CStr, OsStr};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rustix::fs::{FileType, Mode, OFlags};
+use rustix::io::Errno;
+
+use super::protocol::StartProgram;
+use super::sandbox::Sandbox;
+
+/// For the files of a job that names no umask.
+const UMASK_DEFAULT: u32 = 0o022;
+
+fn as_path(path: &CStr) -> &Path {
+    Path::new(OsStr::from_bytes(path.to_bytes()))
+}
+
+/// Opens the file of `--host-stdin`.
+pub(super) fn open_input(sandbox: &Sandbox, path: &CStr) -> Result<OwnedFd, Errno> {
+    let file = sandbox.open_for_job(as_path(path), OFlags::RDONLY)?;
+    // The descriptor of a directory would lead out of the sandbox.
+    if FileType::from_raw_mode(rustix::fs::fstat(&file)?.st_mode).is_dir() {
+        return Err(Errno::ISDIR);
+    }
+    rustix::fs::fcntl_setfl(&file, OFlags::empty())?;
+    Ok(file)
+}
+
+/// Opens the file of `--stdout` or `--stderr`.
+pub(super) fn open_output(sandbox: &Sandbox, path: &CStr, start: &StartProgram) -> Result<OwnedFd, Errno> {
+    let own_umask = rustix::process::umask(Mode::from_raw_mode(start.umask.unwrap_or(UMASK_DEFAULT)));
+    let opened = sandbox.open_for_job(as_path(path), OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND);
+    rustix::process::umask(own_umask);
+    let file = opened?;
+    let found = rustix::fs::fstat(&file)?;
+    let kind = FileType::from_raw_mode(found.st_mode);
+    // Not with O_TRUNC, which would act before the sandbox has refused a file that it hides.
+    if start.truncates && kind.is_file() && found.st_size > 0 {
+        rustix::fs::ftruncate(&file, 0)?;
+    }
+    if !start.is_runtime {
+        rustix::fs::fcntl_setfl(&file, OFlags::APPEND)?;
+        return Ok(file);
+    }
+    // This process copies the output of a container, and must not wait for a reader.
+    let is_null = kind.is_char_device() && found.st_rdev == rustix::fs::makedev(1, 3);
+    if is_null || is_plain(&file)? { Ok(file) } else { Err(Errno::NOTSUP) }
+}
+
+/// True if this process may write to a file on behalf of the user who opened it.
+fn is_plain(file: &OwnedFd) -> Result<bool, Errno> {
+    let is_regular = FileType::from_raw_mode(rustix::fs::fstat(file)?.st_mode).is_file();
+    // The kernel's own files have no blocks, and check the rights of each writer.
+    Ok(is_regular && rustix::fs::fstatfs(file)?.f_blocks > 0)
+}
+
+/// The file of `--stderr` of the current run, if it is a plain file. It is the first place where its user looks.
+#[derive(Default)]
+pub(super) struct ErrorFile(Option<OwnedFd>);
+
+impl ErrorFile {
+    pub(super) fn of(start: &StartProgram, stderr: &OwnedFd) -> Self {
+        let is_kept = start.stderr_file.is_some() && is_plain(stderr) == Ok(true);
+        Self(is_kept.then(|| stderr.try_clone().ok()).flatten())
+    }
+
+    /// Appends a line. If that fails, the run's result still has the cause.
+    pub(super) fn note(&self, line: &str) {
+        if let Some(file) = &self.0 {
+            let _ = rustix::io::write(file, line.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,54 @@
+# What the cases share. `$j` is the id of the job that was submitted last. Jobs are named after their case.
+
+# Submits a job, and ends the case if that fails.
+submit() { j=$(sbatch --parsable -J "$CASE" "$@") || exit; }
+
+# Waits until a command succeeds.
+await() { until eval "$1" > /dev/null 2>&1; do sleep 0.3; done; }
+
+# Waits until the job has ended.
+ended() { await '[ -z "$(squeue -h -j $j)" ]'; }
+
+# Waits until accounting knows all about the job and its $1 elements. In Slurm that takes seconds.
+accounted() { await "[ \$(sacct -X -n -P -j $j -o JobName,State | grep -cE '^$CASE\|(COMPLETED|FAILED|CANCELLED|TIMEOUT)') = ${1:-1} ]"; }
+
+# Drops what Slurm says only now and then, or about its configuration.
+plain() { grep -vE 'step creation|Step created|waiting for resources|been allocated|cpu binding|Force Terminated|_handle_signal'; }
+
+# Runs a job and prints its output.
+job() { submit -o out "$@"; ended; plain < out; }
+
+# Makes job.sh of standard input.
+script() { { echo '#!/bin/bash'; cat; } > job.sh; }
+
+# Prints the fields $1 of the job and its $2 elements.
+account() { accounted "$2"; sacct -X -n -P -j "$j" -o "$1" | ids; }
+
+# Replaces the job's id by J, where it begins a line or a field.
+ids() { sed -E "s/(^|[=:|-])$j([^0-9A-Z]|$)/\1J\2/g"; }
+
+# Says whether a command succeeds.
+try() { if "$@" > /dev/null; then echo accepted; else echo failed; fi; }
+
+# Prints what Slurm says about the end of a job, without the time.
+notice() { grep -o '\*\*\* JOB.*' "$1" | sed -E "s/ AT [^ ]+//; s/JOB $j /JOB J /"; }
+
+# A script for steps, which prints how many of its kind run at the same time.
+counter() { echo 'touch at.$$; sleep 1; ls at.* | wc -l; sleep 1; rm at.$$' > count.sh; }
+
+# Builds ./hello, in which each MPI rank prints its number and the sum of all.
+hello() {
+  mpicc -o hello -x c - <<'.'
+#include <mpi.h>
+#include <stdio.h>
+int main() {
+  int rank, size, sum;
+  MPI_Init(0, 0);
+  MPI_Comm_rank(MPI_COMM_WORLD, &rank);
+  MPI_Comm_size(MPI_COMM_WORLD, &size);
+  MPI_Allreduce(&rank, &sum, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD);
+  printf("rank %d of %d, sum %d\n", rank, size, sum);
+  return MPI_Finalize();
+}
+.
+}
