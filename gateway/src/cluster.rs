@@ -1,11 +1,15 @@
 //! The cluster's status, its nodes, and their usage.
 
+use std::collections::BTreeMap;
+
 use client::usage::DAYS_DEFAULT;
 use client::{Connection, shape};
-use wire::ErrorCode;
 use wire::query::{ChunkOfJob, ListBudgets};
-use wire::record::{JobRecord, NodeRecord};
+use wire::quota::LimitKind;
+use wire::record::{AccountRecord, JobRecord, NodeRecord};
+use wire::resources::WHOLE;
 use wire::usage::UsageGroup;
+use wire::{AccountId, ErrorCode, NodeState, Resources, Role};
 
 use crate::call::Call;
 use crate::problem::Problem;
@@ -14,6 +18,14 @@ use crate::reply::{self, ApiResult};
 pub fn status(connection: &mut Connection, _: &Call) -> ApiResult {
     let (status, nodes) = (connection.status()?, connection.nodes()?);
     reply::json(shape::status(&status, &nodes))
+}
+
+pub fn caller(connection: &mut Connection, call: &Call) -> ApiResult {
+    reply::json(shape::CallerJson {
+        account: connection.own_account()?.name().map(str::to_owned),
+        ledger_id: call.caller.account.to_string(),
+        scope: call.caller.scope.word(),
+    })
 }
 
 pub fn nodes(connection: &mut Connection, _: &Call) -> ApiResult {
@@ -59,6 +71,66 @@ fn set_drained(connection: &mut Connection, call: &Call, is_drained: bool) -> Ap
     let node = select(connection, call)?.node;
     let is_changed = connection.drain_node(node, is_drained).map_err(Problem::of_change)?;
     reply::json(shape::DrainedNodeJson { id: node.to_string(), changed: is_changed })
+}
+
+/// Sums the jobs that have not ended, which every account may list.
+pub fn shares(connection: &mut Connection, _: &Call) -> ApiResult {
+    let mut jobs_by_owner = BTreeMap::<AccountId, Vec<JobRecord>>::new();
+    for job in connection.jobs_of(false, true)? {
+        // A graph, and a job that runs as copies, count the chunks of other jobs.
+        if job.num_jobs.is_none() && job.copies.is_empty() {
+            jobs_by_owner.entry(job.owner).or_default().push(job);
+        }
+    }
+    let (capacity, accounts) = (capacity(&connection.nodes()?), connection.accounts()?);
+    let mut rows = Vec::new();
+    for (owner, jobs) in jobs_by_owner {
+        let held = held_by(&jobs);
+        rows.push(shape::AccountShareJson {
+            account: owner.name().map(str::to_owned),
+            held: shape::HeldJson {
+                cpus: shape::whole(held.cpus_milli),
+                memory_bytes: held.memory,
+                gpus: shape::whole(held.gpus_milli),
+            },
+            // The chunks of a lost worker may still count as running.
+            share: (held.dominant_share(&capacity) as f64 / 1e9).min(1.0),
+            weight: accounts.iter().find(|record| record.account == owner).map(weight),
+            chunks_running: jobs.iter().map(|job| job.counts.running).sum(),
+            chunks_waiting: jobs.iter().map(|job| job.counts.waiting).sum(),
+        });
+    }
+    reply::json(rows)
+}
+
+/// What all workers offer together.
+fn capacity(nodes: &[NodeRecord]) -> Resources {
+    let mut total = Resources::default();
+    for node in nodes.iter().filter(|node| node.role == Role::Worker && node.state != NodeState::Lost) {
+        let (cpus_milli, gpus_milli) = (node.cpus_milli.into(), u64::from(node.offer.gpus) * WHOLE);
+        total.add(&Resources { cpus_milli, memory: node.memory, gpus_milli, ..Resources::default() }, 1);
+    }
+    total
+}
+
+/// What the running chunks of these jobs have asked for.
+fn held_by(jobs: &[JobRecord]) -> Resources {
+    let mut held = Resources::default();
+    for job in jobs {
+        let each = Resources {
+            cpus_milli: job.cpus_milli.into(),
+            memory: job.control.memory.unwrap_or(0),
+            gpus_milli: job.requirements.gpus_milli,
+            ..Resources::default()
+        };
+        held.add(&each, job.counts.running);
+    }
+    held
+}
+
+fn weight(account: &AccountRecord) -> f64 {
+    let setting = account.uses.iter().find(|entry| entry.kind == LimitKind::Weight);
+    shape::whole(setting.and_then(|entry| entry.limit).unwrap_or(WHOLE))
 }
 
 pub fn usage(connection: &mut Connection, call: &Call) -> ApiResult {

@@ -157,12 +157,34 @@ pub fn inputs(connection: &mut Connection, call: &Call) -> ApiResult {
     call.page(rows, next.map(|next| next.to_string()))
 }
 
-pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
-    let (job, limit) = (job(connection, call)?, call.limit()?);
-    let first = match call.query.get("after") {
+/// The position of the chunk that follows the one in the parameter `after`.
+fn first_index(job: &JobRecord, call: &Call) -> Result<u32, Problem> {
+    Ok(match call.query.get("after") {
         Some(_) => job.array.index(call.number("after")?).map_or(0, |index| index.saturating_add(1)),
         None => 0,
-    };
+    })
+}
+
+pub fn table_rows(connection: &mut Connection, call: &Call) -> ApiResult {
+    let (job, limit) = (job(connection, call)?, call.limit()?);
+    let first = first_index(&job, call)?;
+    let table = connection.table_of(&job)?;
+    let total = if table.table.is_empty() { 0 } else { job.counts.total() };
+    let end = total.min(u64::from(first) + u64::from(limit));
+    let mut rows = Vec::new();
+    for index in u64::from(first)..end {
+        let chunk = job.array.number(index as u32);
+        let cells = table.row(chunk)?.0.into_iter();
+        let row = cells.map(|(column, cell)| (column, String::from_utf8_lossy(&cell).into())).collect();
+        rows.push(shape::TableRowJson { chunk, row });
+    }
+    let next = rows.last().filter(|_| end < total).map(|last| last.chunk.to_string());
+    call.page(rows, next)
+}
+
+pub fn chunks(connection: &mut Connection, call: &Call) -> ApiResult {
+    let (job, limit) = (job(connection, call)?, call.limit()?);
+    let first = first_index(&job, call)?;
     let chunks = match call.query.get("state") {
         Some(state) => chunks_in_state(connection, &job, state, first, limit)?,
         None => connection.chunks_from(job.job, first, limit)?,

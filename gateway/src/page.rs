@@ -10,13 +10,15 @@ use crate::reply;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Path, content type and content.
-const FILES: [(&str, &str, &[u8]); 24] = [
+const FILES: [(&str, &str, &[u8]); 29] = [
     ("/", "text/html; charset=utf-8", include_bytes!("page/index.html")),
     ("/page/style.css", "text/css; charset=utf-8", include_bytes!("page/style.css")),
     ("/page/icon.svg", "image/svg+xml", include_bytes!("page/icon.svg")),
     ("/page/api.js", SCRIPT, include_bytes!("page/api.js")),
     ("/page/chunk.js", SCRIPT, include_bytes!("page/chunk.js")),
+    ("/page/chunks.js", SCRIPT, include_bytes!("page/chunks.js")),
     ("/page/element.js", SCRIPT, include_bytes!("page/element.js")),
+    ("/page/explanation.js", SCRIPT, include_bytes!("page/explanation.js")),
     ("/page/feed.js", SCRIPT, include_bytes!("page/feed.js")),
     ("/page/files.js", SCRIPT, include_bytes!("page/files.js")),
     ("/page/graph.js", SCRIPT, include_bytes!("page/graph.js")),
@@ -29,7 +31,10 @@ const FILES: [(&str, &str, &[u8]); 24] = [
     ("/page/nodes.js", SCRIPT, include_bytes!("page/nodes.js")),
     ("/page/overview.js", SCRIPT, include_bytes!("page/overview.js")),
     ("/page/preview.js", SCRIPT, include_bytes!("page/preview.js")),
+    ("/page/results.js", SCRIPT, include_bytes!("page/results.js")),
     ("/page/run.js", SCRIPT, include_bytes!("page/run.js")),
+    ("/page/scatter.js", SCRIPT, include_bytes!("page/scatter.js")),
+    ("/page/shares.js", SCRIPT, include_bytes!("page/shares.js")),
     ("/page/tasks.js", SCRIPT, include_bytes!("page/tasks.js")),
     ("/page/text.js", SCRIPT, include_bytes!("page/text.js")),
     ("/page/timeline.js", SCRIPT, include_bytes!("page/timeline.js")),

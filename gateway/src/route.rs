@@ -4,8 +4,9 @@
 use axum::http::Method;
 use client::request::{GraphRequest, JobRequest};
 use client::shape::{
-    CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson, DrainedNodeJson, ExplanationJson, FileRecordJson,
-    JobInputJson, JobJson, NodeJson, PartialUploadJson, StoredFileJson, SubmittedJobJson,
+    AccountShareJson, CallerJson, CanceledJobJson, ChunkJson, ClusterStatusJson, DeletedFileJson, DrainedNodeJson,
+    ExplanationJson, FileRecordJson, JobInputJson, JobJson, NodeJson, PartialUploadJson, StoredFileJson,
+    SubmittedJobJson, TableRowJson,
 };
 use wire::Scope;
 
@@ -43,6 +44,8 @@ const INCOMPLETE: Success = Success::Json(202, derived::<PartialUploadJson>());
 static CLUSTER: &[Route] = &[
     get("get_status", "/api/v1/status", "Get the state of the cluster", cluster::status)
         .returns(derived::<ClusterStatusJson>()),
+    get("get_caller", "/api/v1/caller", "Get the account and the scope of the request's token", cluster::caller)
+        .returns(derived::<CallerJson>()),
     get("get_metrics", "/metrics", "Get metrics in the OpenMetrics text format", metrics::show)
         .sends(&[metrics::PLAIN]),
     get("list_nodes", "/api/v1/nodes", "List nodes", cluster::nodes).returns(derived::<Vec<NodeJson>>()),
@@ -57,6 +60,8 @@ static CLUSTER: &[Route] = &[
     )
     .parameters(&[NODE_ID, LIMIT])
     .returns(derived::<Vec<ChunkJson>>()),
+    get("list_shares", "/api/v1/shares", "List the share of each account whose jobs run or wait", cluster::shares)
+        .returns(derived::<Vec<AccountShareJson>>()),
     get("list_usage", "/api/v1/usage", "Sum what jobs have held and used", cluster::usage)
         .parameters(USAGE)
         .returns(derived::<Vec<client::shape::UsageRowJson>>()),
@@ -128,6 +133,15 @@ static JOBS: &[Route] = &[
         .parameters(&[JOB_ID, STATE, AFTER, LIMIT])
         .returns(derived::<Vec<ChunkJson>>())
         .reads_storage(),
+    get(
+        "list_job_rows",
+        "/api/v1/jobs/{id}/rows",
+        "List the parameters of each chunk; empty if the job has no table, or is only shared with the caller",
+        jobs::table_rows,
+    )
+    .parameters(&[JOB_ID, AFTER, LIMIT])
+    .returns(derived::<Vec<TableRowJson>>())
+    .reads_storage(),
     get("get_chunk", "/api/v1/jobs/{id}/chunks/{n}", "Get a chunk with its result", jobs::chunk)
         .parameters(&[JOB_ID, CHUNK_NUMBER])
         .returns(derived::<ChunkJson>())

@@ -59,12 +59,17 @@ impl DevCluster {
 
     /// The address of the web page, with a token.
     pub(crate) fn page(&self) -> Result<String> {
+        self.printed_after("web page: ")
+    }
+
+    /// Waits for the next line of `zg dev` that begins with `prefix`, and returns the rest of it.
+    pub(crate) fn printed_after(&self, prefix: &str) -> Result<String> {
         while let Ok(line) = self.printed.recv_timeout(PAGE_TIMEOUT) {
-            if let Some(address) = line.strip_prefix("web page: ") {
-                return Ok(address.to_owned());
+            if let Some(rest) = line.strip_prefix(prefix) {
+                return Ok(rest.to_owned());
             }
         }
-        Err(format!("zg dev printed no address of the web page: {}", self.errors()))
+        Err(format!("zg dev printed no line that begins with '{prefix}': {}", self.errors()))
     }
 
     /// Runs `zg` in this cluster and returns its output.

@@ -13,7 +13,7 @@ options.binary_location = "/usr/bin/chromium"
 flags = ["headless=new", "disable-background-networking", "disable-component-update", "disable-sync", "no-first-run"]
 # Chromium does not start as root with its sandbox.
 flags += ["no-sandbox"] if os.geteuid() == 0 else []
-for flag in [*flags, "hide-scrollbars", "window-size=1280,1000", f"user-data-dir={profile}"]:
+for flag in [*flags, "hide-scrollbars", "window-size=1280,1290", f"user-data-dir={profile}"]:
     options.add_argument(f"--{flag}")
 browser = Chrome(service=Service("/usr/bin/chromedriver"), options=options)
 browser.get(address)

@@ -91,6 +91,15 @@ export async function request(method, path, options) {
 export const getJson = async (path, signal) => (await request('GET', path, { signal })).json();
 export const postJson = async (path, body, headers) => (await request('POST', path, { body, headers })).json();
 
+/** The owner of the token: `{ account, ledger_id, scope }`. The page offers only the changes that it may make. */
+export const caller = {};
+
+export const loadCaller = async (signal) => Object.assign(caller, await getJson('/api/v1/caller', signal));
+export const mayWrite = () => caller.scope !== 'read';
+export const mayAdminister = () => caller.scope === 'admin';
+/** True for the caller's own jobs. Operators own all jobs. */
+export const owns = (job) => caller.account === null || caller.account === job.owner;
+
 /** Returns the rows of one page of a list, and the `after` of the next page if there is one. */
 export async function getPage(path, signal) {
   const response = await request('GET', path, { signal });

@@ -1,15 +1,15 @@
-// One chunk: its exit code, its log as it is written, and its output files.
+// One chunk: its parameters, its exit code, its log as it is written, and its output files.
 
 import { downloadUrl, getJson, getPage, request, urlOf } from './api.js';
 import { definitions, html, placeholder, render } from './element.js';
 import { feed, nodeNames, throttled, whileVisible } from './feed.js';
-import { stateLabel, timeAgo } from './jobs.js';
+import { isPython, stateLabel, timeAgo } from './jobs.js';
 import { terminal } from './log.js';
 import { gallery, isPicture, preview } from './preview.js';
-import { duration, elapsed, size } from './text.js';
+import { duration, elapsed, pairTexts, size } from './text.js';
 import { numbering } from './wall.js';
 
-const { a, button, code, div, h1, h2, input, label, li, option, p, pre, search, section, select, ul } = html;
+const { a, b, button, code, div, h1, h2, input, label, li, option, p, pre, search, section, select, ul } = html;
 
 /** Number of bytes shown from the end of a log. */
 const LOG_MAX = 256 * 1024;
@@ -21,6 +21,16 @@ const ATTEMPTS_MAX = 100;
 const PREVIEWS_MAX = 50;
 /** Pause before an interrupted log is requested again. */
 const PAUSE_MS = 1000;
+/** The output in which Python's runner returns the values of its calls. */
+const PYTHON_RESULTS = '.~results';
+/** The causes of a failure other than the program's exit code or signal. */
+const CAUSES = {
+  oom: 'It ran out of memory.',
+  timeout: 'It reached its time limit.',
+  worker_lost: 'Its worker was lost.',
+  input_missing: 'An input is missing.',
+  policy: 'Its worker refused to run it, or to keep its outputs.',
+};
 
 export const jobPath = (job) => `/api/v1/jobs/${encodeURIComponent(job)}`;
 
@@ -35,6 +45,37 @@ export const pieceLength = (address) => Number(address?.split('+')[1] ?? 0);
 export function exitText({ cause, exit_code: exit, signal }) {
   const status = signal ? `signal ${signal}` : (exit ?? '');
   return cause && cause !== 'exit' ? [cause.replaceAll('_', ' '), status].filter(Boolean).join(', ') : `${status}`;
+}
+
+export const outputsOf = ({ outputs }) => outputs?.filter(({ name }) => name !== PYTHON_RESULTS) ?? [];
+
+export const commandLine = (job) =>
+  p(isPython(job) ? ['Calls of the Python function ', code(job.name)] : code({ class: 'command' }, job.command));
+
+/**
+ * Replaces the placeholders and columns in a path on a worker's machine, as wire/src/job/placeholder.rs does. Those
+ * without a value stay as they are.
+ */
+export function filledPath(path, placeholders, row = {}) {
+  const parts = /%%|%\{(\w+)(?::(\d+))?\}|(?<!\$)\{([^{}]+?)(?:\.(dir|name|stem))?\}/g;
+  return path.replace(parts, (text, placeholder, width, column, part) => {
+    if (text === '%%') return '%';
+    if (placeholder) return placeholders[placeholder]?.toString().padStart(width ?? 0, '0') ?? text;
+    if (!Object.hasOwn(row, column)) return text;
+    const [, dir = '.', name] = /^(?:(.*)\/)?(.*)$/s.exec(row[column]);
+    return { dir, name, stem: name.replace(/(?<=.)\.[^.]*$/, '') }[part] ?? row[column];
+  });
+}
+
+function failure({ state, cause, exit_code: exit, signal }) {
+  const status = signal ? `It was killed by signal ${signal}.` : `It exited with code ${exit}.`;
+  return state === 'failed' && p({ class: 'problem' }, b('Failed: '), CAUSES[cause] ?? status);
+}
+
+/** The stream that is shown until the user chooses one: that with the error, or else that with any output. */
+function firstStream({ spec }, { state, stdout, stderr }) {
+  if (state === 'failed' && (stderr || spec?.stderr)) return 'stderr';
+  return stderr && !stdout && !spec?.stdout ? 'stderr' : 'stdout';
 }
 
 const isAtEnd = (log) => log.scrollHeight - log.scrollTop - log.clientHeight < NEAR_END;
@@ -69,9 +110,9 @@ function fileList(job, chunk) {
     return length > 0 && item({ name: `${job.number}.${chunk.chunk}.${stream}`, file: chunk[stream], length });
   });
   const unknown = 'Output files cannot be listed: storage is not responding.';
-  const outputs = chunk.outputs ?? [];
+  const outputs = outputsOf(chunk);
   return [
-    ul({ class: 'files' }, logs, chunk.outputs?.map(item) ?? li(unknown)),
+    ul({ class: 'files' }, logs, chunk.outputs ? outputs.map(item) : li(unknown)),
     gallery(outputs),
     outputs.filter((output) => output.file && !isPicture(output)).slice(0, PREVIEWS_MAX).map(preview),
   ];
@@ -83,12 +124,13 @@ export async function showResult(main, job, number, signal, onChange = () => {})
   const index = numbers.index(number);
   const nameOf = await nodeNames(signal);
   const after = index > 0 ? `&after=${numbers.number(index - 1)}` : '';
-  const loadChunk = async () => (await getPage(`${jobPath(job.id)}/chunks?limit=1${after}`, signal)).rows[0];
+  const loadFirst = async (list) => (await getPage(`${jobPath(job.id)}/${list}?limit=1${after}`, signal)).rows[0];
 
-  let chunk = await loadChunk();
-  let stream = !chunk.stdout && chunk.stderr ? 'stderr' : 'stdout';
+  const row = (job.spec?.table && (await loadFirst('rows'))?.row) ?? {};
+  let chunk = await loadFirst('chunks');
+  let [stream, hasChosen] = [firstStream(job, chunk), false];
   let reading = new AbortController();
-  const [result, tabs] = [div(), div({ role: 'group', 'aria-label': 'Stream' })];
+  const [result, files, fileNote, tabs] = [div(), div({ class: 'outputs' }), div(), div({ role: 'group', 'aria-label': 'Stream' })];
   const cutNote = p({ class: 'note', hidden: true });
   const log = pre({ tabindex: 0, role: 'region', 'aria-label': 'Log' });
   const screen = terminal(log, LOG_MAX);
@@ -97,22 +139,41 @@ export async function showResult(main, job, number, signal, onChange = () => {})
   /** The attempt whose log is shown; `null` = the last one. */
   let attempt = null;
   const attempts = div();
-  main.append(result, section(div({ class: 'head' }, h2('Log'), tabs, attempts, search(find)), cutNote, log));
+  const head = div({ class: 'head' }, h2('Log'), tabs, attempts, search(find));
+  main.append(result, section(head, fileNote, cutNote, log), files);
+
+  /** Names the file on the worker's machine that gets the stream, if there is one. */
+  function drawFileNote() {
+    const path = job.spec?.[stream];
+    const number = attempt ?? chunk.attempt;
+    const node = chunk.node && !attempt ? nameOf(chunk.node) : null;
+    const placeholders = { JOB: job.number, CHUNK: chunk.chunk, ATTEMPT: number, RESTARTS: number - 1, NODE: node };
+    const name = path && code(filledPath(path, placeholders, row));
+    const what = stream === 'stdout' ? 'Standard output' : 'Standard error';
+    render(fileNote, path && p({ class: 'reason' }, `${what} goes to the file `, name, node && ` on ${node}`));
+    // The worker's own messages are still in the log.
+    log.hidden = Boolean(path) && !chunk[stream];
+    find.parentElement.hidden = log.hidden;
+  }
 
   function draw() {
     onChange(chunk);
     render(
       result,
+      failure(chunk),
       definitions([
+        ['Parameters', pairTexts(row).join(', ')],
         ['Exit', exitText(chunk)],
         ['Node', chunk.node && a({ href: `#/nodes/${nameOf(chunk.node)}` }, nameOf(chunk.node))],
         ['Container runtime', chunk.executor !== 'process' && chunk.executor],
         ['CPU time', chunk.cpu_us !== null && duration(chunk.cpu_us / 1e6)],
         ['Memory', chunk.max_rss_bytes && size(chunk.max_rss_bytes)],
+        ['In use now', chunk.load && `${chunk.load.cpus.toFixed(1)} CPUs, ${size(chunk.load.memory_bytes)}`],
         ['Attempt', chunk.attempt > 1 && chunk.attempt],
       ]),
-      fileList(job, chunk),
     );
+    render(files, fileList(job, chunk));
+    drawFileNote();
     const last = chunk.attempt;
     if (last > 1 && attempts.dataset.last !== `${last}`) {
       attempts.dataset.last = last;
@@ -129,7 +190,7 @@ export async function showResult(main, job, number, signal, onChange = () => {})
       tabs,
       ['stdout', 'stderr'].map((name) => {
         const choose = () => {
-          stream = name;
+          [stream, hasChosen] = [name, true];
           showLog();
         };
         return button({ type: 'button', 'aria-pressed': `${name === stream}`, onclick: choose }, name);
@@ -164,7 +225,11 @@ export async function showResult(main, job, number, signal, onChange = () => {})
 
   const update = throttled(async () => {
     if (isCompleted(chunk) && chunk.outputs) return;
-    chunk = await loadChunk();
+    chunk = await loadFirst('chunks');
+    if (!hasChosen && stream !== firstStream(job, chunk)) {
+      stream = firstStream(job, chunk);
+      showLog();
+    }
     draw();
     if (isCompleted(chunk) && !log.firstChild) log.dataset.empty = 'No output.';
   });
@@ -192,7 +257,7 @@ export async function open(main, { parts, signal }) {
         link('Previous', numbers.number(index - 1)),
         link('Next', numbers.number(index + 1)),
       ),
-      p(code({ class: 'command' }, job.command)),
+      commandLine(job),
       chunk.started_at &&
         p(
           'Started ',

@@ -78,13 +78,15 @@ export function oncePerFrame(draw) {
   };
 }
 
+const plainHeading = ([title, , kind]) => html.th({ class: kind, scope: 'col' }, title);
+
 /** A table with columns `[title, row => cell, class]`. On narrow screens each cell shows its column's title. */
-export function table(label, columns, rows, id = () => undefined) {
-  const { caption, table, tbody, td, th, thead, tr } = html;
+export function table(label, columns, rows, id = () => undefined, heading = plainHeading) {
+  const { caption, table, tbody, td, thead, tr } = html;
   const cells = (row) => columns.map(([title, cell, kind]) => td({ class: kind, 'data-title': title }, cell(row)));
   return table(
     caption({ class: 'unseen' }, label),
-    thead(tr(columns.map(([title, , kind]) => th({ class: kind, scope: 'col' }, title)))),
+    thead(tr(columns.map(heading))),
     tbody(rows.map((row) => tr({ id: id(row) }, cells(row)))),
   );
 }

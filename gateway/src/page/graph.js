@@ -3,7 +3,7 @@
 import { getPage } from './api.js';
 import { html, render, svg } from './element.js';
 import { feed, throttled } from './feed.js';
-import { completedChunks, jobTable } from './jobs.js';
+import { completedChunks, jobTable, watchReasons } from './jobs.js';
 import { count } from './text.js';
 
 const { div, h2, p, section } = html;
@@ -68,16 +68,21 @@ function drawing(jobs) {
 export async function showGraph(main, graph, signal) {
   const [picture, list] = [div({ class: 'graph' }), div()];
   main.append(section(h2('Graph'), picture), section(h2('Jobs'), list));
-  const load = async () => {
-    const limit = Math.min(graph.jobs, JOBS_MAX);
-    const { rows } = await getPage(`/api/v1/jobs?all=1&after=${graph.number}&limit=${limit}`, signal);
-    const jobs = rows.filter((job) => job.graph === graph.number);
-    if (jobs.length) render(picture, drawing(jobs));
+  const limit = Math.min(graph.jobs, JOBS_MAX);
+  let jobs = [];
+  const drawList = () => {
     const note = graph.jobs > limit && p({ class: 'note' }, `Showing the first ${count(limit)} jobs.`);
     render(list, note, jobTable(jobs, 'Jobs of the graph'));
+  };
+  const load = async () => {
+    const { rows } = await getPage(`/api/v1/jobs?all=1&after=${graph.number}&limit=${limit}`, signal);
+    jobs = rows.filter((job) => job.graph === graph.number);
+    if (jobs.length) render(picture, drawing(jobs));
+    drawList();
   };
   const reload = throttled(load);
   feed.addEventListener('job', ({ detail }) => detail.graph === graph.number && reload(), { signal });
   for (const kind of ['jobs', 'refresh']) feed.addEventListener(kind, reload, { signal });
   await load();
+  watchReasons(() => jobs, drawList, signal);
 }

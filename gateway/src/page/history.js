@@ -8,6 +8,8 @@ const SPAN_MAX_S = 300;
 const SPAN_MIN_S = 60;
 /** Delayed messages arrive in bursts. A message is skipped if it follows the last sample sooner than this. */
 const INTERVAL_MIN_S = 0.5;
+/** After a longer time without a message, the numbers of chunks in between are unknown. */
+const INTERVAL_MAX_S = 10;
 const WIDTH = 600;
 const HEIGHT = 120;
 
@@ -18,7 +20,6 @@ const STORED = 'samples';
  * one. The samples survive a reload of the page.
  */
 const samples = JSON.parse(localStorage.getItem(STORED) ?? '[]');
-addEventListener('pagehide', () => localStorage.setItem(STORED, JSON.stringify(samples)));
 
 feed.addEventListener('status', ({ detail: { status } }) => {
   const at = Date.now() / 1000;
@@ -26,8 +27,10 @@ feed.addEventListener('status', ({ detail: { status } }) => {
   const interval = at - last?.at;
   if (interval < INTERVAL_MIN_S) return;
   if (last) last.rate = Math.max(0, status.chunks.ended - last.ended) / interval;
+  if (interval > INTERVAL_MAX_S) samples.push({ ...last, at: last.at + 1, running: 0, waiting: 0 });
   samples.push({ at, rate: last?.rate ?? 0, ...status.chunks });
   while (samples[0].at < at - SPAN_MAX_S) samples.shift();
+  localStorage.setItem(STORED, JSON.stringify(samples));
 });
 
 /** Chunks completed per second, averaged over the last five seconds. */

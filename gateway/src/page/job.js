@@ -1,47 +1,37 @@
-// One job: its progress, its chunks as a wall of bricks, a timeline, and the results. For a graph: its jobs.
+// One job: its owner, what it asks for and uses, its progress, and its chunks. For a graph: its jobs.
 
-import { downloadUrl, getJson, getPage, postJson, request, urlOf } from './api.js';
-import { exitText, isCompleted, jobPath, numbersOf, pieceLength, showResult } from './chunk.js';
-import { attempt, confirmed, copyButton, definitions, html, pageLinks, render, table } from './element.js';
-import { beforeEvents, feed, nodeNames, throttled } from './feed.js';
+import { downloadUrl, getJson, getPage, mayWrite, owns, postJson } from './api.js';
+import { commandLine, filledPath, jobPath, numbersOf, showResult } from './chunk.js';
+import { showChunks } from './chunks.js';
+import { attempt, confirmed, copyButton, definitions, html, render } from './element.js';
+import { explain, isStalled } from './explanation.js';
+import { beforeEvents, feed, throttled } from './feed.js';
 import { showGraph } from './graph.js';
-import { completedChunks, progressBar, stateLabel, timeAgo } from './jobs.js';
-import { gallery } from './preview.js';
-import { count, duration, elapsed, plural, size, usageHours, usagePart } from './text.js';
-import { timeline } from './timeline.js';
-import { STATES, wall } from './wall.js';
+import { completedChunks, isPython, progressBar, stateLabel, timeAgo } from './jobs.js';
+import { accountName, count, duration, elapsed, plural, size, usageHours, usagePart } from './text.js';
+import { STATES } from './wall.js';
 
-const { a, button, code, details, div, h1, h2, li, p, section, span, summary, ul } = html;
+const { a, button, code, details, div, h1, li, p, span, summary, ul } = html;
 
-const TIMELINE_CHUNKS = 1000;
-/** Maximum number of links to failed chunks above the results. */
-const FAILED_LINKS = 12;
 /** Number of inputs loaded at first. The rest are loaded on demand. */
 const INPUTS_SHOWN = 12;
-
-/** Why the job waits, and what its failed chunks have in common. */
-const explanation = ({ detail, failures }) => [
-  detail && p({ class: 'note' }, detail),
-  failures.map(({ cause, count: number, stderr_line: line }) =>
-    p({ class: 'note' }, `${plural(number, 'chunk')} failed with ${cause}`, line && [': ', code(line)]),
-  ),
-];
+/** The inputs that `zg` and Python add for their own use, such as the rows of a table. */
+const INTERNAL_INPUT = /^\.(zg|ziggurat)\//;
+/** The view waits this long for its explanation, which would otherwise push the rest down when it arrives. */
+const EXPLANATION_WAIT_MS = 1000;
 
 const jobLink = (number) => a({ href: `#/jobs/${number}` }, `${number}`);
 
 /** Shows `each:5` as “each of 5”. */
 function dependency(text, at) {
-  const [kind, number] = text.split(':');
-  return [at > 0 && ', ', { ok: 'success', any: 'end', fail: 'failure', each: 'each chunk' }[kind], ' of ', jobLink(number)];
+  const [kind, number, chunk] = text.split(/[:.]/);
+  return [at > 0 && ', ', { ok: 'success', any: 'end', fail: 'failure', each: 'each chunk' }[kind], ' of ', chunk !== undefined && `chunk ${chunk} of `, jobLink(number)];
 }
 
-/** `task` is the number of the task that the job runs, if any. */
-function head(job, task) {
+function buttons(job) {
   const { chunks, number } = job;
-  const done = completedChunks(job);
   const isRunning = job.exit === null;
-  const isGraph = job.jobs !== null;
-  const what = isGraph ? 'graph' : 'job';
+  const what = job.jobs === null ? 'job' : 'graph';
   const cancel = async () => {
     const question = `Cancel ${what} ${number}? Results of completed chunks are kept.`;
     if (await confirmed(question, `Cancel ${what}`)) await attempt(() => postJson(`${jobPath(job.id)}/cancel`));
@@ -53,22 +43,80 @@ function head(job, task) {
       const again = await postJson(`${jobPath(job.id)}/resubmit?state=failed`);
       location.hash = `#/jobs/${again.number}`;
     });
+  // Only the program that submitted Python calls can receive their results.
+  const canRepeat = job.jobs === null && !isPython(job);
+  return [
+    canRepeat && a({ class: 'button', href: `#/run?again=${number}` }, 'Submit again'),
+    canRepeat && !isRunning && chunks.failed > 0 && button({ type: 'button', onclick: runFailed }, 'Run failed chunks again'),
+    isRunning && button({ type: 'button', onclick: hold }, isHeld ? 'Release' : 'Hold'),
+    isRunning && button({ type: 'button', class: 'grave', onclick: cancel }, 'Cancel'),
+  ];
+}
+
+const head = (job) => [
+  h1(`${job.jobs === null ? 'Job' : 'Graph'} ${job.number} `, job.name && span({ class: 'name' }, job.name)),
+  stateLabel(job.state),
+  mayWrite() && owns(job) && buttons(job),
+];
+
+const listed = (parts) => parts.flat().filter(Boolean).join(', ');
+
+/** What each chunk asks for. Only the owner of a job gets its `spec`. */
+function requestText({ cpus, memory_bytes: memory, gpus, time_limit_s: time, spec }) {
+  return listed([
+    spec?.exclusive ? 'a whole worker' : plural(cpus, 'CPU'),
+    memory > 0 && size(memory),
+    gpus > 0 && plural(gpus, 'GPU'),
+    time !== null && `at most ${duration(time).replace(/ 0 \w+$/, '')}`,
+    spec?.resource ?? [],
+    spec?.require ?? [],
+    spec?.node && `on ${spec.node.join(' or ')}`,
+    spec?.exclude_node && `not on ${spec.exclude_node.join(' or ')}`,
+  ]);
+}
+
+/** What the running chunks use, beside what they have asked for. */
+function loadText({ load, chunks: { running }, cpus, memory_bytes: memory, spec }) {
+  if (!load || running === 0) return false;
+  return listed([
+    `${load.cpus.toFixed(1)} ${spec?.exclusive ? 'CPUs' : `of ${plural(cpus * running, 'CPU')}`}`,
+    size(load.memory_bytes) + (memory > 0 ? ` of ${size(memory * running)}` : ''),
+  ]);
+}
+
+/** What the job has held so far, and which part of that it has used. */
+function usageText({ usage }) {
+  const held = (unit, hours, used) => hours > 0 && `${usageHours(hours)} ${unit} hours (${usagePart(used, hours)} used)`;
+  return listed([
+    held('CPU', usage.cpu_hours, usage.cpu_hours_used),
+    held('GiB', usage.memory_gib_hours, usage.memory_gib_hours_used),
+    usage.gpu_hours > 0 && `${usageHours(usage.gpu_hours)} GPU hours`,
+  ]);
+}
+
+/** `task` is the number of the task that the job runs, if any. */
+function facts(job, task) {
+  const { chunks, spec } = job;
+  const done = completedChunks(job);
+  const isGraph = job.jobs !== null;
   const counts = STATES.filter((word) => chunks[word]).map((word) =>
     span(span({ class: `key ${word}` }), `${count(chunks[word])} ${word}`),
   );
+  // The view of a single chunk names the file in place of its log.
+  const file = (path) => path && chunks.total > 1 && code(filledPath(path, { JOB: job.number }));
   return [
-    div(
-      { class: 'head' },
-      h1(`${isGraph ? 'Graph' : 'Job'} ${number} `, job.name && span({ class: 'name' }, job.name)),
-      stateLabel(job.state),
-      !isGraph && a({ class: 'button', href: `#/run?again=${number}` }, 'Submit again'),
-      !isGraph && !isRunning && chunks.failed > 0 && button({ type: 'button', onclick: runFailed }, 'Run failed chunks again'),
-      isRunning && button({ type: 'button', onclick: hold }, isHeld ? 'Release' : 'Hold'),
-      isRunning && button({ type: 'button', class: 'grave', onclick: cancel }, 'Cancel'),
-    ),
-    !isGraph && p(code({ class: 'command' }, job.command)),
+    !isGraph && commandLine(job),
     progressBar(job),
     p({ class: 'counts' }, counts),
+    definitions([
+      ['Owner', accountName(job.owner)],
+      ['Project', job.project],
+      ['Each chunk asks for', !isGraph && requestText(job)],
+      ['In use now', loadText(job)],
+      ['Held so far', usageText(job)],
+      ['Tags', spec?.tag?.join(', ')],
+      ['Priority', job.is_urgent ? 'urgent' : job.priority !== 0 && job.priority],
+    ]),
     definitions([
       ['Submitted', timeAgo(job.submitted_at)],
       ['Started', timeAgo(job.started_at)],
@@ -78,14 +126,10 @@ function head(job, task) {
       ],
       [
         'Estimated time left',
-        isRunning && done > 0 && duration((elapsed(job.started_at) * (chunks.total - done)) / done),
+        job.exit === null && job.started_at && done > 0 && duration((elapsed(job.started_at) * (chunks.total - done)) / done),
       ],
-      ['Project', job.project],
-      [
-        'Usage',
-        job.usage.cpu_hours > 0 &&
-          `${usageHours(job.usage.cpu_hours)} CPU hours, ${usagePart(job.usage.cpu_hours_used, job.usage.cpu_hours)} used`,
-      ],
+      ['Output file', file(spec?.stdout)],
+      ['Error file', spec?.stderr !== spec?.stdout && file(spec?.stderr)],
       ['Run of', task && a({ href: `#/tasks/${task}` }, `task ${task}`)],
       ['Part of graph', job.graph !== null && jobLink(job.graph)],
       ['Starts after', job.after.length > 0 && job.after.map(dependency)],
@@ -101,13 +145,12 @@ async function showInputs(parent, job, signal) {
   const add = async (after, limit) => {
     const query = after ? `&after=${encodeURIComponent(after)}` : '';
     const { rows, next } = await getPage(`${jobPath(job.id)}/inputs?limit=${limit}${query}`, signal);
-    // The stored file of a directory is a list of its files, so it has no link.
+    // The stored file of a directory is a list of its files, so it has neither a link nor a size.
     const item = ({ path, file, length, is_tree: isTree }) =>
-      li(
-        isTree ? `${path}/` : a({ href: downloadUrl(file, path.split('/').pop()), download: true }, path),
-        ` ${size(length)}`,
-      );
-    list.append(...rows.map(item));
+      isTree
+        ? li(path === '.' || !path ? 'the working directory' : `${path}/`)
+        : li(a({ href: downloadUrl(file, path.split('/').pop()), download: true }, path), ` ${size(length)}`);
+    list.append(...rows.filter(({ path }) => !INTERNAL_INPUT.test(path)).map(item));
     return next;
   };
   let next;
@@ -118,8 +161,8 @@ async function showInputs(parent, job, signal) {
     if (error.status === 404) return;
     throw error;
   }
-  if (!list.firstChild) return;
-  const title = next ? `More than ${INPUTS_SHOWN} inputs` : plural(list.children.length, 'input');
+  if (!list.firstChild && !next) return;
+  const title = next ? 'Inputs' : plural(list.children.length, 'input');
   const more = details(summary(title), list);
   more.open = !next;
   const addAll = async () => {
@@ -129,84 +172,6 @@ async function showInputs(parent, job, signal) {
   parent.append(more);
 }
 
-function chunkTable(chunks, link, nameOf) {
-  const output = ({ stdout, stderr, outputs }) => {
-    const bytes = pieceLength(stdout) + pieceLength(stderr);
-    // `outputs` is null while storage cannot list them.
-    const files = outputs ? outputs.length > 0 && plural(outputs.length, 'file') : 'files';
-    return [bytes > 0 && size(bytes), files].filter(Boolean).join(', ');
-  };
-  const columns = [
-    ['Chunk', ({ chunk }) => a({ href: link(chunk) }, `${chunk}`), 'number'],
-    [
-      'State',
-      (chunk) => [stateLabel(chunk.state), chunk.attempt > 1 && span({ class: 'quiet' }, ` attempt ${chunk.attempt}`)],
-    ],
-    ['Exit', exitText, 'number'],
-    ['Node', ({ node }) => nameOf(node)],
-    ['Started', (chunk) => timeAgo(chunk.started_at), 'number'],
-    ['Duration', (chunk) => chunk.started_at && duration(elapsed(chunk.started_at, chunk.finished_at)), 'number'],
-    ['CPU time', (chunk) => chunk.cpu_us !== null && duration(chunk.cpu_us / 1e6), 'number'],
-    ['Memory', (chunk) => chunk.max_rss_bytes !== null && size(chunk.max_rss_bytes), 'number'],
-    ['Output', output, 'number'],
-  ];
-  return table('Results', columns, chunks, ({ chunk }) => `chunk-${chunk}`);
-}
-
-/** Shows the job's chunks in `main` and returns a function that updates them. */
-async function showChunks(main, job, after, signal) {
-  const nameOf = await nodeNames(signal);
-  const numbers = numbersOf(job);
-  const link = (number) => `#/jobs/${job.number}/${number}`;
-  const bricks = wall(numbers, link, signal);
-  const [failed, times, list, pictures] = [div(), div(), div(), div()];
-  main.append(
-    section(h2('Chunks'), bricks.element, failed),
-    section(h2('Timeline'), times),
-    section(
-      { id: 'results' },
-      div({ class: 'head' }, h2('Results'), a({ class: 'button', href: urlOf(`${jobPath(job.id)}/results`) }, 'Download all files')),
-      pictures,
-      list,
-    ),
-  );
-
-  const loadWall = async () => {
-    const response = await request('GET', `${jobPath(job.id)}/states`, { signal });
-    const states = new Uint8Array(await response.arrayBuffer());
-    bricks.show(states);
-    const found = [];
-    const next = (from) => states.indexOf(STATES.indexOf('failed'), from);
-    for (let at = next(0); at >= 0 && found.length <= FAILED_LINKS; at = next(at + 1)) found.push(numbers.number(at));
-    const links = found.slice(0, FAILED_LINKS).map((number) => [' ', a({ href: link(number) }, `${number}`)]);
-    render(failed, links.length > 0 && p({ class: 'note' }, 'Failed:', links, found.length > FAILED_LINKS && ' …'));
-  };
-  /** Returns a function that loads a page of chunks and passes it to `use`. It does nothing once all are completed. */
-  const chunkLoader = (limit, from, use) => {
-    let isDone = false;
-    return async () => {
-      if (isDone) return;
-      const query = `limit=${limit}${from ? `&after=${from}` : ''}`;
-      const { rows, next } = await getPage(`${jobPath(job.id)}/chunks?${query}`, signal);
-      isDone = rows.every((chunk) => isCompleted(chunk) && chunk.outputs);
-      use(rows, next);
-    };
-  };
-  const loadTimeline = chunkLoader(TIMELINE_CHUNKS, null, (rows, next) => {
-    const open = (number) => (location.hash = link(number));
-    const note = next && p({ class: 'note' }, `Showing the first ${count(rows.length)} chunks.`);
-    render(times, note, timeline(rows, nameOf, open));
-  });
-  const loadList = chunkLoader(100, after, (rows, next) => {
-    render(list, chunkTable(rows, link, nameOf), pageLinks(`jobs/${job.number}`, after, next));
-    const named = ({ chunk, outputs }) => outputs?.map((output) => ({ ...output, name: `${chunk}/${output.name}` })) ?? [];
-    render(pictures, gallery(rows.flatMap(named)));
-  });
-  await Promise.all([loadWall(), loadTimeline(), loadList()]);
-  const loaders = [throttled(loadWall), throttled(loadTimeline, 4000), throttled(loadList, 2000)];
-  return () => loaders.forEach((load) => load());
-}
-
 export async function open(main, { parts, query, signal }) {
   let job = await getJson(jobPath(parts[1]), signal);
   // A cluster without a ledger has no tasks.
@@ -214,24 +179,23 @@ export async function open(main, { parts, query, signal }) {
   let updateChunks = null;
   /** The chunk counts at the last update of the chunks. */
   let counts = JSON.stringify(job.chunks);
-  const [top, why, inputs] = [div(), div(), div()];
-  main.append(top, why, inputs);
+  const [top, why, about, inputs] = [div({ class: 'head' }), div(), div(), div()];
+  main.append(top, why, about, inputs);
   const isGraph = job.jobs !== null;
-  const explain = throttled(async () => {
-    if (isGraph) return;
-    const isClear = job.chunks.failed === 0 && (job.chunks.waiting === 0 || job.chunks.running > 0) && !job.reason;
-    render(why, !isClear && explanation(await getJson(`${jobPath(job.id)}/explain`, signal)));
-  }, 2000);
+  const explained = Promise.withResolvers();
+  const explainAgain = throttled(() => isGraph || explain(why, job, signal).finally(explained.resolve), 2000);
   const draw = () => {
-    render(top, head(job, run?.task_id));
+    render(top, head(job));
+    render(about, facts(job, run?.task_id));
     // The progress shows in the tab's title, too.
     const percent = Math.floor((100 * completedChunks(job)) / job.chunks.total);
     document.title = `${job.exit === null ? `${percent} %` : job.state} · ${isGraph ? 'Graph' : 'Job'} ${job.number} · Ziggurat`;
   };
   const onJob = (changed) => {
-    job = changed;
+    // Events do not have the spec.
+    job = { ...job, ...changed };
     draw();
-    explain();
+    explainAgain();
     if (!updateChunks || JSON.stringify(job.chunks) === counts) return;
     counts = JSON.stringify(job.chunks);
     updateChunks();
@@ -241,14 +205,22 @@ export async function open(main, { parts, query, signal }) {
   if (isGraph) feed.addEventListener('job', ({ detail }) => detail.graph === job.number && load(), { signal });
   feed.addEventListener('jobs', () => job.exit === null && load(), { signal });
   feed.addEventListener('refresh', load, { signal });
-  feed.addEventListener('status', () => job.exit === null && draw(), { signal });
+  const onStatus = () => {
+    if (job.exit !== null) return;
+    draw();
+    if (isStalled(job)) explainAgain();
+    if (job.chunks.running > 0) updateChunks?.();
+  };
+  feed.addEventListener('status', onStatus, { signal });
 
   draw();
   if (isGraph) return showGraph(main, job, signal);
-  explain();
+  explainAgain();
+  setTimeout(explained.resolve, EXPLANATION_WAIT_MS);
+  await explained.promise;
   attempt(() => showInputs(inputs, job, signal));
   // A job of one chunk shows its log at once.
   if (job.chunks.total === 1) return showResult(main, job, numbersOf(job).number(0), signal);
-  updateChunks = await showChunks(main, job, query.get('after'), signal);
+  updateChunks = await showChunks(main, job, query, signal);
   onJob(job);
 }

@@ -1,15 +1,17 @@
 // The list of jobs, newest first, with a search. The jobs of a graph appear here only as search results.
 
-import { getPage } from './api.js';
+import { getJson, getPage, owns } from './api.js';
 import { html, oncePerFrame, placeholder, render, stretched, svg, table } from './element.js';
 import { beforeEvents, feed, throttled } from './feed.js';
-import { ago, count, duration, elapsed, localTime, plural } from './text.js';
+import { accountName, ago, count, duration, elapsed, localTime, plural } from './text.js';
 
 const { a, code, div, h1, input, option, p, search, select, span, time } = html;
 
 const ROWS = 100;
 /** Rows per request during a search. It is large because most rows will not match. */
 const SEARCHED_ROWS = 1000;
+/** Number of waiting jobs in a list whose reasons are requested. */
+const REASONS_MAX = 10;
 /** The states shown in a progress bar, in order. Its background stands for waiting chunks. */
 const BAR_STATES = ['finished', 'running', 'failed', 'aborted', 'canceled'];
 
@@ -46,18 +48,51 @@ function completed(job) {
   ];
 }
 
-const commandOf = ({ command, jobs, name }) => [
-  name && span({ class: 'name' }, name),
-  jobs === null ? code(command) : `graph of ${plural(jobs, 'job')}`,
-];
+/** True for a job of Python's `Executor`, whose command only starts the runner: see `ARGUMENTS` in wave.py. */
+export const isPython = ({ command }) => command.includes("-c import os,sys; sys.path.insert(0,os.environ['ZG_INPUT_DIR']");
+
+/** The jobs of other accounts are listed without name and command, and cannot be opened unless they are shared. */
+const isPrivate = (job) => !owns(job) && !job.name && !job.command;
+
+function commandOf(job) {
+  if (isPrivate(job)) return span({ class: 'quiet' }, 'private');
+  const name = job.name && [span({ class: 'name' }, job.name), ' '];
+  if (job.jobs !== null) return [name, `graph of ${plural(job.jobs, 'job')}`];
+  return [name, isPython(job) ? 'Python calls' : code(job.command)];
+}
+
+/** The reasons of waiting jobs, by their UUIDs. */
+let reasons = new Map();
+
+/** Keeps the reasons for waiting up to date. `listed` returns the jobs in a table, and `draw` shows that table. */
+export function watchReasons(listed, draw, signal) {
+  const load = throttled(async () => {
+    const waiting = listed().filter((job) => job.state === 'waiting' && job.jobs === null && !isPrivate(job));
+    const found = new Map();
+    for (const { id } of waiting.slice(0, REASONS_MAX)) {
+      found.set(id, (await getJson(`/api/v1/jobs/${id}/explain`, signal)).detail);
+    }
+    reasons = found;
+    if (found.size) draw();
+  }, 3000);
+  feed.addEventListener('status', load, { signal });
+  load();
+}
+
+/** A job that has not started shows the first clause of its reason in place of an empty bar. */
+function progressOf(job) {
+  const reason = job.state === 'waiting' && (reasons.get(job.id) ?? job.reason);
+  return reason ? span({ title: reason }, reason.split(/[.;] /)[0]) : progressBar(job);
+}
 
 export function jobTable(jobs, label = 'Jobs, newest first') {
   if (!jobs.length) return placeholder('No jobs yet. Submit one with “Run”, or from a shell:', 'zg submit -- echo hi');
   const columns = [
-    ['Job', (job) => a({ href: `#/jobs/${job.number}` }, `${job.number}`), 'number'],
+    ['Job', (job) => (isPrivate(job) ? `${job.number}` : a({ href: `#/jobs/${job.number}` }, `${job.number}`)), 'number'],
     ['Command', commandOf, 'wide'],
+    ['Owner', (job) => accountName(job.owner)],
     ['State', (job) => stateLabel(job.state)],
-    ['Progress', progressBar, 'progress'],
+    ['Progress', progressOf, 'progress'],
     ['Completed', completed, 'number'],
     ['Duration', (job) => job.started_at && duration(elapsed(job.started_at, job.finished_at)), 'number'],
     ['Submitted', (job) => timeAgo(job.submitted_at), 'number'],
@@ -77,7 +112,8 @@ function matcher(text, state) {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
   return (job) => {
     if (state ? job.state !== state : !words.length && job.graph !== null) return false;
-    const fields = [job.number, job.id, job.name, job.command, job.state, job.chunks.failed > 0 && 'failed'];
+    const failed = job.chunks.failed > 0 ? 'failed' : '';
+    const fields = [job.number, job.id, job.name, job.command, accountName(job.owner), job.state, failed];
     const searched = fields.join(' ').toLowerCase();
     return words.every((word) => searched.includes(word));
   };
@@ -110,7 +146,7 @@ export async function open(main, { query, signal }) {
   const field = input({
     type: 'search',
     'aria-label': 'Search jobs',
-    placeholder: 'Search by name, command or state',
+    placeholder: 'Search by name, command or owner',
     value: query.get('q') ?? '',
   });
   const choice = select(
@@ -183,4 +219,5 @@ export async function open(main, { query, signal }) {
   feed.addEventListener('jobs', ({ detail }) => onJobs(detail.toReversed()), { signal });
   feed.addEventListener('refresh', () => load().catch(() => {}), { signal });
   await load();
+  watchReasons(() => jobs, drawSoon, signal);
 }

@@ -3,11 +3,11 @@
 // Each view is a module with `open(main, { parts, query, signal })`, which fills `main` and returns when there is something
 // to show. `signal` aborts when the user leaves the view.
 
-import { signIn, signOut } from './api.js';
+import { caller, loadCaller, mayWrite, signIn, signOut } from './api.js';
 import { errorBox, html, notify } from './element.js';
 import { beforeEvents, connect, feed } from './feed.js';
 import './history.js';
-import { ago, elapsed } from './text.js';
+import { accountName, ago, elapsed } from './text.js';
 
 const VIEWS = {
   '': 'overview',
@@ -33,6 +33,11 @@ function moduleOf([name, id, chunk]) {
   return Object.hasOwn(VIEWS, name) && VIEWS[name];
 }
 
+function showCaller() {
+  document.querySelector('#caller').textContent = accountName(caller.account) + (mayWrite() ? '' : ', read only');
+  document.querySelector('#run').hidden = !mayWrite();
+}
+
 const showView = () => beforeEvents(openView());
 
 async function openView() {
@@ -46,7 +51,8 @@ async function openView() {
   try {
     const name = moduleOf(parts);
     if (!name) throw new Error(`Page not found: “${path}”`);
-    const module = await import(`./${name}.js`);
+    const [module] = await Promise.all([import(`./${name}.js`), loadCaller(signal)]);
+    showCaller();
     await module.open(main, { parts: parts.map(decodeURIComponent), query: new URLSearchParams(query), signal });
   } catch (error) {
     if (signal.aborted) return;
@@ -120,7 +126,12 @@ document.querySelector('#switch-theme').onclick = switchTheme;
 document.querySelector('#show-help').onclick = showHelp;
 document.querySelector('#sign-out').onclick = signOut;
 document.addEventListener('keydown', onKey);
-// An address with a token starts a new session.
-addEventListener('hashchange', () => (location.hash.startsWith('#token=') ? location.reload() : showView()));
+addEventListener('hashchange', ({ oldURL }) => {
+  // An address with a token starts a new session.
+  if (location.hash.startsWith('#token=')) return location.reload();
+  // A view may have added the user's choices to its address.
+  shown = new URL(oldURL).hash;
+  showView();
+});
 signIn().then(connect, connect);
 showView();

@@ -1,18 +1,19 @@
-// All nodes with their state, and buttons to drain them.
+// All nodes with their state and what is free on them, or one node in detail.
 
-import { getJson, postJson } from './api.js';
-import { attempt, copyButton, html, notify, placeholder, render, table } from './element.js';
+import { getJson, mayAdminister, postJson } from './api.js';
+import { attempt, copyButton, definitions, html, notify, placeholder, render, table } from './element.js';
 import { currentStatus, feed, throttled } from './feed.js';
 import { stateLabel, timeAgo } from './jobs.js';
 import { byName, nodeStatus } from './overview.js';
-import { count, duration, elapsed, size } from './text.js';
+import { count, duration, elapsed, localTime, pairTexts, size } from './text.js';
 
-const { a, button, div, h1, h2, section, span } = html;
+const { a, button, code, div, h1, h2, p, section, span } = html;
 
-const ROLES = ['master', 'loadbalancer', 'storage', 'gateway', 'worker'];
+/** The roles other than worker, in the order in which they are listed. */
+const ROLES = ['master', 'loadbalancer', 'storage', 'gateway'];
 
-function drainButton({ id, name, state }) {
-  if (state === 'lost') return false;
+function drainButton({ id, name, role, state }) {
+  if (!mayAdminister() || state === 'lost' || !['worker', 'storage'].includes(role)) return false;
   const isDraining = state === 'draining';
   // Running chunks continue, so there is nothing to confirm.
   const toggle = () =>
@@ -23,25 +24,45 @@ function drainButton({ id, name, state }) {
   return button({ type: 'button', class: 'small', onclick: toggle }, isDraining ? 'Undrain' : 'Drain');
 }
 
-const COLUMNS = [
-  ['Node', (node) => a({ href: `#/nodes/${node.name}` }, node.name)],
+/** `3 of 8`, where running chunks hold the rest. Nothing if the node offers none, or is lost. */
+function free(node, total, held, format) {
+  if (total === 0 || node.state === 'lost') return false;
+  return [format(Math.max(total - held, 0)), span({ class: 'quiet' }, ` of ${format(total)}`)];
+}
+
+const FREE = [
+  ['Free CPUs', (node) => free(node, node.cpus, node.held.cpus, count), 'number'],
+  ['Free memory', (node) => free(node, node.memory_bytes, node.held.memory_bytes, size), 'number'],
+  ['Free GPUs', (node) => free(node, node.gpus, node.held.gpus, count), 'number'],
+];
+
+const stateOf = (node) => [stateLabel(node.state), ' ', node.state === 'up' && nodeStatus(node)];
+const labelsOf = ({ labels }) => pairTexts(labels).join(', ');
+const silenceOf = (node) => node.silent_s >= 1 && `${duration(node.silent_s)} ago`;
+const lagOf = (node) => node.entries_behind > 0 && `${count(node.entries_behind)} entries`;
+
+const NAME = ['Node', (node) => a({ href: `#/nodes/${node.name}` }, node.name)];
+const WORKER_COLUMNS = [
+  NAME,
+  ['State', stateOf],
+  ['Running', (node) => count(node.chunks_running), 'number'],
+  ...FREE,
+  ['Labels', labelsOf],
+  ['Only for', (node) => node.account],
+];
+const OTHER_COLUMNS = [
+  NAME,
   ['Role', (node) => node.role],
-  ['State', (node) => [stateLabel(node.state), ' ', node.state === 'up' && nodeStatus(node)]],
-  [
-    'Running',
-    (node) => node.role === 'worker' && [count(node.chunks_running), span({ class: 'quiet' }, ` / ${node.cpus} CPUs`)],
-    'number',
-  ],
-  ['Memory', (node) => node.memory_bytes > 0 && size(node.memory_bytes), 'number'],
-  ['Last heartbeat', (node) => node.silent_s >= 1 && `${duration(node.silent_s)} ago`, 'number'],
-  ['Lag', (node) => node.entries_behind > 0 && `${count(node.entries_behind)} entries`, 'number'],
-  ['UUID', (node) => copyButton(node.id)],
-  ['Actions', (node) => ['worker', 'storage'].includes(node.role) && drainButton(node)],
+  ['State', stateOf],
+  ['Last heartbeat', silenceOf, 'number'],
+  ['Lag', lagOf, 'number'],
 ];
 
 const CHUNK_COLUMNS = [
   ['Job', ({ job }) => a({ href: `#/jobs/${job}` }, `${job}`), 'number'],
   ['Chunk', ({ job, chunk }) => a({ href: `#/jobs/${job}/${chunk}` }, `${chunk}`), 'number'],
+  ['CPUs in use', ({ load }) => load?.cpus.toFixed(1), 'number'],
+  ['Memory in use', ({ load }) => load && size(load.memory_bytes), 'number'],
   ['Attempt', ({ attempt }) => attempt, 'number'],
   ['Started', (chunk) => timeAgo(chunk.started_at), 'number'],
   ['Running for', (chunk) => chunk.started_at && duration(elapsed(chunk.started_at)), 'number'],
@@ -52,29 +73,57 @@ async function showRunning(list, name, signal) {
   const load = async () => {
     const chunks = await getJson(`/api/v1/nodes/${encodeURIComponent(name)}/chunks`, signal);
     const rows = table(`Running on ${name}`, CHUNK_COLUMNS, chunks, ({ job, chunk }) => `chunk-${job}-${chunk}`);
-    render(list, chunks.length ? rows : placeholder('No chunks are running on this node.'));
+    render(list, chunks.length ? rows : placeholder('No chunks that you may see are running on this node.'));
   };
   feed.addEventListener('status', throttled(load, 2000), { signal });
   await load();
 }
 
-export async function open(main, { parts, signal }) {
-  const list = div();
-  main.append(h1('Nodes'), list);
-  const draw = ({ nodes }) => {
-    const sorted = nodes.toSorted(
-      (one, other) => ROLES.indexOf(one.role) - ROLES.indexOf(other.role) || byName(one, other),
-    );
-    render(
-      list,
-      table('Nodes', COLUMNS, sorted, ({ name }) => (name === parts[1] ? 'chosen' : `node-${name}`)),
-    );
+function allNodes(nodes) {
+  const list = (label, columns, rows) => {
+    const actions = mayAdminister() ? [['Actions', drainButton, 'actions']] : [];
+    return section(h2(label), table(label, [...columns, ...actions], rows, ({ id }) => `node-${id}`));
+  };
+  const sorted = nodes.toSorted((one, other) => ROLES.indexOf(one.role) - ROLES.indexOf(other.role) || byName(one, other));
+  return [
+    h1('Nodes'),
+    list('Workers', WORKER_COLUMNS, sorted.filter(({ role }) => role === 'worker')),
+    list('Other nodes', OTHER_COLUMNS, sorted.filter(({ role }) => role !== 'worker')),
+  ];
+}
+
+const oneNode = (node) => [
+  div({ class: 'head' }, h1(a({ href: '#/nodes' }, 'Nodes'), ` ${node.name}`), span(stateOf(node)), drainButton(node)),
+  node.is_suspect && p({ class: 'problem' }, 'Several jobs fail on this worker that succeed elsewhere.'),
+  definitions([
+    ['Role', node.role],
+    ...FREE.map(([title, cell]) => [title, cell(node)]),
+    ['In use now', node.load && `${node.load.cpus.toFixed(1)} CPUs, ${size(node.load.memory_bytes)}`],
+    ['Labels', labelsOf(node)],
+    ['Pools', pairTexts(node.resources).join(', ')],
+    ['Only for', node.account],
+    ['Stops at', node.ends_at && localTime(node.ends_at)],
+    ['Sandbox', node.sandbox],
+    ['Last heartbeat', silenceOf(node)],
+    ['Lag', lagOf(node)],
+    ['UUID', [code(node.id), ' ', copyButton(node.id)]],
+  ]),
+  node.not_enforced.map((gap) => p({ class: 'note' }, `Not enforced: ${gap}`)),
+];
+
+export async function open(main, { parts: [, name], signal }) {
+  const content = div();
+  main.append(content);
+  const find = ({ nodes }) => nodes.find((node) => node.name === name);
+  const draw = (status) => {
+    if (!name) render(content, allNodes(status.nodes));
+    else render(content, find(status) ? oneNode(find(status)) : placeholder(`There is no node ${name}.`));
   };
   feed.addEventListener('status', ({ detail }) => draw(detail), { signal });
   const status = await currentStatus(signal);
   draw(status);
-  if (!status.nodes.some(({ name, role }) => name === parts[1] && role === 'worker')) return;
+  if (find(status)?.role !== 'worker') return;
   const running = div();
-  main.append(section(h2(`Running on ${parts[1]}`), running));
-  await showRunning(running, parts[1], signal);
+  main.append(section(h2('Running chunks'), running));
+  await showRunning(running, name, signal);
 }

@@ -3,7 +3,8 @@
 import { html, oncePerFrame, render } from './element.js';
 import { beforeEvents, currentStatus, feed, throttled } from './feed.js';
 import { plot, rate } from './history.js';
-import { insertJob, jobTable, newestJobs } from './jobs.js';
+import { insertJob, jobTable, newestJobs, watchReasons } from './jobs.js';
+import { shareTable, watchShares } from './shares.js';
 import { count, plural } from './text.js';
 
 const { a, b, div, h1, h2, i, li, p, section, small, span, strong, ul } = html;
@@ -21,9 +22,9 @@ const JOBS_SHOWN = 8;
 /** For a worker with more CPUs, each light stands for several. */
 const LIGHTS_MAX = 16;
 
-function lights({ cpus, chunks_running: running }) {
+function lights({ cpus, held }) {
   const shown = Math.min(Math.ceil(cpus), LIGHTS_MAX);
-  const lit = Math.min(shown, Math.ceil((running * shown) / Math.max(cpus, 1)));
+  const lit = Math.min(shown, Math.ceil((held.cpus * shown) / Math.max(cpus, 1)));
   return span(
     { class: 'lights', 'aria-hidden': 'true' },
     Array.from({ length: shown }, (_, at) => i({ class: at < lit && 'lit' })),
@@ -86,7 +87,7 @@ function rateText() {
 }
 
 export async function open(main, { signal }) {
-  const [figures, terraces, plots, jobs] = [div(), div(), div(), div()];
+  const [figures, terraces, plots, shares, jobs] = [div(), div(), div(), div(), div()];
   main.append(
     h1({ class: 'unseen' }, 'Overview'),
     figures,
@@ -95,6 +96,7 @@ export async function open(main, { signal }) {
       section({ 'aria-label': 'Nodes' }, terraces, p({ class: 'pages' }, a({ href: '#/nodes' }, 'All nodes'))),
       section({ 'aria-label': 'Recent activity' }, plots),
     ),
+    shares,
     section(div({ class: 'head' }, h2('Recent jobs'), a({ href: '#/jobs' }, 'All jobs')), jobs),
   );
 
@@ -143,4 +145,7 @@ export async function open(main, { signal }) {
   feed.addEventListener('jobs', ({ detail }) => onJobs(detail), { signal });
   draw(await currentStatus(signal));
   drawJobs();
+  watchReasons(() => newest, drawJobsSoon, signal);
+  // Shares matter only while several accounts compete.
+  await watchShares(signal, (rows) => render(shares, rows.length > 1 && section(h2('Shares'), shareTable(rows))));
 }

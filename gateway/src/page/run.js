@@ -1,8 +1,8 @@
 // The form that submits a job. It also shows the equivalent `zg submit` command.
 
-import { getJson, postJson, upload } from './api.js';
+import { getJson, mayWrite, postJson, upload } from './api.js';
 import { jobPath } from './chunk.js';
-import { attempt, formRow, html, notify, render } from './element.js';
+import { attempt, formRow, html, notify, placeholder, render } from './element.js';
 import { lines, pairs, quoted, words } from './text.js';
 
 const { button, code, details, div, form, h1, input, label, output, p, summary, textarea } = html;
@@ -48,8 +48,8 @@ function fill(fields, { command, hold, ...spec }) {
   if (Object.keys(spec).length) fields.other.value = JSON.stringify(spec, null, 2);
 }
 
-function row([name, title, placeholder, help, parse]) {
-  const attributes = { name, id: `field-${name}`, placeholder, spellcheck: 'false', autocomplete: 'off' };
+function row([name, title, example, help, parse]) {
+  const attributes = { name, id: `field-${name}`, placeholder: example, spellcheck: 'false', autocomplete: 'off' };
   const isLong = [lines, pairs, JSON.parse].includes(parse);
   return formRow(title, isLong ? textarea({ ...attributes, rows: 2 }) : input(attributes), help);
 }
@@ -76,6 +76,8 @@ function commandLine({ command, ...rest }) {
 }
 
 export async function open(main, { query, signal }) {
+  main.append(h1('Run a job'));
+  if (!mayWrite()) return main.append(placeholder('This token only allows reading. To create another:', 'zg token new'));
   const attributes = { name: 'command', id: 'field-command', rows: 2, placeholder: 'echo hi', spellcheck: 'false' };
   const command = textarea({ ...attributes, required: true, 'data-first': true });
   const [parsed, equivalent] = [output({ class: 'words', for: 'field-command' }), code()];
@@ -88,7 +90,7 @@ export async function open(main, { query, signal }) {
     p({ class: 'same' }, 'From a shell: ', equivalent),
     button({ class: 'main' }, 'Submit'),
   );
-  main.append(h1('Run a job'), whole);
+  main.append(whole);
   const fields = whole.elements;
   fields.input.after(div(picker, label({ class: 'button small', for: 'picker' }, 'Upload a file')));
 

@@ -1,6 +1,6 @@
 // Tasks, which are registered container images, and their runs. A run is a job, and is shown on the page of that job.
 
-import { getJson, getPage, postJson, request } from './api.js';
+import { caller, getJson, getPage, mayAdminister, mayWrite, postJson, request } from './api.js';
 import { attempt, confirmed, definitions, formRow, html, pageLinks, placeholder, render, table } from './element.js';
 import { feed, throttled } from './feed.js';
 import { stateLabel, timeAgo } from './jobs.js';
@@ -80,13 +80,14 @@ async function showTasks(main, after, signal) {
     const columns = [
       ['Task', ({ id, name }) => a({ href: `#/tasks/${id}` }, name)],
       ['Image', ({ repository }) => code(repository), 'wide'],
+      ['Owner', ({ owner }) => owner],
       ['Status', ({ status }) => statusLabel(status)],
     ];
     render(
       list,
       rows.length
         ? table('Tasks', columns, rows, ({ id }) => `task-${id}`)
-        : placeholder('No images yet. Register one below.'),
+        : placeholder(mayWrite() ? 'No images yet. Register one below.' : 'No images yet.'),
     );
     render(results, resultTable(page.rows), pageLinks('tasks', after, page.next));
   };
@@ -94,7 +95,7 @@ async function showTasks(main, after, signal) {
   main.append(
     h1('Tasks'),
     list,
-    section(h2('Register an image'), registration()),
+    section({ hidden: !mayWrite() }, h2('Register an image'), registration()),
     section({ id: 'results' }, h2('Runs'), results),
   );
   return load;
@@ -134,18 +135,20 @@ async function showTask(main, id, after, signal) {
       await request('DELETE', `/task/${id}/`);
       location.hash = '#/tasks';
     });
+  let mayChange = false;
   const load = async () => {
     const [task, { rows, next }] = await Promise.all([
       getJson(`/task/${id}/`, signal),
       getResults(`&task_id=${id}`, after, signal),
     ]);
+    mayChange = mayAdminister() || (mayWrite() && task.owner === caller.ledger_id);
     render(
       head,
       div(
         { class: 'head' },
         h1(a({ href: '#/tasks' }, 'Tasks'), ` ${task.name}`),
         statusLabel(task.status),
-        button({ type: 'button', class: 'grave', onclick: remove }, 'Remove'),
+        mayChange && button({ type: 'button', class: 'grave', onclick: remove }, 'Remove'),
       ),
       task.error && p({ class: 'problem' }, task.error),
       definitions([
@@ -168,8 +171,12 @@ async function showTask(main, id, after, signal) {
   );
   main.append(
     head,
-    section(h2('Run this task'), run),
-    section(h2('Refresh the image'), form({ onsubmit: refresh }, formRow('New image', repository), button('Refresh'))),
+    section({ hidden: !mayWrite() }, h2('Run this task'), run),
+    section(
+      { hidden: !mayChange },
+      h2('Refresh the image'),
+      form({ onsubmit: refresh }, formRow('New image', repository), button('Refresh')),
+    ),
     section({ id: 'results' }, h2('Runs'), results),
   );
   return load;

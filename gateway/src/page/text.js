@@ -8,6 +8,19 @@ export const count = (number) => grouped.format(number);
 /** `1 file`, `2 files`. */
 export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? '' : 's'}`;
 
+/** The API has no name for the account of the operators. */
+export const accountName = (account) => account ?? 'operator';
+
+export const isNumber = (value) => `${value}`.trim() !== '' && Number.isFinite(Number(value));
+
+const natural = new Intl.Collator('en', { numeric: true });
+
+/** Orders numbers by size, also if they are written as text, and before all other texts. */
+export function compare(one, other) {
+  if (isNumber(one) && isNumber(other)) return one - other;
+  return isNumber(other) - isNumber(one) || natural.compare(one, other);
+}
+
 export function size(bytes) {
   const unit = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), UNITS.length - 1);
   const value = bytes / 1024 ** unit;
@@ -16,7 +29,7 @@ export function size(bytes) {
 
 export function duration(seconds) {
   if (seconds < 0.0009995) return `${Math.max(0, Math.round(seconds * 1e6))} µs`;
-  if (seconds < 0.9995) return `${Number((seconds * 1000).toPrecision(2))} ms`;
+  if (seconds < 0.995) return `${Number((seconds * 1000).toPrecision(2))} ms`;
   if (seconds < 59.5) return `${Number(seconds.toPrecision(2))} s`;
   const [minutes, hours, days] = [60, 3600, 86400].map((unit) => Math.floor(seconds / unit));
   if (days) return `${days} d ${hours % 24} h`;
@@ -70,6 +83,13 @@ export const lines = (text) => text.match(/\S.*\S|\S/g) ?? [];
 /** An object from lines of the form `NAME=value`. */
 export const pairs = (text) => Object.fromEntries(lines(text).map((line) => line.split(/=(.*)/, 2)));
 
+/** The texts `NAME=value` for the fields of an object. */
+export const pairTexts = (object) => Object.entries(object).map((pair) => pair.join('='));
+
 /** Hours with three significant digits, or as a whole number. */
-export const usageHours = (hours) => (hours < 100 ? `${Number(hours.toPrecision(3))}` : count(Math.round(hours)));
+export function usageHours(hours) {
+  if (hours > 0 && hours < 0.001) return '< 0.001';
+  return hours < 100 ? `${Number(hours.toPrecision(3))}` : count(Math.round(hours));
+}
+
 export const usagePart = (used, held) => (held > 0 ? `${Math.round((100 * used) / held)} %` : '');

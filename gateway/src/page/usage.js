@@ -1,10 +1,11 @@
-// What jobs have held and used in the last 30 days, and the budgets.
+// The share of each account, what jobs have held and used in the last 30 days, and the budgets.
 
 import { getJson } from './api.js';
-import { html, placeholder, stretched, svg, table } from './element.js';
+import { html, placeholder, render, stretched, svg, table } from './element.js';
+import { shareTable, watchShares } from './shares.js';
 import { count, usageHours, usagePart } from './text.js';
 
-const { a, div, h1, h2, nav, span } = html;
+const { a, div, h1, h2, nav, p, section, span } = html;
 
 const DAYS = 30;
 const GROUPS = ['user', 'project', 'node'];
@@ -51,18 +52,26 @@ const BUDGET_COLUMNS = [
 
 export async function open(main, { parts, signal }) {
   const by = GROUPS.includes(parts[1]) ? parts[1] : GROUPS[0];
+  const shares = div();
+  const drawShares = (rows) =>
+    render(shares, rows.length ? shareTable(rows) : p({ class: 'note' }, 'No jobs are running or waiting.'));
   const [days, rows, budgets] = await Promise.all([
     getJson(`/api/v1/usage?by=day&days=${DAYS}`, signal),
     getJson(`/api/v1/usage?by=${by}&days=${DAYS}`, signal),
     getJson('/api/v1/budgets', signal),
+    watchShares(signal, drawShares),
   ]);
   const link = (group) => a({ href: `#/usage/${group}`, 'aria-current': group === by && 'page' }, `By ${group}`);
   main.append(
     h1('Usage'),
-    h2({ class: 'label' }, 'CPU hours per day'),
-    plot(days),
-    nav({ 'aria-label': 'Groups' }, GROUPS.map(link)),
-    rows.length ? table('Usage', columns(by), rows) : placeholder(`Nothing has run in ${DAYS} days.`, 'zg run -- true'),
-    ...(budgets.length ? [h2('Budgets'), table('Budgets', BUDGET_COLUMNS, budgets)] : []),
+    section(h2('Shares'), shares),
+    section(
+      h2(`The last ${DAYS} days`),
+      p({ class: 'label' }, 'CPU hours per day'),
+      plot(days),
+      nav({ 'aria-label': 'Groups' }, GROUPS.map(link)),
+      rows.length ? table('Usage', columns(by), rows) : placeholder(`Nothing has run in ${DAYS} days.`, 'zg run -- true'),
+    ),
+    ...(budgets.length ? [section(h2('Budgets'), table('Budgets', BUDGET_COLUMNS, budgets))] : []),
   );
 }

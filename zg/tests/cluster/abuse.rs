@@ -59,6 +59,22 @@ fn the_web_page_registers_an_image_runs_it_submits_a_job_and_cancels_one(dev: &D
     assert_eq!(output.code, Some(0), "{}\n{}", output.stderr, dev.logs());
 }
 
+/// Looks at each view of the web page as a user and as an operator, driven by `page_views.py`.
+#[test]
+fn the_web_page_shows_each_person_their_view() {
+    let dev = Dev::start(2);
+    dev.configure(&["worker1"], |settings| {
+        format!("labels = {{ site = 'north' }}\ngpus = [{{ uuid = 'GPU-a', minor = 0 }}]\n{settings}")
+    });
+    let (operator, ann) = (Http::of(&dev), Http::of_new_user(&dev, "ann"));
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/page_views.py");
+    let mut person = Command::new("/usr/bin/python3");
+    person.args(["-B", script, &format!("http://{}", operator.address), &operator.token, &ann.token]);
+    person.current_dir(dev.folder()).env("ZG", dev.command(&[]).get_program()).env("ZG_CLUSTER", &dev.cluster);
+    let output = run(&mut person);
+    assert_eq!(output.code, Some(0), "{}\n{}", output.stderr, dev.logs());
+}
+
 /// Announces a body of 10 GiB, sends 2 MiB of it, and returns the status of the response.
 fn response_to_a_large_body(http: &Http, line: &str, token: &str) -> String {
     let mut stream = TcpStream::connect(&http.address).expect("it listens");

@@ -248,9 +248,16 @@ def sees_a_job_end_while_a_response_is_under_way(person):
 def sees_the_last_minutes_after_a_reload(person):
     person.press("link", "Ziggurat")
     samples = "return document.querySelector('.plot path')?.getAttribute('d').split('H').length ?? 0"
-    before = person.until("plot", lambda: person.browser.execute_script(samples))
+    person.until("plot", lambda: person.browser.execute_script(samples) > 6)
+    # Without events, the page cannot collect new samples.
+    block = lambda urls: person.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": urls})
+    person.browser.execute_cdp_cmd("Network.enable", {})
+    block(["*/api/v1/events"])
     person.browser.refresh()
-    person.until("earlier plot", lambda: person.browser.execute_script(samples) >= before)
+    person.until("earlier plot", lambda: person.browser.execute_script(samples) > 6)
+    block([])
+    person.browser.refresh()
+    assert all("api/v1/events" in complaint for complaint in person.complaints())
 
 
 def cancels_a_job(person):
@@ -312,4 +319,5 @@ def main(url, token, image, folder, gateway):
         person.browser.quit()
 
 
-main(*sys.argv[1:])
+if __name__ == "__main__":
+    main(*sys.argv[1:])
