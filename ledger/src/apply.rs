@@ -8,7 +8,7 @@ use crate::record::{LedgerInput, RedactedRun};
 use crate::reply::{ensure, reject, require};
 use crate::table::accounts::AnsweredCommand;
 use crate::table::reservations::Purpose;
-use crate::{Digest, Kind, Machine, Name, PublicKey, Rejection, Reply, Result};
+use crate::{Digest, Kind, Name, OwnedWorker, PublicKey, Rejection, Reply, Result};
 
 /// Number of replies kept for each account.
 const REPLIES_MAX: usize = 16;
@@ -75,7 +75,7 @@ impl Ledger {
     }
 
     /// Applies a command that may offer a node. `machine` is the sender's worker that `offered_node` names.
-    pub fn apply_on(&mut self, bytes: &[u8], machine: Option<&Machine>, epoch_us: u64) -> Applied {
+    pub fn apply_on(&mut self, bytes: &[u8], machine: Option<&OwnedWorker>, epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         let checked = SignedCommand::decode(bytes).and_then(|command| Ok((command, self.check_command(&command)?)));
         let (command, key) = match checked {
@@ -141,7 +141,12 @@ impl Ledger {
     }
 
     /// Performs an action and returns its packed result. Every action checks everything before it changes anything.
-    fn perform(&mut self, command: &SignedCommand<'_>, key: PublicKey, machine: Option<&Machine>) -> Result<Vec<u8>> {
+    fn perform(
+        &mut self,
+        command: &SignedCommand<'_>,
+        key: PublicKey,
+        machine: Option<&OwnedWorker>,
+    ) -> Result<Vec<u8>> {
         let SignedCommand { account: sender, body, kind, .. } = *command;
         match require!(Kind::from_number(kind), "kind_unknown", "no command has kind {kind:#06x}") {
             Kind::RegisterAccount => return Ok(pack(&self.register_account(sender, body)?)),

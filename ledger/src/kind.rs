@@ -178,15 +178,14 @@ kinds! {
 impl Kind {
     /// Number of arguments that the specification has. A body may end before those that were appended later.
     pub(crate) fn first_arguments(self) -> usize {
-        let appended = match self {
-            Self::RegisterWorker => 2,
-            Self::DeleteWorker
-            | Self::AddProtocol
-            | Self::RegisterMarketWorker
-            | Self::ChangePrice
-            | Self::UnregisterMarketWorker => 1,
-            _ => 0,
-        };
+        let with_one = [
+            Self::DeleteWorker,
+            Self::AddProtocol,
+            Self::RegisterMarketWorker,
+            Self::ChangePrice,
+            Self::UnregisterMarketWorker,
+        ];
+        let appended = if self == Self::RegisterWorker { 2 } else { usize::from(with_one.contains(&self)) };
         self.action().arguments.len() - appended
     }
 

@@ -14,7 +14,7 @@ use crate::record::{JournalRecord, LedgerInput};
 use crate::table::accounts::{Account, Accounts, GATEWAY, OPERATOR};
 use crate::table::earnings::{Earning, Earnings, Work};
 use crate::table::jobs::Jobs;
-use crate::table::lease::Leases;
+use crate::table::lease::LeaseTable;
 use crate::table::market::Market;
 use crate::table::registry::Registry;
 use crate::table::reservations::Reservations;
@@ -67,7 +67,7 @@ pub struct Ledger {
     pub(crate) jobs: Jobs,
     pub(crate) earnings: Earnings,
     pub(crate) market: Market,
-    pub(crate) leases: Leases,
+    pub(crate) leases: LeaseTable,
     pub(crate) reservations: Reservations,
     pub(crate) tasks: Tasks,
 }
@@ -98,7 +98,7 @@ impl Ledger {
             jobs: Jobs { is_connected: true, ..Jobs::default() },
             earnings: Earnings::default(),
             market: Market::new(genesis.market.clone()),
-            leases: Leases::default(),
+            leases: LeaseTable::default(),
             reservations: Reservations {
                 is_started: genesis.has_reservations,
                 cancels_unprovisioned: genesis.cancels_unprovisioned,

@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::packed::pack;
 use crate::{
-    Address, CheckResult, Digest, Genesis, Login, Machine, MeteredWork, Name, NodeUuid, PublicKey, ResultState,
+    Address, CheckResult, Digest, Genesis, Login, MeteredWork, Name, NodeUuid, OwnedWorker, PublicKey, ResultState,
     StoredShard, TaskRunEnd,
 };
 
@@ -32,7 +32,7 @@ pub enum LedgerInput<'a> {
     /// These nodes are up.
     NodesUp(Vec<NodeUuid>),
     /// The bytes of a signed command that offers this node.
-    Offer(Cow<'a, [u8]>, Machine),
+    Offer(Cow<'a, [u8]>, OwnedWorker),
     /// The check of an agreement has ended, with these results.
     Checked(Address, Vec<(NodeUuid, CheckResult)>),
     /// The job of an agreement has ended.

@@ -36,9 +36,9 @@ pub enum ProjectCommand {
         name: AccountId,
     },
     /// Let an account charge jobs to a project
-    AddMember(Membership),
+    AddMember(ProjectMember),
     /// Stop an account from charging new jobs to a project
-    RemoveMember(Membership),
+    RemoveMember(ProjectMember),
     /// Remove a project; its usage stays, and its name cannot be used again
     Remove {
         /// The project
@@ -67,7 +67,7 @@ pub enum ProjectCommand {
 }
 
 #[derive(Args)]
-pub struct Membership {
+pub struct ProjectMember {
     /// The project
     name: AccountId,
     /// Name of the account
@@ -116,10 +116,10 @@ impl ProjectCommand {
                 }
                 name
             }
-            Self::AddMember(Membership { name, account }) => {
+            Self::AddMember(ProjectMember { name, account }) => {
                 connection.change_project(name, ProjectStep::AddMember(account)).map(|_| name)?
             }
-            Self::RemoveMember(Membership { name, account }) => {
+            Self::RemoveMember(ProjectMember { name, account }) => {
                 connection.change_project(name, ProjectStep::RemoveMember(account)).map(|_| name)?
             }
             Self::Remove { name } => {

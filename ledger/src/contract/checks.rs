@@ -14,7 +14,7 @@ use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
 use crate::record::LedgerInput;
 use crate::reply::ensure;
-use crate::table::agreement::{Address, Agreement, Check, CheckResult, Tester, majority};
+use crate::table::agreement::{Address, Agreement, AgreementCheck, CheckResult, Tester, majority};
 use crate::table::lease::LeaseUse;
 use crate::{Digest, Name, NodeUuid, Offer, Result};
 
@@ -141,12 +141,12 @@ impl Ledger {
                 self.close_lease(tester.lease);
             }
         }
-        let check = Check { seed: sha256(&[b"ZGK1", &self.chance(), &address]), start: self.height() };
+        let check = AgreementCheck { seed: sha256(&[b"ZGK1", &self.chance(), &address]), start: self.height() };
         self.market.agreement(address).check = has_tester.then_some(check);
     }
 
     /// The running checks, each with its agreement and the nodes that run it.
-    pub fn running_checks(&self) -> impl Iterator<Item = (Address, Check, Vec<NodeUuid>)> {
+    pub fn running_checks(&self) -> impl Iterator<Item = (Address, AgreementCheck, Vec<NodeUuid>)> {
         self.market.open.values().filter_map(|address| {
             let agreement = &self.market.agreements[address];
             let testers = self.current_testers(agreement).map(|tester| tester.node);

@@ -8,7 +8,7 @@ use crate::asset::AMOUNT_MAX;
 use crate::event::emit;
 use crate::ledger::Ledger;
 use crate::reply::{ensure, require};
-use crate::table::market::{HOUR_BLOCKS, Machine, NodeUuid, Offer, Prices, Reputation};
+use crate::table::market::{HOUR_BLOCKS, NodeUuid, Offer, OwnedWorker, Prices, Reputation};
 use crate::{Kind, Name, PublicKey, Rate, Result, SignedCommand};
 
 /// Maximum number of projects and accounts that an offer names.
@@ -102,7 +102,7 @@ impl Ledger {
         &mut self,
         command: &SignedCommand<'_>,
         pubkey: PublicKey,
-        machine: Option<&Machine>,
+        machine: Option<&OwnedWorker>,
     ) -> Result<u32> {
         let seller = command.account;
         let terms = OfferTerms::of(command).expect("the command makes an offer")?;

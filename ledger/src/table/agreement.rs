@@ -53,7 +53,7 @@ pub struct Tester {
 
 /// A short job that the workers and the testers of an agreement all run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, BorshSerialize, BorshDeserialize)]
-pub struct Check {
+pub struct AgreementCheck {
     /// The input of the job. Nobody knows it before the check starts.
     pub seed: Digest,
     /// Height at which it started.
@@ -87,7 +87,7 @@ pub struct Agreement {
     pub job: Option<[u8; 16]>,
     pub state: AgreementState,
     /// The check that is running.
-    pub check: Option<Check>,
+    pub check: Option<AgreementCheck>,
     /// Number of checks that have ended.
     pub checks: u64,
 }

@@ -10,7 +10,7 @@ use super::agreement::Address;
 use super::market::NodeUuid;
 use crate::{Name, Rate};
 
-/// The position of a lease in `Leases::all`.
+/// The position of a lease in `LeaseTable::all`.
 pub(crate) type LeaseId = usize;
 
 /// What a lease was bought for.
@@ -44,12 +44,12 @@ pub(crate) struct Lease {
 }
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub(crate) struct Leases {
+pub(crate) struct LeaseTable {
     pub(crate) all: Vec<Lease>,
     pub(crate) open: BTreeSet<LeaseId>,
 }
 
-impl Leases {
+impl LeaseTable {
     pub(crate) fn open_ones(&self) -> impl Iterator<Item = &Lease> {
         self.open.iter().map(|id| &self.all[*id])
     }

@@ -44,7 +44,7 @@ impl Default for MarketRules {
 
 /// A worker that the sender of a command owns, as the masters know it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub struct Machine {
+pub struct OwnedWorker {
     pub uuid: NodeUuid,
     /// Its name in orders. See `node_id`.
     pub node_id: String,
@@ -72,7 +72,7 @@ pub struct Offer {
     pub seller: Name,
     /// The key that has signed the offer. Letters to the worker are sealed for it.
     pub pubkey: PublicKey,
-    pub machine: Machine,
+    pub machine: OwnedWorker,
     /// The name that the market shows.
     pub name: String,
     /// The projects and accounts that it serves; empty = all.

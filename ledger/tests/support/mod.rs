@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use ed25519_dalek::{Signer, SigningKey};
-use ledger::{Admission, Applied, Asset, Genesis, Kind, Ledger, Machine, Name, NodeUuid, PublicKey};
+use ledger::{Admission, Applied, Asset, Genesis, Kind, Ledger, Name, NodeUuid, OwnedWorker, PublicKey};
 
 pub const CLUSTER: [u8; 16] =
     [0, 0x11, 0x22, 0x33, 0x44, 0x55, 0x66, 0x77, 0x88, 0x99, 0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff];
@@ -85,10 +85,10 @@ pub fn node_of(worker: &str) -> NodeUuid {
 }
 
 /// A worker with 8 CPUs and 16 GiB of memory. The first one of account 43 is the node of the specification.
-pub fn machine(worker: &str) -> Machine {
+pub fn machine(worker: &str) -> OwnedWorker {
     let uuid = node_of(worker);
     let node_id = if worker == account_of(43) { NODE.into() } else { ledger::node_id(&uuid) };
-    Machine { uuid, node_id, name: worker.into(), cpus: 8, memory: 16_384 }
+    OwnedWorker { uuid, node_id, name: worker.into(), cpus: 8, memory: 16_384 }
 }
 
 /// Packs arguments that are given by name.
@@ -148,7 +148,7 @@ pub fn genesis() -> Genesis {
 }
 
 /// The worker that a command offers, as the masters would look it up.
-pub fn offered(command: &[u8]) -> Option<Machine> {
+pub fn offered(command: &[u8]) -> Option<OwnedWorker> {
     let (seller, node) = Ledger::offered_node(command)?;
     Some(machine(&if node.is_empty() { seller.to_string() } else { node }))
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// How long a step pauses before it tries again.
 const PAUSE: Duration = Duration::from_millis(100);
 
-pub struct Allocation {
+pub struct JobAllocation {
     directory: PathBuf,
     pub cpus: u32,
     /// The names of the job's GPUs.
@@ -26,7 +26,7 @@ pub struct StepHold {
     _locks: Vec<File>,
 }
 
-impl Allocation {
+impl JobAllocation {
     /// The allocation of the job that this process belongs to.
     pub fn of_this_job() -> Self {
         let variable = |name| std::env::var(name).unwrap_or_default();

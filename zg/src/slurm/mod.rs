@@ -37,9 +37,10 @@ const PARTITION: &str = "main";
 const QOS: &str = "normal";
 
 type Command = fn(&Context, Vec<OsString>) -> CommandResult;
+type HelpText = fn() -> String;
 
 /// The name of each command, what it does, and its help text.
-const COMMANDS: [(&str, Command, fn() -> String); 9] = [
+const COMMANDS: [(&str, Command, HelpText); 9] = [
     ("sbatch", sbatch::execute, || options::help("sbatch [OPTIONS] [SCRIPT [ARGUMENTS]]")),
     ("srun", srun::execute, || options::help("srun [OPTIONS] COMMAND [ARGUMENTS]")),
     ("salloc", salloc, || format!("{NO_SALLOC}. {INSTEAD_OF_SALLOC}")),

@@ -14,10 +14,10 @@ use wire::resources::WHOLE;
 
 use super::super::context::CommandResult;
 use super::super::failure::Failure;
-use super::allocation::{Allocation, StepHold};
+use super::allocation::{JobAllocation, StepHold};
 use super::options::{check_nodes, count, is_given, text};
 use super::request::{appends, exports_all, memory, named_exports, tasks};
-use super::task::{self, Supervision, Task, TaskInput};
+use super::task::{self, StepTask, Supervision, TaskInput};
 use super::time::time_limit;
 use super::{pattern, place, user_name};
 
@@ -66,7 +66,7 @@ struct StepNeed {
 }
 
 impl StepNeed {
-    fn of(matches: &ArgMatches, job: &Allocation) -> Result<Self, Failure> {
+    fn of(matches: &ArgMatches, job: &JobAllocation) -> Result<Self, Failure> {
         // In Slurm, the job's number of tasks wins over the step's `--ntasks-per-node`.
         let tasks = count(matches, "ntasks")?.or(number("SLURM_NTASKS")).or(tasks(matches)?).unwrap_or(1);
         let own_cpus = count(matches, "cpus-per-task")?.or(number("SRUN_CPUS_PER_TASK"));
@@ -104,7 +104,7 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
     if let Some(option) = OF_JOB.into_iter().find(|option| is_given(matches, option)) {
         return Err(Failure::usage(format!("--{option} is not supported inside a job")).hint("Give it to sbatch"));
     }
-    let job = Allocation::of_this_job();
+    let job = JobAllocation::of_this_job();
     let need = StepNeed::of(matches, &job)?;
     let is_mpi = is_mpi(matches);
     let has_label = matches.get_flag("label") || number("SLURM_LABELIO").is_some();
@@ -119,7 +119,7 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
     if overlaps {
         hold.gpus = job.gpus[..need.gpus as usize].to_vec();
     }
-    let mut step = Step { matches, need, hold, files: BTreeMap::new() };
+    let mut step = StepLaunch { matches, need, hold, files: BTreeMap::new() };
     let mut tasks = Vec::new();
     for rank in 0..if is_mpi { 1 } else { step.need.tasks } {
         let width = (step.need.tasks - 1).to_string().len();
@@ -128,7 +128,7 @@ pub fn run(matches: &ArgMatches, command: &[OsString]) -> CommandResult {
             None => step.file("output", rank)?,
             file => file,
         };
-        tasks.push(Task {
+        tasks.push(StepTask {
             command: step.command(command, rank, is_mpi),
             input: step.input(rank)?,
             stdout: stdout.map_or_else(|| own_stream(std::io::stdout()), Ok)?,
@@ -147,7 +147,7 @@ fn own_stream(stream: impl AsFd) -> Result<File, Failure> {
     copy.map(File::from).map_err(|error| Failure::new(ErrorCode::System, error.to_string()))
 }
 
-struct Step<'a> {
+struct StepLaunch<'a> {
     matches: &'a ArgMatches,
     need: StepNeed,
     hold: StepHold,
@@ -155,7 +155,7 @@ struct Step<'a> {
     files: BTreeMap<PathBuf, File>,
 }
 
-impl Step<'_> {
+impl StepLaunch<'_> {
     fn directory(&self) -> &Path {
         Path::new(text(self.matches, "chdir").unwrap_or("."))
     }

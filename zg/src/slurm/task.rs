@@ -28,7 +28,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(50);
 /// Time from SIGTERM to SIGKILL at the step's time limit.
 const GRACE: Duration = Duration::from_secs(30);
 
-pub struct Task {
+pub struct StepTask {
     pub command: Command,
     pub input: TaskInput,
     pub stdout: File,
@@ -70,7 +70,7 @@ pub fn program(name: &OsStr, directory: &Path) -> OsString {
 }
 
 /// Returns the highest exit code of the tasks.
-pub fn run(tasks: Vec<Task>, supervision: &Supervision) -> CommandResult {
+pub fn run(tasks: Vec<StepTask>, supervision: &Supervision) -> CommandResult {
     catch_signals();
     let is_input_shared = tasks.iter().filter(|task| matches!(task.input, TaskInput::Own)).count() > 1;
     let (mut children, mut printers) = (Vec::new(), Vec::new());
@@ -88,8 +88,8 @@ pub fn run(tasks: Vec<Task>, supervision: &Supervision) -> CommandResult {
     code
 }
 
-fn start(task: Task, is_input_shared: bool, printers: &mut Vec<JoinHandle<()>>) -> Result<Child, Failure> {
-    let Task { mut command, input, stdout, stderr, label } = task;
+fn start(task: StepTask, is_input_shared: bool, printers: &mut Vec<JoinHandle<()>>) -> Result<Child, Failure> {
+    let StepTask { mut command, input, stdout, stderr, label } = task;
     command.stdin(match input {
         TaskInput::Own if is_input_shared => Stdio::piped(),
         TaskInput::Own => Stdio::inherit(),

@@ -203,7 +203,7 @@ def submits_a_job_again_with_a_change(person):
 def looks_at_a_graph(person):
     zg("submit", "--file", "map.toml")
     person.press("link", "Jobs")
-    person.until("finished graph", lambda: any("graph of 3 jobs finished" in row for row in person.rows("Jobs, newest first")))
+    person.until("finished graph", lambda: any("graph of 3 jobs operator finished" in row for row in person.rows("Jobs, newest first")))
     row = next(row for row in person.rows("Jobs, newest first") if "graph of 3 jobs" in row)
     number = int(row.split()[0])
     assert not any("join" in row for row in person.rows("Jobs, newest first"))

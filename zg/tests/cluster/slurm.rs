@@ -102,7 +102,9 @@ fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
     dev.wait_until("both have started", || [4, 5].iter().all(|it| output(*it).metadata().is_ok_and(|it| it.len() > 0)));
     slurm(dev, &format!("scontrol requeue 999999 {job}_5")).expect_error(1, &["999999"]);
     dev.wait_until("one has finished", || dev.job(&job)["chunks"]["finished"] == 1);
-    assert_eq!(lines(&output(5)), [format!("{job}0000000005"), format!("{job}0000000005 1")]);
+    let printed = lines(&output(5));
+    assert_eq!(printed[..2], [format!("{job}0000000005"), format!("{job}0000000005 1")]);
+    assert!(matches!(&printed[2..], [note] if note.contains("DUE TO JOB REQUEUE")), "{printed:?}");
     assert_eq!(lines(&output(4)).len(), 1);
     assert_eq!(dev.json(&["job", "requeue", &job])["job"]["requeued"], 1);
     dev.expect_finished(&job);
@@ -110,7 +112,7 @@ fn a_requeued_element_starts_again_under_its_id(dev: &Dev) {
 }
 
 fn a_signal_precedes_the_time_limit(dev: &Dev) {
-    dev.write("task.sh", "trap 'echo task; exit' USR1\nsleep 5 &\nwait\n");
+    dev.write("task.sh", "trap 'echo task; exit 0' USR1\nsleep 5 &\nwait\n");
     dev.write("warned.sh", "#!/bin/sh\ntrap 'echo script' USR1\nsrun -O -n 2 sh task.sh &\nwait\necho end\n");
     let cases = [("B:USR1@59", &["end", "script"][..]), ("USR1@59", &["end", "task", "task"])];
     for (signal, expected) in cases {

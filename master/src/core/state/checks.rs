@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use ledger::{Check, CheckResult};
+use ledger::{AgreementCheck, CheckResult};
 use wire::event::LogEvent;
 use wire::job::{JobAdditions, JobBody, JobCopy, JobSpec};
 use wire::{AccountId, Cause, ChunkRange, FixedPart, Hash, JobId, NodeId, Record, SubmitJob};
@@ -43,7 +43,7 @@ impl State {
         }
     }
 
-    fn start_check(&mut self, id: JobId, check: &Check, node: NodeId, applied: &mut AppliedEntry<'_>) {
+    fn start_check(&mut self, id: JobId, check: &AgreementCheck, node: NodeId, applied: &mut AppliedEntry<'_>) {
         let mut spec = JobSpec::of_command(self.ledger.as_ref().expect("it has checks").check_command_line());
         spec.name = b"check".to_vec();
         spec.command.environment.insert(b"CHECK_SEED".to_vec(), ledger::text::hex(&check.seed).into_bytes());
@@ -79,7 +79,7 @@ impl State {
 }
 
 /// The uuid of the job that runs a check on a node.
-fn job_of(check: &Check, node: NodeId) -> JobId {
+fn job_of(check: &AgreementCheck, node: NodeId) -> JobId {
     let hash = content::hash_bytes(&[&check.seed[..], &node.0].concat());
     JobId(ledger::copy_id(*hash.0.first_chunk().expect("a hash has 32 bytes"), 0))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ledger::{Applied, Genesis, Kind, Ledger, Machine, Name, PublicKey, SignedCommand, StoredShard, TaskRunEnd};
+use ledger::{Applied, Genesis, Kind, Ledger, Name, OwnedWorker, PublicKey, SignedCommand, StoredShard, TaskRunEnd};
 
 use wire::event::LogEvent;
 use wire::record::NodeRecord;
@@ -113,7 +113,7 @@ impl State {
     }
 
     /// Finds the worker that a seller offers, by its name or uuid. An empty word stands for the seller's only worker.
-    fn machine_of(&self, seller: Name, word: &str) -> Result<Machine, String> {
+    fn machine_of(&self, seller: Name, word: &str) -> Result<OwnedWorker, String> {
         let cluster = self.ledger.as_ref().map(Ledger::cluster_account);
         let is_own = |node: &&NodeRecord| {
             node.role == Role::Worker && self.owner_of_node(node.node).map(Name::of).or(cluster) == Some(seller)
@@ -135,7 +135,7 @@ impl State {
             ));
         }
         let (uuid, name) = (node.node.0, node.name.clone());
-        Ok(Machine {
+        Ok(OwnedWorker {
             uuid,
             node_id: ledger::node_id(&uuid),
             name,
