@@ -250,8 +250,8 @@ pub struct LocalIdentity {
 /// The open connections of one thread to holders.
 pub struct Holders {
     ourselves: LocalIdentity,
-    /// By endpoint.
-    open: BTreeMap<String, Holder>,
+    /// By endpoint and key: a new node may take over the address of another.
+    open: BTreeMap<(String, Option<ClientKey>), Holder>,
 }
 
 impl Holders {
@@ -260,16 +260,17 @@ impl Holders {
     }
 
     pub fn to(&mut self, address: &HolderAddress) -> Result<&mut Holder, EndpointError> {
-        if !self.open.contains_key(&address.endpoint) {
+        let place = (address.endpoint.clone(), address.key);
+        if !self.open.contains_key(&place) {
             let LocalIdentity { node, boot, certificate } = self.ourselves.clone();
             let holder = Holder::connect(node, boot, certificate, address)?;
-            self.open.insert(address.endpoint.clone(), holder);
+            self.open.insert(place.clone(), holder);
         }
-        Ok(self.open.get_mut(&address.endpoint).expect("inserted above"))
+        Ok(self.open.get_mut(&place).expect("inserted above"))
     }
 
     /// Closes the connections to all holders that are not in `addresses`.
     pub fn keep_only(&mut self, addresses: &[HolderAddress]) {
-        self.open.retain(|endpoint, _| addresses.iter().any(|address| address.endpoint == *endpoint));
+        self.open.retain(|(endpoint, key), _| addresses.iter().any(|it| it.endpoint == *endpoint && it.key == *key));
     }
 }
