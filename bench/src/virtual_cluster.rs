@@ -96,6 +96,7 @@ fn a_balancer(boots: u32, heartbeat_interval: Duration, now: Instant) -> LoadBal
         ..Default::default()
     };
     let config = loadbalancer::core::CoreConfig {
+        generation: 0,
         node: node_of(BALANCER),
         boot: BootNonce::new(boots, 0),
         name: "balancer".into(),

@@ -94,7 +94,7 @@ impl Cluster {
     }
 
     /// Makes a master the first in cluster.toml. Its other endpoints stay, because they may work from elsewhere.
-    pub(crate) fn put_first(&self, endpoint: &str, key: ClientKey) -> Result<(), ClientError> {
+    pub fn put_first(&self, endpoint: &str, key: ClientKey) -> Result<(), ClientError> {
         let first = Server { endpoint: endpoint.to_owned(), key };
         self.change_masters(|masters| {
             masters.retain(|master| *master != first);

@@ -159,6 +159,11 @@ impl Connection {
         &self.cluster
     }
 
+    /// True if a master does not know the key of this client, and has therefore refused the connection.
+    pub fn is_key_refused(&self) -> bool {
+        self.masters.peers().any(|peer| self.endpoint.is_refused(peer))
+    }
+
     /// The log position of the newest answer.
     pub fn position(&self) -> Position {
         self.position

@@ -4,7 +4,7 @@ use ledger::action::{self, text::from_uuid};
 use ledger::{Kind, Name, Rejection, Reply, View};
 use serde_json::Value;
 use wire::query::{LedgerAnswer, ReadJournal, ViewLedger};
-use wire::{FixedPart, LedgerCommand, ToClient};
+use wire::{FileAddress, FixedPart, LedgerCommand, ToClient};
 
 use crate::key::Secret;
 use crate::{ClientError, Connection};
@@ -58,7 +58,10 @@ impl Connection {
 
     /// Reads a part of the ledger's journal, starting at byte `position`. Returns no bytes at the end of the journal.
     pub fn journal(&mut self, position: u64) -> Result<Vec<u8>, ClientError> {
-        Ok(self.ask(&ReadJournal { position })?.bytes)
+        let part = self.ask(&ReadJournal { position })?;
+        let Some((file, start)) = part.file else { return Ok(part.bytes) };
+        let bytes = self.read_bytes(FileAddress { file, piece: None })?;
+        Ok(bytes.get(position.saturating_sub(start) as usize..).unwrap_or_default().to_vec())
     }
 
     /// Returns the cluster's UUID, which is part of all signed data. Its bytes are in the same order as in its text

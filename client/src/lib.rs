@@ -7,6 +7,7 @@
 pub mod account;
 mod allocator;
 pub mod argument;
+mod backup;
 mod batch;
 mod chunk;
 pub mod cluster;

@@ -279,6 +279,8 @@ pub fn node(node: &NodeRecord) -> NodeJson {
         held: HeldJson { cpus: whole(held.cpus_milli), memory_bytes: held.memory, gpus: whole(held.gpus_milli) },
         load: node.health.load.map(load),
         is_suspect: node.health.is_suspect,
+        disk: node.health.disk.word(),
+        version: Some(node.version.clone()).filter(|version| !version.is_empty()),
         not_enforced: not_enforced(node),
     }
 }

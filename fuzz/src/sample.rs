@@ -457,6 +457,7 @@ fn master_messages() -> Vec<Vec<u8>> {
         wire::SignalChunk { job_uuid: JOBS[0], attempt: 1, signal: 10, ..wire::SignalChunk::DEFAULT }
             .frame(MASTER, b""),
         wire::ChunkSignaled { request: 1, was_running: true, ..wire::ChunkSignaled::DEFAULT }.frame(MASTER, b""),
+        wire::MasterNotice { generation: 1, is_full: true, ..wire::MasterNotice::DEFAULT }.frame(MASTER, b""),
         session(MASTER),
         ExplainJob { request: 1, job_uuid: JOBS[0], ..ExplainJob::DEFAULT }.frame(MASTER, b""),
         SessionReply { request: 1, is_found: true, ..SessionReply::DEFAULT }.frame(MASTER, b"line"),

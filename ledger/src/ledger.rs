@@ -153,6 +153,21 @@ impl Ledger {
         self.epoch_us / 1_000_000
     }
 
+    /// When the current block began, in seconds since 1970.
+    pub fn block_epoch(&self) -> u64 {
+        self.block_us / 1_000_000
+    }
+
+    /// True if nothing waits for a block until this time, in seconds since 1970. Blocks can then be rare.
+    pub fn is_idle_until(&self, epoch: u64) -> bool {
+        let is_market_idle =
+            self.market.offers.is_empty() && self.market.open.is_empty() && self.leases.open.is_empty();
+        let is_all_paid =
+            (self.jobs.metered.is_empty() || !self.jobs.is_connected) && self.payable_debts().next().is_none();
+        let is_due = self.reservations.due.first().is_some_and(|(at, _)| *at <= epoch);
+        is_market_idle && is_all_paid && !is_due && self.logged.is_empty()
+    }
+
     pub(crate) fn advance_time(&mut self, epoch_us: u64) {
         self.epoch_us = self.epoch_us.max(epoch_us);
     }

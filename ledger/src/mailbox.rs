@@ -95,6 +95,11 @@ impl Mailbox {
         Ok(id)
     }
 
+    /// True if a letter has not expired at this height.
+    pub fn has_letters(&self, height: u64) -> bool {
+        self.letters.values().any(|letter| letter.expires >= height)
+    }
+
     /// Deletes expired letters, at most once per block.
     fn clear(&mut self, height: u64) {
         if self.cleared_at < height {

@@ -47,6 +47,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         public_key,
         pid: std::process::id(),
         masters,
+        generation: endpoint.generation(),
         timings: config.timings,
     };
     let clock = Clock::new();
@@ -65,10 +66,10 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         while !actions.is_empty() {
             std::mem::swap(&mut actions, &mut due);
             for action in due.drain(..) {
-                perform(&mut endpoint, action, &mut load_balancer, config, now, &mut actions);
+                perform(&mut endpoint, action, &mut load_balancer, now, &mut actions);
             }
         }
-        endpoint.check_membership()?;
+        endpoint.check_membership(load_balancer.master_link())?;
         exporter.publish(|to| {
             metrics::report(&load_balancer, to);
             endpoint.traffic().write_metrics(to);
@@ -80,14 +81,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
 }
 
 /// Performs an action, and reports its result to the core.
-fn perform(
-    endpoint: &mut Endpoint,
-    action: Action,
-    core: &mut LoadBalancer,
-    config: &Config,
-    now: Instant,
-    actions: &mut Vec<Action>,
-) {
+fn perform(endpoint: &mut Endpoint, action: Action, core: &mut LoadBalancer, now: Instant, actions: &mut Vec<Action>) {
     match action {
         Action::Send { to, frame } => match endpoint.send(to, frame) {
             Ok(()) => {}
@@ -101,7 +95,7 @@ fn perform(
             }
         }
         Action::Disconnect { peer } => endpoint.disconnect(peer),
-        Action::Remember { contacts } => endpoint.remember(&config.dir, &contacts),
+        Action::Remember { contacts } => endpoint.remember(&contacts),
         Action::Note(note) => tracing::info!("{note}"),
     }
 }

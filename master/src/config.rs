@@ -56,6 +56,8 @@ pub struct Config {
     /// With less free disk space, new jobs are refused; with less than a quarter of it, all writes.
     #[serde(default = "default_free_bytes_min")]
     pub free_bytes_min: u64,
+    /// Directory into which it writes a backup each day. The last seven are kept. Default: none.
+    pub backup_dir: Option<PathBuf>,
     /// Time limits, and the interval of snapshots.
     #[serde(default)]
     pub timings: Timings,
@@ -69,13 +71,20 @@ pub struct Config {
     /// How long ended jobs and unused files are kept.
     #[serde(default)]
     pub retention: Retention,
+    /// The text of this file, for backups.
+    #[serde(skip)]
+    pub text: String,
 }
 
 impl Config {
     pub fn load(path: &Path) -> Result<Self, SettingsError> {
         let mut config: Self = node::settings::load(path)?;
-        let Self { dir, certificate, certificates_dir, receipt_key, .. } = &mut config;
-        node::settings::resolve(path, [dir, certificate, receipt_key].into_iter().chain(certificates_dir));
+        let Self { dir, certificate, certificates_dir, receipt_key, backup_dir, .. } = &mut config;
+        node::settings::resolve(
+            path,
+            [dir, certificate, receipt_key].into_iter().chain(certificates_dir).chain(backup_dir),
+        );
+        config.text = std::fs::read_to_string(path).unwrap_or_default();
         Ok(config)
     }
 }
@@ -208,7 +217,7 @@ pub struct Timings {
     pub results_interval_ms: Duration,
     /// Log entries between two snapshots.
     pub snapshot_entries: u64,
-    /// Time between two blocks of the ledger.
+    /// Time between two blocks of the ledger, while it has offers, leases or unpaid work.
     #[serde(deserialize_with = "node::settings::milliseconds")]
     pub ledger_tick_ms: Duration,
     /// Time after which a running chunk is added to the usage. Paid chunks are added five times as often.
@@ -245,12 +254,15 @@ pub struct Records {
     pub segment_chunks: u32,
     /// Memory for records that are not archived. When it is full, results must wait.
     pub bytes_max: u64,
+    /// Bytes of the ledger's journal that masters collect before they store them as a file.
+    pub journal_bytes: std::num::NonZeroUsize,
 }
 
 impl Default for Records {
     fn default() -> Self {
-        let Limits { segment_chunks, record_bytes_max, .. } = Limits::default();
-        Self { segment_chunks, bytes_max: record_bytes_max }
+        let Limits { segment_chunks, record_bytes_max, journal_bytes_max, .. } = Limits::default();
+        let journal_bytes = journal_bytes_max.try_into().expect("it is not zero");
+        Self { segment_chunks, bytes_max: record_bytes_max, journal_bytes }
     }
 }
 
@@ -314,6 +326,8 @@ pub struct CoreConfig {
     pub timings: Timings,
     pub retention: Retention,
     pub limits: Limits,
+    /// The text of the settings file, for backups.
+    pub settings: String,
 }
 
 impl CoreConfig {
@@ -337,6 +351,7 @@ impl CoreConfig {
             timings: Timings::default(),
             retention: Retention::default(),
             limits: Limits::default(),
+            settings: String::new(),
         }
     }
 }
@@ -372,6 +387,8 @@ pub struct Limits {
     pub definition_bytes_max: usize,
     /// Rows of recorded work per ledger shard. A shard with more rows is archived.
     pub shard_rows_max: usize,
+    /// Bytes of the ledger's journal in memory at which they move to a file.
+    pub journal_bytes_max: usize,
     /// Log size in bytes up to which entries are kept for lagging followers. Beyond it, they receive a snapshot.
     pub log_bytes_kept_max: usize,
 }
@@ -393,6 +410,7 @@ impl Default for Limits {
             record_bytes_max: 256 * MIB as u64,
             definition_bytes_max: 16 * MIB,
             shard_rows_max: 4096,
+            journal_bytes_max: MIB,
             log_bytes_kept_max: 128 * MIB,
         }
     }

@@ -1,11 +1,13 @@
 //! Runs a master: passes events to the core and performs its actions.
 
+mod daily_backups;
 mod data_dir;
 mod disk;
-mod journal;
 mod load_error;
 mod mark;
 mod metrics;
+mod panics;
+mod restore;
 mod segment;
 mod snapshot;
 
@@ -24,9 +26,11 @@ use wire::{ClientKey, Duration, Instant, NodeId, PeerId, Role};
 use crate::config::{Config, CoreConfig, Limits};
 use crate::core::{Action, Core, Event, LogLevel, RecoverError};
 
+use daily_backups::{BackupNews, DailyBackups};
 use data_dir::DataDir;
 use disk::{DiskEvent, DiskThreads};
 use load_error::LoadError;
+pub use restore::StoppedMaster;
 use segment::SegmentStore;
 
 const EVENTS_PER_TURN_MAX: usize = 512;
@@ -69,8 +73,8 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let damaged = |what: &dyn Display| {
         format!(
             "{what}. This master may have lost acknowledged requests and cannot start. If other masters are running, \
-             replace it: zg node remove-master {node}, then zg invite master. If it was the only master, restore \
-             its directory from a backup; requests acknowledged since then are lost"
+             replace it: zg node remove-master {node}, then zg invite master. If it was the only master, use \
+             zg restore with a backup; requests acknowledged since then are lost"
         )
     };
     let (disk, recovered) = DiskThreads::open(&config.dir, config.free_bytes_min, &endpoint.bell())
@@ -101,14 +105,18 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         genesis: config.ledger.clone(),
         timings: config.timings.clone(),
         retention: config.retention.clone(),
+        settings: config.text.clone(),
         limits: Limits {
             segment_chunks: config.records.segment_chunks,
             record_bytes_max: config.records.bytes_max,
+            journal_bytes_max: config.records.journal_bytes.get(),
             ..Limits::default()
         },
     };
     let segments = SegmentStore::start(dir.identity.node, dir.identity.boot, own_certificate, &endpoint.bell())
         .map_err(|error| format!("cannot start a thread: {error}"))?;
+    let backups = config.backup_dir.clone().map(|dir| DailyBackups::start(dir, &config.name, &endpoint.bell()));
+    let backups = backups.transpose().map_err(|error| format!("cannot start a thread: {error}"))?;
     let clock = Clock::new();
     let now = clock.now();
     let core = Core::new(core_config, recovered, now).map_err(|source| match source {
@@ -132,8 +140,9 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let mut is_announced = false;
     while !stop.requested() {
         shell.turn();
+        backups.iter().for_each(|backups| shell.serve_backups(backups));
         exporter.publish(|to| {
-            metrics::write(&shell.core, &shell.disk.log_writes, to);
+            metrics::write(&shell.core, shell.now, &shell.disk.log_writes, to);
             shell.endpoint.traffic().write_metrics(to);
         });
         if let Some(why) = shell.halted.take() {
@@ -197,9 +206,6 @@ impl Shell {
             match event {
                 DiskEvent::Persisted(ticket) => self.step(Event::Persisted { ticket }),
                 DiskEvent::SnapshotSaved(ticket) => self.step(Event::SnapshotSaved { ticket }),
-                DiskEvent::JournalRead { to, request, bytes } => {
-                    self.step(Event::JournalRead { to, request, bytes: &bytes });
-                }
                 DiskEvent::Full => self.step(Event::DiskFull),
                 DiskEvent::Low(is_low) => self.step(Event::DiskLow { is_low }),
             }
@@ -218,6 +224,18 @@ impl Shell {
             self.step(Event::MasterUnreachable { node });
         }
         self.disk.forward();
+    }
+
+    fn serve_backups(&mut self, daily: &DailyBackups) {
+        if !self.core.is_up_to_date() {
+            return;
+        }
+        match daily.news.try_recv() {
+            // The thread waits for it, so the channel has room.
+            Ok(BackupNews::Wanted) => drop(daily.backups.try_send(self.core.backup().encode())),
+            Ok(BackupNews::Exists(at)) => self.step(Event::BackedUp { at }),
+            Err(_) => {}
+        }
     }
 
     /// Transfers leadership before the process ends, so that no election timeout is needed.
@@ -282,7 +300,12 @@ impl Shell {
 
     fn step(&mut self, event: Event<'_>) {
         let mut actions = std::mem::take(&mut self.actions);
-        self.core.step(event, self.now, self.clock.wall(), &mut actions);
+        if let Err(panic) = panics::caught(|| self.core.step(event, self.now, self.clock.wall(), &mut actions)) {
+            let state = self.core.state();
+            let cause = state.applying.map(|account| panics::poisoned(state.index, account) + "\n").unwrap_or_default();
+            node::log::print(tracing::Level::ERROR, &format!("{cause}{}\npanicked at {}", panic.message, panic.place));
+            std::process::abort();
+        }
         for action in actions.drain(..) {
             self.perform(action);
         }
@@ -309,8 +332,6 @@ impl Shell {
             Action::Persist(persist) => self.disk.persist(persist),
             Action::SaveSnapshot { ticket, index, bytes, .. } => self.disk.save_snapshot(ticket, index, bytes),
             Action::StoreSegment { ticket, bytes, nodes } => self.segments.store(ticket, bytes, nodes),
-            Action::Journal { records } => self.disk.write_journal(records),
-            Action::ReadJournal { to, request, position } => self.disk.read_journal(to, request, position),
             Action::Compact { index } => self.disk.compact(index),
             Action::Log { level: LogLevel::Debug, line } => tracing::debug!("{line}"),
             Action::Log { level: LogLevel::Info, line } => tracing::info!("{line}"),

@@ -343,7 +343,7 @@ fn a_wrong_clock_deletes_nothing_and_is_reported() {
             let (state, now) = (group.core(leader).state(), WALL + group.now.0);
             assert!(state.jobs.contains_key(&J1), "an ended job is kept for days");
             assert!(state.stamp.0.abs_diff(now) < 60_000_000, "{} s", (state.stamp.0 as i64 - now as i64) / 1_000_000);
-            let wrong = group.core(leader).status().clocks_wrong;
+            let wrong = group.core(leader).status(group.now).clocks_wrong;
             assert_eq!(wrong, [(master(0), (error / 1_000_000) as i32)]);
             group.crash(leader);
             group.run(SECONDS);
@@ -351,4 +351,24 @@ fn a_wrong_clock_deletes_nothing_and_is_reported() {
             group.run(SECONDS);
         }
     }
+}
+
+#[test]
+fn a_leader_with_a_stalled_disk_hands_over() {
+    let mut group = Group::new(3);
+    group.run(SECONDS);
+    let old = group.leader();
+    group.stalled.insert(old);
+    group.ask(old, &submit(1, J1, &a_spec(3)));
+    group.run(SECONDS);
+    assert_eq!((group.leader(), group.answers()), (old, vec![]));
+    group.run(SECONDS);
+    let new = group.leader();
+    assert_ne!(new, old);
+    group.ask(new, &submit(2, J1, &a_spec(3)));
+    group.run(SECONDS);
+    assert_eq!(group.answers().last(), Some(&(new, "1: job_accepted #2 number 1".into())));
+    group.stalled.clear();
+    group.run(SECONDS);
+    group.check_equal();
 }

@@ -17,14 +17,18 @@ const ANN: ClientKey = ClientKey([0xa1; 32]);
 const MINUTE: Duration = Duration::from_secs(60);
 
 fn with_ann() -> Scenario {
-    let (mut master, invitation) = (a_master().build(), ClientKey([0xa0; 32]));
+    add_ann(a_master().build())
+}
+
+pub fn add_ann(mut master: Scenario) -> Scenario {
+    let invitation = ClientKey([0xa0; 32]);
     master.receives(CLIENT_PEER, invite(invitation, "ann", Role::Client));
     master.receives_from(invitation, join(ANN, NodeId([0xa1; 16])));
     master
 }
 
 /// Ann invites the guest of an allocation, which joins. Returns its record.
-fn add_guest(master: &mut Scenario, number: u16) -> NodeRecord {
+pub fn add_guest(master: &mut Scenario, number: u16) -> NodeRecord {
     let key = |kind: u8| ClientKey(std::array::from_fn(|at| [kind, number as u8, (number >> 8) as u8][at % 3]));
     let (node, allocation) = (NodeId(*key(3).0.first_chunk().unwrap()), Some(format!("a-{number}")));
     let invitation = NewInvitation::new(account("ann"), key(1), Role::Worker, 3_600);

@@ -29,7 +29,7 @@ pub fn name(text: &str) -> Name {
     text.parse().expect("a valid name")
 }
 
-fn genesis() -> Genesis {
+pub fn genesis() -> Genesis {
     Genesis::new(vec![(name("operator"), ledger::action::public_key(&OPERATOR))])
 }
 
@@ -115,7 +115,7 @@ fn money(master: &Scenario) -> i64 {
 }
 
 #[test]
-fn a_ledger_is_created_once_and_adds_a_block_per_second() {
+fn a_ledger_is_created_once_and_adds_few_blocks_while_it_is_idle() {
     let mut master = a_master().build();
     master.wait(Duration::from_secs(3));
     assert!(master.core.state().ledger.is_none(), "no operators are configured");
@@ -123,9 +123,9 @@ fn a_ledger_is_created_once_and_adds_a_block_per_second() {
     assert!(replies[0].starts_with("1: error invalid_request #1: this cluster has no ledger"), "{replies:?}");
 
     let mut master = a_master().genesis(genesis()).build();
-    master.wait(Duration::from_millis(10_500));
+    master.wait(Duration::from_secs(1_250));
     let height = |master: &Scenario| master.core.state().ledger.as_ref().expect("the ledger exists").height();
-    assert!((9..=10).contains(&height(&master)), "{}", height(&master));
+    assert_eq!(height(&master), 10);
     let (cluster, number) = (master.core.state().cluster(), master.core.state().ledger.as_ref().unwrap().number());
     let mut master = master.crash_and_restart();
     master.wait(Duration::from_secs(1));
@@ -194,7 +194,7 @@ fn replaying_the_journal_restores_the_ledger() {
         master.receives(CLIENT_PEER, issue(&master, nonce, nonce));
         master.wait(Duration::from_millis(700));
     }
-    let (mut records, mut replay) = (&master.journal[..], Replay::default());
+    let (mut records, mut replay) = (&master.core.state().journal.tail[..], Replay::default());
     while let Some(record) = JournalRecord::decode(&mut records) {
         replay.take(record).unwrap();
     }
@@ -465,7 +465,7 @@ fn a_shard_with_too_many_rows_is_archived_permanently() {
     master.receives(CLIENT_PEER, pin_file(file.file, PinStep::Delete));
     assert!(master.core.state().files.get(file.file).is_some(), "the file cannot be deleted");
 
-    let (mut records, mut replay) = (&master.journal[..], Replay::default());
+    let (mut records, mut replay) = (&master.core.state().journal.tail[..], Replay::default());
     while let Some(record) = JournalRecord::decode(&mut records) {
         replay.take(record).unwrap();
     }
@@ -508,7 +508,7 @@ fn a_seller_offers_only_an_own_worker_that_can_build_the_sandbox() {
 fn the_journal_is_read_in_parts() {
     let mut master = a_master_with_money();
     master.wait(Duration::from_secs(5));
-    let whole = master.journal.clone();
+    let whole = master.core.state().journal.tail.clone();
     let mut read = |position: usize| master.asks(ReadJournal { position: position as u64 }).expect("a part").bytes;
     assert_eq!(read(0), whole);
     assert_eq!(read(9), whole[9..]);

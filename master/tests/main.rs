@@ -25,3 +25,4 @@ mod shell_master;
 mod succession;
 mod usage;
 mod watch;
+mod years;

@@ -2,10 +2,11 @@
 //! registration. With it, a process can restart while no master answers, and can find masters that are not in its
 //! settings.
 //!
-//! Each line is `master ENDPOINT KEY` or `key KEY ROLE NODE ACCOUNT`, with `-` for a revoked key's role.
+//! Each line is `generation NUMBER`, `master ENDPOINT KEY` or `key KEY ROLE NODE ACCOUNT`, with `-` for a revoked key's role.
 
 use std::fmt::Write;
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
@@ -17,7 +18,7 @@ use crate::disk::replace_file;
 const FILE: &str = "CONTACTS";
 
 pub(crate) fn save(dir: &Path, contacts: &Contacts) -> io::Result<()> {
-    let mut text = String::new();
+    let mut text = format!("generation {}\n", contacts.generation);
     for master in &contacts.masters {
         let _ = writeln!(text, "master {master}");
     }
@@ -41,9 +42,22 @@ pub(crate) fn load(dir: &Path) -> Contacts {
     };
     let masters = text.lines().filter_map(|line| line.strip_prefix("master "));
     Contacts {
+        generation: text.lines().find_map(|line| line.strip_prefix("generation ")?.parse().ok()).unwrap_or(0),
         masters: masters.filter_map(|address| MasterAddress::parse(address.as_bytes())).collect(),
         keys: text.lines().filter_map(|line| line.strip_prefix("key ")).filter_map(parse_key).collect(),
     }
+}
+
+/// Gives the node in `dir` a new address of a master. Returns false if it does not know that master. A node that runs
+/// notices this when it has no leader.
+pub fn move_master(dir: &Path, moved: &MasterAddress) -> io::Result<bool> {
+    let mut contacts = load(dir);
+    let Some(known) = contacts.masters.iter_mut().find(|known| known.key == moved.key) else { return Ok(false) };
+    known.clone_from(moved);
+    let owner = fs::metadata(dir.join(FILE))?;
+    save(dir, &contacts)?;
+    // Root may do this for the node of another user.
+    std::os::unix::fs::chown(dir.join(FILE), Some(owner.uid()), None).map(|()| true)
 }
 
 fn parse_key(line: &str) -> Option<AdmittedKey> {
@@ -75,6 +89,7 @@ mod tests {
         };
         let master = |endpoint: &str| MasterAddress { endpoint: endpoint.into(), key: ClientKey([9; 32]) };
         let contacts = Contacts {
+            generation: 7,
             masters: vec![master("tcp://10.0.0.1:7001"), master("ipc:///run/a b")],
             keys: vec![key(1, Role::Worker as u8, 0), key(2, Role::Client as u8, 77), key(3, 0, 0)],
         };

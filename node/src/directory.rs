@@ -60,6 +60,12 @@ impl ProcessDir {
         own.ok_or_else(|| JoinError::Directory { dir: self.0.display().to_string(), role })
     }
 
+    /// Creates the directory of a master whose certificate exists already.
+    pub fn write_certificate(&self, own: &Certificate) -> Result<(), JoinError> {
+        create_private(&self.0)?;
+        Ok(own.save_secret(self.0.join(CERTIFICATE))?)
+    }
+
     /// Refuses a directory with files that an interrupted join of this role has not written.
     pub(crate) fn check_unused(&self, role: Role) -> Result<(), JoinError> {
         let own = certificate_name(role);

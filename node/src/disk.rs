@@ -1,4 +1,4 @@
-//! Free disk space, how much of it each role leaves free, and how files are replaced.
+//! Free disk space, how much of it each role leaves free, whether a disk is stalled, and how files are replaced.
 //!
 //! Roles on the same disk stop in a fixed order as it fills up: first `zg dev` does not start, then storage refuses
 //! input files, then workers end the chunks that fill the disk, and last masters refuse new jobs. This leaves room for
@@ -6,8 +6,14 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use wire::{Duration, Instant};
+
+use crate::Clock;
 
 /// Default for the free bytes that a master needs to accept new jobs and files.
 pub const MASTER_FREE_BYTES_MIN: u64 = 64 << 20;
@@ -22,9 +28,59 @@ pub fn free_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(u64::MAX, |statvfs| statvfs.f_bavail.saturating_mul(statvfs.f_frsize))
 }
 
+/// True for the error of a write that has found no room.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// Size of the file system of `path` in bytes; 0 if it cannot be read.
 pub fn total_bytes(path: &Path) -> u64 {
     rustix::fs::statvfs(path).map_or(0, |statvfs| statvfs.f_blocks.saturating_mul(statvfs.f_frsize))
+}
+
+/// A disk counts as stalled if one small write takes this long.
+const STALL_MIN: Duration = Duration::from_secs(10);
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Finds out whether a disk is stalled, by small writes on a thread of its own.
+pub struct StallProbe {
+    /// The `Instant` since which no write was quick; `u64::MAX` = the last one was.
+    slow_since: Arc<AtomicU64>,
+    was_stalled: bool,
+}
+
+impl StallProbe {
+    /// Writes to the file `PROBE` in `dir`, until the probe is dropped.
+    pub fn start(dir: &Path) -> io::Result<Self> {
+        let slow_since = Arc::new(AtomicU64::new(u64::MAX));
+        let (path, shared, clock) = (dir.join("PROBE"), Arc::downgrade(&slow_since), Clock::new());
+        let probe = move || {
+            while let Some(slow_since) = shared.upgrade() {
+                let start = clock.now();
+                slow_since.fetch_min(start.0, Ordering::Relaxed);
+                // A write that fails has ended. Others report full and broken disks.
+                let file = File::options().write(true).create(true).truncate(false).open(&path);
+                let _ = file.and_then(|file| file.write_all_at(b"\n", 0).and_then(|()| file.sync_data()));
+                if clock.now().since(start) < STALL_MIN {
+                    slow_since.store(u64::MAX, Ordering::Relaxed);
+                    std::thread::park_timeout(PROBE_INTERVAL);
+                }
+            }
+        };
+        std::thread::Builder::new().name("disk-probe".into()).spawn(probe)?;
+        Ok(Self { slow_since, was_stalled: false })
+    }
+
+    /// Returns whether the disk is stalled, and logs it, if that has changed since the last call.
+    pub fn change(&mut self, now: Instant) -> Option<bool> {
+        let is_stalled = now.since(Instant(self.slow_since.load(Ordering::Relaxed))) >= STALL_MIN;
+        match (std::mem::replace(&mut self.was_stalled, is_stalled), is_stalled) {
+            (false, true) => tracing::error!("the disk is stalled: this node takes no new work until writes are quick"),
+            (true, false) => tracing::info!("the disk is quick again"),
+            (false, false) | (true, true) => return None,
+        }
+        Some(is_stalled)
+    }
 }
 
 /// Creates or replaces a file with this mode, atomically and durably.

@@ -6,6 +6,7 @@
 //! repeat all important messages.
 
 mod dealer;
+mod membership;
 mod receive;
 mod send;
 
@@ -19,26 +20,25 @@ use std::time::Duration;
 use std::{fs, io};
 
 use wire::record::AdmittedKey;
-use wire::{BootNonce, ClientKey, Contacts, Instant, MasterAddress, NodeId, PeerId, Role};
+use wire::{BootNonce, ClientKey, Instant, MasterAddress, NodeId, PeerId, Role};
 
 use crate::address::{Protection, SocketAddress, TokenCheck};
 use crate::allow_list::{AllowList, KeyHolder};
 use crate::bell::Bell;
 use crate::certificate::Certificate;
 use crate::clock::Clock;
-use crate::contacts;
 use crate::context::SharedContext;
-use crate::error::{EndpointError, Removed};
+use crate::error::EndpointError;
 use crate::frame::Frame;
 use crate::inbound::InboundPeers;
 use crate::peer::{Identity, PeerClass};
 use crate::queue::QueueLimits;
 use crate::resolver::Resolver;
-use crate::settings;
 use crate::socket::{self, KeyPair, PolledSocket};
 use crate::traffic::Traffic;
 use crate::unread::{self, Unread};
 use dealer::Dealer;
+use membership::NodeStanding;
 
 /// Maximum number of inbound peers that this endpoint keeps track of.
 const INBOUND_PEERS_MAX: usize = 65_536;
@@ -122,6 +122,7 @@ pub struct Endpoint {
     resolver: Resolver,
     /// True once a master has answered that this node was removed.
     is_removed: bool,
+    standing: NodeStanding,
     routers: Vec<Router>,
     dealers: BTreeMap<PeerId, Dealer>,
     inbound: InboundPeers,
@@ -167,6 +168,7 @@ impl Endpoint {
             resolver: Resolver::new(bell.clone()),
             bell,
             is_removed: false,
+            standing: NodeStanding::default(),
             routers: Vec::new(),
             dealers: BTreeMap::new(),
             inbound: InboundPeers::new(config.binds.len(), INBOUND_PEERS_MAX),
@@ -237,36 +239,6 @@ impl Endpoint {
         self.node
     }
 
-    /// Connects to the masters in the settings, in order, and to those saved in the data directory. Also admits the
-    /// saved keys. A process without masters in its settings is not part of a cluster.
-    pub fn connect_masters(
-        &mut self,
-        masters: &[settings::Server],
-        dir: &Path,
-    ) -> Result<Vec<(PeerId, MasterAddress)>, EndpointError> {
-        if masters.is_empty() {
-            return Ok(Vec::new());
-        }
-        let of_settings =
-            |server: &settings::Server| MasterAddress { endpoint: server.endpoint.clone(), key: server.key };
-        let mut addresses: Vec<MasterAddress> = masters.iter().map(of_settings).collect();
-        let known = contacts::load(dir);
-        addresses.extend(known.masters.into_iter().filter(|known| !masters.iter().any(|it| of_settings(it) == *known)));
-        self.admit_listed(&known.keys);
-        let connect = |address: MasterAddress| {
-            Ok((self.connect(&address.endpoint, Some(address.key), Role::Master, PeerClass::Control)?, address))
-        };
-        addresses.into_iter().map(connect).collect()
-    }
-
-    /// Admits the keys in `contacts`, and keeps all contacts in the data directory for the next start.
-    pub fn remember(&self, dir: &Path, contacts: &Contacts) {
-        self.admit_listed(&contacts.keys);
-        if let Err(error) = contacts::save(dir, contacts) {
-            tracing::warn!(dir = %dir.display(), %error, "cannot save the addresses of the masters for the next start");
-        }
-    }
-
     /// Connects to a master that is not in the settings. An error is logged.
     pub fn connect_master(&mut self, address: &MasterAddress) -> Option<PeerId> {
         match self.connect(&address.endpoint, Some(address.key), Role::Master, PeerClass::Control) {
@@ -304,11 +276,9 @@ impl Endpoint {
         self.waiting.remove(&peer);
     }
 
-    /// Fails once a master has answered that this node was removed from the cluster.
-    pub fn check_membership(&self) -> Result<(), Removed> {
-        let advice = "this node was removed from the cluster, and its key is refused. To use this machine again, move \
-                      its directory away and join with a new invitation";
-        if self.is_removed { Err(Removed(advice.into())) } else { Ok(()) }
+    /// True if the server of an outgoing connection has refused the key of this endpoint.
+    pub fn is_refused(&self, peer: PeerId) -> bool {
+        self.dealers.get(&peer).is_some_and(|dealer| dealer.is_refused)
     }
 
     /// True while an outgoing connection is established.

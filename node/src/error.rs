@@ -39,6 +39,11 @@ pub enum EndpointError {
 #[error("{0}")]
 pub struct Removed(pub String);
 
+/// A node must forget what it knows and start again. `program::execute` does this, so it needs no supervisor.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct StartAfresh(pub &'static str);
+
 /// A message was not sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SendError {

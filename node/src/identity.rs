@@ -7,7 +7,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
 use wire::{BootNonce, NodeId};
@@ -73,8 +73,7 @@ impl NodeIdentity {
         };
 
         let start_counter = boots_before + 1;
-        replace_file(&boot_path, format!("{start_counter}\n").as_bytes(), 0o644)
-            .map_err(failed("cannot write BOOT"))?;
+        write_boot(&boot_path, start_counter).map_err(failed("cannot write BOOT"))?;
         let node = match known {
             Some(node) => node,
             None => {
@@ -85,6 +84,19 @@ impl NodeIdentity {
         };
         let boot = BootNonce::new(start_counter, random_bits().map_err(failed("cannot generate a random number"))?);
         Ok(NodeIdentity { node, boot, _lock: lock })
+    }
+}
+
+/// On a full disk, the file is overwritten in place. That is atomic too: the text never gets shorter, and fits into
+/// one sector.
+fn write_boot(path: &Path, start_counter: u32) -> io::Result<()> {
+    let text = format!("{start_counter}\n");
+    match replace_file(path, text.as_bytes(), 0o644) {
+        Err(error) if crate::disk::is_full(&error) && path.exists() => {
+            let file = File::options().write(true).open(path)?;
+            file.write_all_at(text.as_bytes(), 0).and_then(|()| file.sync_all())
+        }
+        written => written,
     }
 }
 
@@ -103,7 +115,8 @@ fn create(dir: &Path) -> io::Result<()> {
     File::open(parent)?.sync_all()
 }
 
-pub(crate) fn lock(dir: &Path) -> Result<File, IdentityError> {
+/// Locks a data directory until the file is closed. Fails if a process runs there.
+pub fn lock(dir: &Path) -> Result<File, IdentityError> {
     let failed = |source| IdentityError::Io { dir: dir.to_owned(), what: "cannot lock LOCK", source };
     let file = File::options().create(true).truncate(false).write(true).open(dir.join("LOCK")).map_err(failed)?;
     match file.try_lock() {

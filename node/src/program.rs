@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::ffi::{CString, OsString};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -12,7 +13,7 @@ use wire::Role;
 use crate::directory::{ProcessDir, default_dir};
 use crate::invitation::{InvitationFile, JOIN_VARIABLE};
 use crate::join::JoinOptions;
-use crate::{JoinError, Removed, log, signal};
+use crate::{JoinError, Removed, StartAfresh, log, signal};
 
 /// The exit code of a node that was removed from its cluster. Supervisors do not restart it.
 pub const EXIT_CODE_REMOVED: u8 = 78;
@@ -134,7 +135,14 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
     let _ = rustix::thread::set_name(&CString::new(name.as_str()).expect("it has no NUL"));
     log::init(&name);
     signal::ignore_hangup();
-    let Err(error) = run() else { return 0 };
+    let Err(mut error) = run() else { return 0 };
+    if error.is::<StartAfresh>() {
+        log::print(Level::WARN, &format!("{name}: {error}: starting afresh"));
+        let mut words = std::env::args_os();
+        let mut again = std::process::Command::new("/proc/self/exe");
+        error =
+            format!("cannot start again: {}", again.arg0(words.next().unwrap_or_default()).args(words).exec()).into();
+    }
     log::print(Level::ERROR, &format!("{name}: {error}"));
     if error.is::<Removed>() { EXIT_CODE_REMOVED } else { 1 }
 }

@@ -155,6 +155,8 @@ pub(crate) struct Monitor {
 pub(crate) enum ConnectionChange {
     Connected,
     Disconnected,
+    /// The TCP connection is established, and the handshake begins.
+    Opened,
 }
 
 impl Monitor {
@@ -180,7 +182,10 @@ impl Monitor {
     pub(crate) fn next_change(&mut self) -> Option<ConnectionChange> {
         while let Some((event, connection)) = self.next_event() {
             match event {
-                zmq_sys::ZMQ_EVENT_CONNECTED => self.connection = Some(connection),
+                zmq_sys::ZMQ_EVENT_CONNECTED => {
+                    self.connection = Some(connection);
+                    return Some(ConnectionChange::Opened);
+                }
                 zmq_sys::ZMQ_EVENT_HANDSHAKE_SUCCEEDED => return Some(ConnectionChange::Connected),
                 zmq_sys::ZMQ_EVENT_DISCONNECTED => {
                     self.connection = None;
@@ -190,6 +195,11 @@ impl Monitor {
             }
         }
         None
+    }
+
+    /// True if the server has sent more than its greeting of 64 bytes, so it runs, and has the expected key.
+    pub(crate) fn is_welcomed(&self) -> bool {
+        self.connection.and_then(bytes_received).is_some_and(|bytes| bytes > 128)
     }
 
     /// True if the TCP connection has transferred more than heartbeats since this method last returned true.

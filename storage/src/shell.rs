@@ -1,7 +1,7 @@
 //! Runs a storage node: delivers messages and disk results to the core, and performs its actions.
 
 use std::error::Error;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use content::{LocalIdentity, Store};
@@ -79,6 +79,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         },
         receipt_key,
         masters,
+        generation: endpoint.generation(),
         limits: StorageLimits { lease: config.lease_s, trash_time: config.trash_s, ..StorageLimits::default() },
     };
     if config.lease_s < LEASE_MIN {
@@ -90,10 +91,17 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let clock = Clock::new();
     let now = clock.now();
     let core = Storage::new(core_config, now);
-    let mut shell = Shell { dir: config.dir.clone(), endpoint, disk, core, clock, now, actions: Vec::new() };
+    let mut shell = Shell { endpoint, disk, core, clock, now, actions: Vec::new() };
+    let mut probe = node::disk::StallProbe::start(&config.dir)?;
+    if node::disk::free_bytes(&config.dir) < node::disk::STORAGE_FREE_BYTES_MIN {
+        shell.step(Event::DiskFull, Vec::new());
+    }
     while !stop.requested() {
         shell.turn();
-        shell.endpoint.check_membership()?;
+        if let Some(is_stalled) = probe.change(shell.now) {
+            shell.step(Event::DiskStalled { is_stalled }, Vec::new());
+        }
+        shell.endpoint.check_membership(shell.core.master_link())?;
         exporter.publish(|to| {
             metrics::report(&shell.core, &store, to);
             shell.endpoint.traffic().write_metrics(to);
@@ -107,8 +115,6 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
 }
 
 struct Shell {
-    /// The data directory.
-    dir: PathBuf,
     endpoint: Endpoint,
     disk: StoreThreads,
     core: Storage,
@@ -166,7 +172,7 @@ impl Shell {
                 }
             }
             Action::Disconnect { peer } => self.endpoint.disconnect(peer),
-            Action::Remember { contacts } => self.endpoint.remember(&self.dir, &contacts),
+            Action::Remember { contacts } => self.endpoint.remember(&contacts),
         }
     }
 

@@ -181,9 +181,15 @@ pub enum AccessChange {
     SetBudget { holder: AccountId, unit: BudgetUnit, budget: Option<Budget> },
     #[bilrost(tag(14), message)]
     ChangeProject { name: AccountId, step: ProjectStep },
+    /// Lets the cluster delete jobs and files again after a restore.
+    #[bilrost(tag(15), message)]
+    ResumeDeletion,
+    /// Records that an operator has written a backup.
+    #[bilrost(tag(16), message)]
+    NoteBackup,
 }
 
-choice_record!(AccessChange, 1 - 14);
+choice_record!(AccessChange, 1 - 16);
 
 /// An invitation to create.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]

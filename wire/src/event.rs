@@ -37,6 +37,7 @@ impl JobOwner {
 
 /// An effect of a log entry. In a snapshot: a part of the current state.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]
+#[expect(clippy::large_enum_variant, reason = "events are encoded as soon as their entry is applied")]
 pub enum LogEvent<'a> {
     /// A job was accepted. `frame` is its `submit_job` as received.
     #[bilrost(tag(1), message)]

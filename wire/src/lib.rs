@@ -24,6 +24,7 @@ pub mod event;
 pub mod explanation;
 pub mod graph;
 mod header;
+pub mod health;
 mod id;
 pub mod job;
 pub mod limit;

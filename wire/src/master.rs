@@ -47,6 +47,8 @@ impl fmt::Display for MasterAddress {
 pub struct Contacts {
     pub masters: Vec<MasterAddress>,
     pub keys: Vec<AdmittedKey>,
+    /// The highest generation of the cluster that the node has seen. See `RestoreRecord`.
+    pub generation: u64,
 }
 
 /// Actions for the shell.

@@ -5,13 +5,17 @@
 //! answer with the leader's address. The registration is in the masters' log and survives a change of leader. The node
 //! registers again only if a leader has no record of this boot, or to fetch a newer list of nodes, which comes with the
 //! welcome.
+//!
+//! After a restore, masters of two generations may run. The link follows only those of the highest that it has seen.
+
+use std::collections::BTreeSet;
 
 use crate::master::{Contacts, MasterAction, Masters};
 use crate::record::WorkerOffer;
 use crate::record::{AdmittedKey, NodeRecord};
 use crate::{
-    Duration, ErrorCode, FixedPart, Hash, Instant, LeaderHeartbeat, MasterAddress, NodeHello, NodeWelcome, PeerId,
-    Record,
+    Duration, ErrorCode, FixedPart, Hash, Instant, Kind, LeaderHeartbeat, MasterAddress, Message, NodeHello,
+    NodeWelcome, PeerId, Record,
 };
 
 /// Initial time until an unanswered hello is repeated. It doubles each time, up to `HELLO_INTERVAL_MAX`.
@@ -35,6 +39,9 @@ pub struct NodeNames {
     pub failure_domain: String,
     #[bilrost(5)]
     pub offer: WorkerOffer,
+    /// The version of the program. `MasterLink` sets it.
+    #[bilrost(6)]
+    pub version: String,
 }
 
 /// See the module documentation. Each method appends its actions to `actions`.
@@ -62,11 +69,21 @@ pub struct MasterLink {
     /// Time of the next hello. `None` = the last one is answered.
     hello_at: Option<Instant>,
     hello_interval: Duration,
+    /// The masters whose last message with a generation had that of `contacts`.
+    of_generation: BTreeSet<PeerId>,
+    is_outdated: bool,
 }
 
 impl MasterLink {
-    /// Starts with the masters in the settings. `hello.subject` is this node.
-    pub fn new(masters: &[(PeerId, MasterAddress)], hello: NodeHello, names: &NodeNames, now: Instant) -> Self {
+    /// Starts with the masters in the settings, and the highest generation that an earlier boot has seen.
+    /// `hello.subject` is this node.
+    pub fn new(
+        masters: &[(PeerId, MasterAddress)],
+        generation: u64,
+        hello: NodeHello,
+        names: &NodeNames,
+        now: Instant,
+    ) -> Self {
         let masters = Masters::new(masters.iter().cloned());
         // Start far from the request numbers of earlier boots, whose answers may still arrive.
         let request = hello.boot.0.rotate_left(32) + 1;
@@ -74,16 +91,18 @@ impl MasterLink {
             hello_at: masters.target().map(|_| now),
             masters,
             hello: NodeHello { request, ..hello },
-            names: names.to_record(),
+            names: NodeNames { version: crate::health::VERSION.into(), ..names.clone() }.to_record(),
             is_leading: false,
             term: 0,
             heartbeat_at: now,
             heartbeat_interval: Duration::from_secs(1),
             nodes_version: 0,
-            contacts: Contacts::default(),
+            contacts: Contacts { generation, ..Contacts::default() },
             seal_key: Hash::NIL,
             is_registered: false,
             hello_interval: HELLO_INTERVAL_MIN,
+            of_generation: BTreeSet::new(),
+            is_outdated: false,
         }
     }
 
@@ -103,6 +122,52 @@ impl MasterLink {
     /// True once a leader has welcomed this boot.
     pub fn is_registered(&self) -> bool {
         self.is_registered
+    }
+
+    /// True if the cluster was restored since this boot has registered. What the node knows is then wrong, and it must
+    /// start afresh.
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated
+    }
+
+    /// The generation of a master, if its message names it.
+    pub fn generation_in(frame: &[u8]) -> Option<u64> {
+        match Message::decode(frame).ok()? {
+            Message::NodeWelcome(fixed, _) => Some(fixed.generation),
+            Message::LeaderHeartbeat(fixed, _) => Some(fixed.generation),
+            Message::ReconcileFiles(fixed, _) => Some(fixed.generation),
+            _ => None,
+        }
+    }
+
+    /// Returns false for a message that the node must ignore, because it may be from a master of another generation.
+    /// Every message has to pass here first.
+    pub fn screen<A: From<MasterAction>>(&mut self, from: PeerId, frame: &[u8], actions: &mut Vec<A>) -> bool {
+        if !self.contains(from) {
+            return true;
+        }
+        let Some(generation) = Self::generation_in(frame) else {
+            // An error can only make this node ask another master, or ask again.
+            let is_error = frame.first() == Some(&(Kind::Error as u8));
+            return !self.is_outdated
+                && (is_error || self.contacts.generation == 0 || self.of_generation.contains(&from));
+        };
+        if generation < self.contacts.generation {
+            self.of_generation.remove(&from);
+            if self.target() == Some(from) {
+                self.try_next();
+            }
+            return false;
+        }
+        if generation > self.contacts.generation {
+            self.contacts.generation = generation;
+            self.of_generation.clear();
+            self.term = 0;
+            self.is_outdated |= self.is_registered;
+            actions.push(MasterAction::Remember { contacts: self.contacts.clone() }.into());
+        }
+        self.of_generation.insert(from);
+        !self.is_outdated
     }
 
     /// The leader, if one is known.
@@ -167,7 +232,8 @@ impl MasterLink {
     ) -> Option<Vec<NodeRecord>> {
         let is_answer = self.hello_at.is_some() && self.contains(from) && welcome.request == self.hello.request;
         let (listed, keys) = NodeRecord::decode_all(body, welcome.num_keys).ok().filter(|_| is_answer)?;
-        let contacts = Contacts { masters: listed.iter().filter_map(MasterAddress::of).collect(), keys };
+        let masters = listed.iter().filter_map(MasterAddress::of).collect();
+        let contacts = Contacts { masters, keys, generation: self.contacts.generation };
         if contacts != self.contacts {
             self.contacts = contacts.clone();
             actions.push(MasterAction::Remember { contacts }.into());

@@ -98,6 +98,8 @@ messages! {
         cache_bytes: u64;
         /// The quota of that cache, in bytes.
         cache_bytes_max: u64;
+        /// A write to the disk takes many seconds, so the node takes no new work.
+        is_stalled: bool;
     } body "Results: `num_seals` seals (u32 first, u32 count, 16 bytes), one for each assignment that the chunks belong to; `num_files` stored files with receipts; then `num_runs` runs (see Results below). Heartbeat: the credit (only to load balancers), `num_items` chunk items, then varints for each chunk in these items: its run time so far in us, and either 0, or 1 plus the thousandths of a CPU and then the bytes of memory that it uses. The varints of the last chunks may be omitted."
 
     /// Requests a file, or a range of it. The original 41-byte form is answered with the whole content in one multipart message.
@@ -173,6 +175,8 @@ messages! {
         num_keys: u32;
         /// Load balancers only: the key with which they seal assignments.
         seal_key: Hash;
+        /// The generation of the cluster: see `RestoreRecord`.
+        generation: u64;
     } body "A record with the `NodeRecord`s of all masters, load balancers and storage nodes, then the public keys that may connect. Each has: key, node uuid, u64 account, u8 role (0 = the key is revoked)."
 
     /// Lists all chunks that a worker holds. The worker sends it to a load balancer when it connects, when it sees a newer epoch, and in answer to `inventory_request`.
@@ -280,6 +284,8 @@ messages! {
         nodes_version: u64;
         /// The sender is the leader.
         is_leader: bool;
+        /// The generation of the cluster: see `RestoreRecord`.
+        generation: u64;
     } body "None."
 
     /// Submits a job. Its uuid makes retries safe: a repeated submit is the same job.
@@ -503,6 +509,10 @@ messages! {
         group: u64;
         /// Users have deleted these files, so the receiver frees their space sooner than usual.
         are_removed: bool;
+        /// The generation of the cluster: see `RestoreRecord`.
+        generation: u64;
+        /// Deletion is paused after a restore. The receiver only reports the files that it lacks.
+        keeps_all: bool;
     } body "`num_files` uuids of 16 bytes, in order; then ceil(num_files / 8) bytes with one bit per file, lowest bit first: 1 = delete the file."
 
     /// Asks for permission to delete files from the sending storage node. Answered with `committed`. If any of the files is needed again, the answer is an error, and none of them may be deleted.
@@ -573,7 +583,7 @@ messages! {
     } body "The output from `offset` on; empty = there is no new output yet."
 
     /// Changes access to the cluster. Answered with `committed`.
-    53 ChangeAccess "change_access" from [Client Gateway] min 33 {
+    53 ChangeAccess "change_access" from [Master Client Gateway] min 33 {
         request: u64;
     } body "The record `AccessChange`."
 
@@ -676,6 +686,19 @@ messages! {
         /// The attempt was running outside a container, and got the signal.
         was_running: bool;
     } body "None."
+
+    /// Tells a master what Raft's messages cannot. A restored master sends it to the masters of its backup, which then stop. A master whose disk is full or stalled sends it to the others each second.
+    66 MasterNotice "master_notice" from [Master] min 49 {
+        boot: BootNonce;
+        /// See `raft_message`.
+        group: u64;
+        /// The generation of the cluster: see `RestoreRecord`.
+        generation: u64;
+        /// The disk of the sender is almost full.
+        is_full: bool;
+        /// A write of the sender has been pending for seconds.
+        is_stalled: bool;
+    } body "None."
 }
 
 inbound! {
@@ -691,7 +714,7 @@ inbound! {
 inbound! {
     /// The messages that a master accepts from other masters, on the socket reserved for them.
     ToMember Member {
-        FileRequest FileResponse Error NodeHello RaftMessage StateHash
+        FileRequest FileResponse Error NodeHello RaftMessage StateHash MasterNotice
     }
 }
 

@@ -3,6 +3,7 @@
 //! The table at the end of this file lists them all. An answer contains only what the sender may see.
 
 use crate::allocator::{AllocatorRecord, WorkerDemand};
+use crate::health::MasterHealth;
 use crate::job::Input;
 use crate::record::{
     AccountRecord, ChunkRecord, EventRecord, FileRecord, JobRecord, NodeInputs, NodeRecord, StateRecord, StatusRecord,
@@ -433,9 +434,35 @@ pub struct ReadJournal {
 
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
 pub struct JournalPart {
-    /// Empty at the end of the journal.
+    /// Empty at the end of the journal, and if the part is in a file.
     #[bilrost(tag(1), encoding(plainbytes))]
     pub bytes: Vec<u8>,
+    /// The stored file that has the byte, and the position of that file in the journal.
+    #[bilrost(2)]
+    pub file: Option<(FileId, u64)>,
+}
+
+/// Asks a master about itself. Unlike all other queries, it needs no leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct GetHealth;
+
+/// For operators: reads a backup of the leader, with its secret keys, from this byte on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct ReadBackup {
+    /// Chosen by the sender. The leader makes a backup when it gets position 0 with a new number.
+    #[bilrost(1)]
+    pub number: u64,
+    #[bilrost(2)]
+    pub position: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct BackupPart {
+    #[bilrost(tag(1), encoding(plainbytes))]
+    pub bytes: Vec<u8>,
+    /// Of the whole backup, in bytes.
+    #[bilrost(2)]
+    pub length: u64,
 }
 
 /// Implements the traits of the queries, and defines `AnyQuestion`. A list has the type of its items in brackets.
@@ -524,4 +551,6 @@ questions! {
     34 ListUsage "usage" -> [UsageRecord];
     35 ListBudgets "budgets" -> [BudgetRecord];
     36 ListProjects "projects" -> [ProjectRecord];
+    37 ReadBackup "backup" -> BackupPart;
+    38 GetHealth "health" -> MasterHealth;
 }

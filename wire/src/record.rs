@@ -6,7 +6,7 @@ mod totals;
 
 pub use answer::{
     AccountRecord, AccountUse, Awaited, ChunkCounts, ChunkRecord, EventRecord, FileRecord, JobRecord, KeyRecord,
-    NodeHealth, NodeList, NodeRecord, Placement, RunLoad, StateRecord, StatusRecord, WorkerOffer,
+    NodeHealth, NodeList, NodeRecord, Placement, RestoreRecord, RunLoad, StateRecord, StatusRecord, WorkerOffer,
 };
 pub use totals::{DURATION_BOUNDS_US, DurationCounts, Totals};
 

@@ -26,7 +26,7 @@ fn a_node() -> Node {
     let masters = [1, 2].map(|master| (PeerId(master), address(master)));
     let hello = NodeHello { boot: BootNonce::new(7, 1), subject: NodeId([5; 16]), ..NodeHello::DEFAULT };
     let now = Instant(0);
-    Node { link: MasterLink::new(&masters, hello, &NodeNames::default(), now), now, request: 0, remembered: 0 }
+    Node { link: MasterLink::new(&masters, 0, hello, &NodeNames::default(), now), now, request: 0, remembered: 0 }
 }
 
 impl Node {
@@ -209,6 +209,35 @@ fn two_connections_to_one_master_are_one_leader() {
 
 #[test]
 fn without_masters_there_is_nothing_to_do() {
-    let link = MasterLink::new(&[], NodeHello::DEFAULT, &NodeNames::default(), Instant(0));
+    let link = MasterLink::new(&[], 0, NodeHello::DEFAULT, &NodeNames::default(), Instant(0));
     assert_eq!((link.next_deadline(), link.target(), link.recipients().len()), (None, None, 0));
+}
+
+#[test]
+fn a_node_follows_only_the_highest_generation() {
+    use wire::{FixedPart, ReconcileFiles, WatchBatch};
+    let heartbeat = |generation| LeaderHeartbeat { generation, ..LeaderHeartbeat::DEFAULT }.frame(NodeId::NIL, b"");
+    let page = |generation| ReconcileFiles { generation, ..ReconcileFiles::DEFAULT }.frame(NodeId::NIL, b"");
+    let events = WatchBatch::DEFAULT.frame(NodeId::NIL, b"");
+    let (mut node, mut actions) = (a_node(), Vec::<MasterAction>::new());
+    // A node that has not registered knows nothing that could be wrong.
+    assert!(node.link.screen(PeerId(2), &heartbeat(7), &mut actions) && !node.link.is_outdated());
+    assert!(matches!(&actions[..], [MasterAction::Remember { contacts }] if contacts.generation == 7));
+    for (from, frame, is_taken) in [
+        (1, &events, false),
+        (1, &heartbeat(0), false),
+        (1, &page(6), false),
+        (2, &events, true),
+        (2, &page(7), true),
+        // An old master has taken over the address.
+        (2, &page(0), false),
+        (2, &events, false),
+        (2, &heartbeat(7), true),
+    ] {
+        assert_eq!(node.link.screen(PeerId(from), frame, &mut actions), is_taken);
+    }
+    node.waits(MS);
+    node.is_welcomed(2, 1, 1, &[1, 2]);
+    assert!(!node.link.screen(PeerId(1), &heartbeat(8), &mut actions) && node.link.is_outdated());
+    assert!(!node.link.screen(PeerId(1), &events, &mut actions));
 }

@@ -121,7 +121,8 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     if config.guest.is_some() && (common.slots as usize) < cpus.len() {
         cpus.clear();
     }
-    let settings = CoreConfig { containers, masters, cpus, offer, ends_at, ..common };
+    let settings =
+        CoreConfig { generation: endpoint.generation(), containers, masters, cpus, offer, ends_at, ..common };
     let mut startup = Startup {
         config,
         ourselves: LocalIdentity { node: identity.node, boot: identity.boot, certificate },
@@ -169,15 +170,20 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
         pending: VecDeque::new(),
         actions: Vec::new(),
     };
-    while !stop.requested() && !shell.core.is_over() && shell.endpoint.check_membership().is_ok() {
+    let mut membership = Ok(());
+    let mut probe = node::disk::StallProbe::start(&config.dir).map_err(cannot_start_threads)?;
+    while !stop.requested() && !shell.core.is_over() && membership.is_ok() {
         shell.turn()?;
+        if let Some(is_stalled) = probe.change(shell.now) {
+            shell.step(Event::DiskStalled { is_stalled })?;
+        }
+        membership = shell.endpoint.check_membership(shell.core.master_link());
         exporter.publish(|to| {
             shell.report_metrics(to);
             shell.endpoint.traffic().write_metrics(to);
         });
     }
     tracing::info!("worker stops: {}", shell.core.end_reason().unwrap_or("it was told to"));
-    let membership = shell.endpoint.check_membership();
     shell.wind_down()?;
     let Shell { core, mut endpoint, runs, inputs, directory, .. } = shell;
     drop(runs);
@@ -189,7 +195,14 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     inputs::volumes::unmount_all(&directory);
     drop(inputs);
     endpoint.close(LINGER);
-    Ok(membership?)
+    match membership {
+        // A guest has given up its key, and a signal must not be forgotten.
+        Err(why) if why.is::<node::StartAfresh>() && (config.guest.is_some() || stop.requested()) => {
+            tracing::warn!("{why}");
+            Ok(())
+        }
+        membership => membership,
+    }
 }
 
 fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate, endpoint: String) -> CoreConfig {
@@ -415,7 +428,7 @@ impl Shell {
                 }
             }
             Action::ConnectMaster { address } => self.connect_master(address),
-            Action::Remember { contacts } => self.endpoint.remember(self.directory.root(), &contacts),
+            Action::Remember { contacts } => self.endpoint.remember(&contacts),
             Action::Connect { server } => self.connect(server)?,
             Action::Disconnect { peer } => {
                 self.connections.remove(&peer);

@@ -12,8 +12,10 @@ pub(crate) const MPI: &[&str] = &["gcc", "openmpi-bin", "libopenmpi-dev"];
 /// Debian packages that the tests need, besides `BROWSER`.
 const PACKAGES: &[&str] = &[
     LIBZMQ,
-    // Shows which files a command opens.
+    // Shows which files a command opens, and stalls disks.
     "strace",
+    // Gives a command a wrong clock.
+    "faketime",
     // Independent implementations of the protocol and of the ledger's encodings, which run in Debian's /usr/bin/python3.
     "python3-zmq",
     "python3-nacl",

@@ -13,7 +13,7 @@ use wire::{ErrorCode, Role};
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::layout::{Layout, NodePlan, Place, PlaceKind};
-use super::limit;
+use super::{limit, restore};
 
 #[derive(Subcommand)]
 pub enum ClusterCommand {
@@ -50,6 +50,23 @@ pub enum ClusterCommand {
         #[arg(value_name = "NAME=N", value_parser = limit::parse_pool)]
         changes: Vec<QuotaChange>,
     },
+    /// Tell the nodes and clients of this machine the new address of a restored master
+    ///
+    /// `zg restore` prints this command. Nodes that run need no restart.
+    Move {
+        #[arg(value_name = "tcp://HOST:PORT", value_parser = restore::parse_endpoint)]
+        endpoint: String,
+        /// Public key of the master
+        #[arg(value_parser = restore::parse_master_key)]
+        key: wire::ClientKey,
+        /// Directory of a node, a server or a client [default: those of this user in their usual places]
+        #[arg(long = "dir", value_name = "DIR")]
+        dirs: Vec<PathBuf>,
+    },
+    /// Let the cluster delete old jobs and unused files again after a restore
+    ///
+    /// Storage nodes then also delete the files that were stored after the backup.
+    ResumeDeletion,
 }
 
 /// The names and addresses of the nodes other than masters.
@@ -85,6 +102,15 @@ impl ClusterCommand {
             Self::Use { name } => choose(context, &name),
             Self::Init { dir, masters, others } => init(context, dir, masters, others.places()),
             Self::Pool { changes } => limit::pools(&mut context.connect()?, &context.output, changes),
+            Self::Move { endpoint, key, dirs } => {
+                restore::move_master(context, &wire::MasterAddress { endpoint, key }, dirs)
+            }
+            Self::ResumeDeletion => {
+                let was_paused = context.connect()?.resume_deletion()?;
+                let text = if was_paused { "deletion is resumed" } else { "deletion was not paused" };
+                context.output.value("was_paused", was_paused.into(), || text.into());
+                Ok(0)
+            }
         }
     }
 }
@@ -107,7 +133,7 @@ fn init(context: &Context, dir: PathBuf, masters: Vec<Place>, others: Vec<Place>
             return Err(Failure::usage(message).hint("Give each process its own port: NAME=HOST:PORT"));
         }
     }
-    let layout = Layout::init(&dir, places)?;
+    let layout = Layout::init(&dir, places, None)?;
     let value = json!({ "dir": layout.dir, "nodes": to_json(&layout.nodes) });
     context.output.value("cluster", value, || {
         let steps: String = layout.nodes.iter().map(start_steps).collect();
@@ -171,6 +197,16 @@ fn choose(context: &Context, word: &str) -> CommandResult {
     warn_of_variable(context);
     context.output.value("cluster", name.clone().into(), || format!("zg now uses the cluster {name}\n"));
     Ok(0)
+}
+
+/// Makes commands use the cluster in `dir`, or says how to.
+pub fn use_new_cluster(context: &Context, name: &str, dir: &Path) {
+    match known_clusters().ok().map(|known| known.add(name, dir).and_then(|name| known.choose(&name))) {
+        Some(Ok(())) => warn_of_variable(context),
+        Some(Err(_)) | None => {
+            context.output.note(&format!("to use it: export ZG_CLUSTER={}", super::output::quoted(dir)))
+        }
+    }
 }
 
 /// Says so if a choice has no effect in this shell.

@@ -133,8 +133,13 @@ impl From<ClientError> for Failure {
                 "Start a cluster with zg dev --phase 1 --workers 2, or set ZG_CLUSTER to an existing one"
             }
             ClientError::NoMaster { dir, .. } => {
-                let dir = dir.display();
-                &*format!("Is the cluster running? Its logs may be in {dir}. Start it with zg dev --dir {dir}")
+                let (is_of_dev, dir) = (dir.join("master1").exists(), dir.display());
+                &*match is_of_dev {
+                    true => {
+                        format!("Is the cluster running? Its logs may be in {dir}. Start it with zg dev --dir {dir}")
+                    }
+                    false => "Is the cluster running? See: zg doctor".into(),
+                }
             }
             ClientError::NoStorage { .. } => "See: zg node list",
             ClientError::Request(_) | ClientError::Field { .. } | ClientError::UnknownField { .. } => {

@@ -384,8 +384,8 @@ fn list(
     output.value("jobs", jobs.iter().map(shape::job).collect(), || {
         let now = connection.clock().wall();
         // One line for each graph. `zg job info` shows its jobs.
-        let is_listed =
-            |job: &&JobRecord| job.graph.is_none_or(|number| jobs.iter().all(|graph| graph.number != number));
+        let numbers: std::collections::BTreeSet<u64> = jobs.iter().map(|job| job.number).collect();
+        let is_listed = |job: &&JobRecord| job.graph.is_none_or(|graph| !numbers.contains(&graph));
         let jobs: Vec<&JobRecord> = jobs.iter().filter(is_listed).collect();
         let mut rows: Vec<Vec<String>> = jobs.iter().map(|job| list_row(job, now)).collect();
         let mut headers = LIST_HEADERS.to_vec();

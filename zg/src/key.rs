@@ -35,20 +35,32 @@ pub enum KeyCommand {
         #[arg(long)]
         joined: bool,
     },
+    /// Get a new operator's key on the machine of a master, if yours is lost
+    ///
+    /// Run it as root, or as the user who runs the master. Then revoke the lost key.
+    Recover {
+        /// Directory of the master or server [default: as for zg server]
+        #[arg(long, value_name = "DIR")]
+        dir: Option<std::path::PathBuf>,
+    },
 }
 
 impl KeyCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
-        let (mut connection, output) = (context.connect()?, &context.output);
+        let output = &context.output;
         match self {
-            Self::Add { valid } => match connection.own_account()? {
-                AccountId::Operators => {
-                    Err(Failure::usage("operators have no account").hint("Use: zg invite operator"))
+            Self::Add { valid } => {
+                let mut connection = context.connect()?;
+                match connection.own_account()? {
+                    AccountId::Operators => {
+                        Err(Failure::usage("operators have no account").hint("Use: zg invite operator"))
+                    }
+                    own => user::add(&mut connection, output, own, Duration::from_millis(valid)),
                 }
-                own => user::add(&mut connection, output, own, Duration::from_millis(valid)),
-            },
-            Self::List => list(&mut connection, output),
-            Self::Revoke { key, joined } => revoke(&mut connection, output, "key", key, joined),
+            }
+            Self::List => list(&mut context.connect()?, output),
+            Self::Revoke { key, joined } => revoke(&mut context.connect()?, output, "key", key, joined),
+            Self::Recover { dir } => super::restore::recover_operator(context, dir),
         }
     }
 }

@@ -69,7 +69,7 @@ impl Layout {
         let places = counts.iter().flat_map(|(role, count)| (1..=*count).map(move |number| place(*role, number)));
         let made = directory::check_free_space(&dir)
             .and_then(|()| directory::check_path_length(&dir))
-            .and_then(|()| Self::fill(dir.clone(), places.collect(), workers, is_temporary));
+            .and_then(|()| Self::fill(dir.clone(), places.collect(), workers, is_temporary, None));
         if made.is_err() && is_temporary {
             // The first error is the one to report.
             let _ = fs::remove_dir_all(&dir);
@@ -77,17 +77,23 @@ impl Layout {
         made
     }
 
-    /// Creates a cluster directory for processes on the machines in `places`.
-    pub fn init(dir: &Path, places: Vec<Place>) -> Result<Layout, Failure> {
+    /// Creates a cluster directory for processes on the machines in `places`. A restored cluster has a receipt key already.
+    pub fn init(dir: &Path, places: Vec<Place>, receipt_key: Option<Hash>) -> Result<Layout, Failure> {
         if dir.join("cluster.toml").exists() {
             let message = format!("{} already contains a cluster", dir.display());
             return Err(Failure::usage(message).hint("Choose a new directory. To add a machine: zg invite --help"));
         }
         let workers = WorkerChoices { sharing: None, mounts_inputs: true, reads_storage_dirs: false };
-        Self::fill(directory::open_kept(dir)?, places, workers, false)
+        Self::fill(directory::open_kept(dir)?, places, workers, false, receipt_key)
     }
 
-    fn fill(dir: PathBuf, places: Vec<Place>, workers: WorkerChoices, is_temporary: bool) -> Result<Layout, Failure> {
+    fn fill(
+        dir: PathBuf,
+        places: Vec<Place>,
+        workers: WorkerChoices,
+        is_temporary: bool,
+        receipt_key: Option<Hash>,
+    ) -> Result<Layout, Failure> {
         if dir.to_str().is_none() {
             return Err(Failure::usage(format!("the path {} is not valid UTF-8", dir.display())));
         }
@@ -100,7 +106,7 @@ impl Layout {
         let nodes = places.into_iter().map(|place| NodePlan::new(&dir, place, &mut ports));
         let layout = Layout { nodes: nodes.collect::<Result<_, _>>()?, dir, is_temporary, _lock: lock };
 
-        let receipt_key = layout.receipt_key(is_new)?;
+        let receipt_key = receipt_key.map_or_else(|| layout.receipt_key(is_new), Ok)?;
         let server = |node: &NodePlan| Server { endpoint: node.endpoint(&node.bind), key: node.certificate.public };
         let masters: Vec<Server> = layout.of_role(Role::Master).map(server).collect();
         let count = layout.of_role(Role::Worker).count();
@@ -324,7 +330,7 @@ mod tests {
             place(Role::Master, "m2=10.0.0.2"),
             place(Role::Storage, "s1=10.0.0.3"),
         ];
-        let layout = Layout::init(&dir.path().join("c"), places.clone()).unwrap();
+        let layout = Layout::init(&dir.path().join("c"), places.clone(), None).unwrap();
         let read =
             |path: &str| fs::read_to_string(layout.dir.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
         assert_eq!(read("m1/FOUNDERS").lines().count(), 2);
@@ -340,7 +346,7 @@ mod tests {
             read("s1/settings.toml")
         );
         assert!(client::Cluster::load(&layout.dir).unwrap().masters.len() == 2);
-        let refused = format!("{:?}", Layout::init(&layout.dir, places).unwrap_err());
+        let refused = format!("{:?}", Layout::init(&layout.dir, places, None).unwrap_err());
         assert!(refused.contains("already contains a cluster"), "{refused}");
     }
 

@@ -4,6 +4,7 @@
 mod alloc;
 mod attend;
 mod audit;
+mod backup;
 mod charge;
 mod chunk;
 mod cluster;
@@ -11,6 +12,7 @@ mod command;
 mod context;
 mod dev;
 mod difference;
+mod doctor;
 mod draft;
 mod failure;
 mod file;
@@ -34,6 +36,7 @@ mod printer;
 mod progress;
 mod project;
 mod requeue;
+mod restore;
 mod result;
 mod results;
 mod resume;
@@ -146,6 +149,8 @@ enum TopLevelCommand {
     Invite(user::InviteCommand),
     Join(join::JoinCommand),
     Alloc(alloc::AllocCommand),
+    Backup(backup::BackupCommand),
+    Restore(restore::RestoreCommand),
     /// List administrative changes and refused requests
     Events,
     /// Print the account of this client
@@ -166,6 +171,11 @@ enum TopLevelCommand {
     Slurm(slurm::SlurmCommand),
     /// Show the state of the cluster
     Status,
+    /// Look for what is wrong with the cluster and this machine, and say what to do
+    ///
+    /// It asks each master directly, so it works without a leader. It exits with 1 if it finds a problem, and with 0 if it
+    /// has only advice.
+    Doctor,
     /// Watch the workers and unfinished jobs until Ctrl-C
     Top,
     /// Run a whole cluster on this machine until Ctrl-C
@@ -227,6 +237,8 @@ fn main() -> ExitCode {
         TopLevelCommand::Server(command) => command.execute(&context),
         TopLevelCommand::Join(command) => command.execute(&context),
         TopLevelCommand::Alloc(command) => command.execute(&context),
+        TopLevelCommand::Backup(command) => command.execute(&context),
+        TopLevelCommand::Restore(command) => command.execute(&context),
         TopLevelCommand::Events => user::events(&context),
         TopLevelCommand::Node(command) => command.execute(&context),
         TopLevelCommand::Task(command) => command.execute(&context),
@@ -235,6 +247,7 @@ fn main() -> ExitCode {
         TopLevelCommand::Ledger(command) => command.execute(&context),
         TopLevelCommand::Slurm(command) => command.execute(&context),
         TopLevelCommand::Status => status::execute(&context),
+        TopLevelCommand::Doctor => doctor::execute(&context),
         TopLevelCommand::Dev(command) => command.execute(&context),
         TopLevelCommand::Completions { shell } => {
             let mut script = Vec::new();

@@ -4,6 +4,7 @@ use clap::Subcommand;
 use client::quantity::{age_text, cpus_text, size_text};
 use client::{Connection, shape};
 use serde_json::{Value, json};
+use wire::health::DiskState;
 use wire::record::{InputCounts, NodeHealth, NodeRecord};
 use wire::resources::{WHOLE, thousandths_text};
 use wire::{Duration, ErrorCode, NodeState, Role};
@@ -94,20 +95,26 @@ fn list(context: &Context) -> CommandResult {
                 if node.memory == 0 { "-".into() } else { size_text(node.memory) },
                 if node.offer.gpus == 0 { "-".into() } else { node.offer.gpus.to_string() },
                 served(node),
+                printable(node.version.as_bytes()),
                 printable(node.endpoint.as_bytes()),
                 node.node.to_string(),
             ]
         };
         let rows: Vec<Vec<String>> = nodes.iter().map(row).collect();
-        let headers =
-            ["NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES", "ENDPOINT", "ID"];
+        let headers = [
+            "NAME", "ROLE", "STATE", "DUTY", ">PID", ">CPUS", ">MEMORY", ">GPUS", "SERVES", "VERSION", "ENDPOINT", "ID",
+        ];
         output.table(&headers, &rows)
     });
     Ok(0)
 }
 
 pub fn state_word(node: &NodeRecord) -> &'static str {
-    if node.health.is_suspect && node.state == NodeState::Up { "suspect" } else { node.state.word() }
+    match node.state {
+        NodeState::Up if node.health.disk != DiskState::Ok => node.health.disk.word(),
+        NodeState::Up if node.health.is_suspect => "suspect",
+        state => state.word(),
+    }
 }
 
 /// What a worker offers, what its chunks hold and use, and what it cannot enforce.

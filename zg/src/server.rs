@@ -16,7 +16,7 @@ use node::settings::Server;
 use node::{Announcer, Clock, Invitation};
 use wire::{ErrorCode, NodeId, Role};
 
-use super::cluster::{known_clusters, warn_of_variable};
+use super::cluster::use_new_cluster;
 use super::context::{CommandResult, Context};
 use super::dev::{PROBE_INTERVAL, PROBE_TIMEOUT, READY_TIMEOUT, can_run};
 use super::failure::Failure;
@@ -84,18 +84,14 @@ fn found(context: &Context, dir: &Path, place: &PlaceArguments) -> Result<(), Fa
         name: node_name(place, role),
         folder: role.word().into(),
         role,
-        location: PlaceKind::Here { address: place.address.clone() },
+        location: PlaceKind::Here { address: place.address.clone(), port: None },
     };
-    let layout = Layout::init(dir, SERVER_ROLES.map(place_of).into())?;
+    let layout = Layout::init(dir, SERVER_ROLES.map(place_of).into(), None)?;
     let master = &layout.nodes[0];
     let endpoint = Announcer::new(place.address.as_deref(), []).endpoint(None, &master.bind);
     context.output.note(&format!("founded a cluster in {}; other machines reach it at {endpoint}", quoted(dir)));
     let name = place.name.clone().unwrap_or_else(host_name).replace('/', "-");
-    let chosen = known_clusters().ok().map(|known| known.add(&name, dir).and_then(|name| known.choose(&name)));
-    match chosen {
-        Some(Ok(())) => warn_of_variable(context),
-        Some(Err(_)) | None => context.output.note(&format!("to use it: export ZG_CLUSTER={}", quoted(dir))),
-    }
+    use_new_cluster(context, &name, dir);
     context.output.note("to add machines: zg invite worker, or zg invite server --uses 2");
     Ok(())
 }

@@ -1,16 +1,25 @@
 //! `zg status` and `zg version`.
 
+use client::ClientError;
 use client::quantity::age_text;
 use client::shape;
+use wire::health::DiskState;
 use wire::record::NodeRecord;
-use wire::{NodeId, NodeState};
+use wire::{ErrorCode, NodeId, NodeState};
 
 use super::context::{CommandResult, Context};
+use super::doctor;
 use super::output::{fields, printable};
 
 pub fn execute(context: &Context) -> CommandResult {
     let mut connection = context.connect()?;
-    let status = connection.status()?;
+    let status = connection.status().map_err(|error| match error {
+        ClientError::NoMaster { .. }
+        | ClientError::Refused { code: ErrorCode::NotLeader | ErrorCode::NotReady, .. } => {
+            doctor::explain(error.into(), connection.cluster())
+        }
+        _ => error.into(),
+    })?;
     let nodes = connection.nodes()?;
     let name_of = |id: NodeId| match nodes.iter().find(|node| node.node == id) {
         Some(node) => printable(node.name.as_bytes()),
@@ -23,6 +32,9 @@ pub fn execute(context: &Context) -> CommandResult {
         }
         if status.files_lost > 0 {
             files += &format!(", {} of them lost. See: zg file fsck", status.files_lost);
+        }
+        if status.is_deletion_paused {
+            files += "; none is deleted since the restore. See: zg cluster resume-deletion --help";
         }
         let clock = |(node, seconds): &(NodeId, i32)| {
             let side = if *seconds > 0 { "ahead" } else { "behind" };
@@ -53,6 +65,10 @@ pub fn execute(context: &Context) -> CommandResult {
             ("draining", names(draining, |_| String::new())),
             ("suspect", names(nodes.iter().filter(|node| node.health.is_suspect), |_| String::new())),
             ("full disks", names(full, |_| String::new())),
+            (
+                "stalled disks",
+                names(nodes.iter().filter(|node| node.health.disk == DiskState::Stalled), |_| String::new()),
+            ),
             ("behind", names(behind, |node| format!(" by {} entries", node.health.entries_behind))),
             ("wrong clocks", if clocks.is_empty() { "none".into() } else { clocks.join(", ") }),
             ("log", format!("from index {}, snapshot at {}", status.log_first_index, status.snapshot_index)),

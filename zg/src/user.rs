@@ -277,27 +277,32 @@ impl LoginCommand {
     pub fn execute(self, context: &Context) -> CommandResult {
         let invitation = InvitationFile::load(Some(&self.invitation)).and_then(|file| file.for_role(Role::Client));
         let invitation = invitation.map_err(|error| Failure::usage(error.to_string()))?;
-        let (dir, listed) = match &context.cluster {
-            Some(dir) => (dir.clone(), None),
-            None => {
-                let known = known_clusters()?;
-                let name = self.name.unwrap_or_else(|| known.free_name(&default_name(&invitation)));
-                (known.path_of(&name), Some((known, name)))
-            }
-        };
-        let cluster = account::accept(&invitation, &dir)?;
-        if let Some((known, name)) = listed {
-            known.choose(&name).map_err(|error| Failure::unwritable(&dir, &error))?;
-            warn_of_variable(context);
-        }
-        // An answer to this request proves that the key works.
-        let mut connection = Connection::open(cluster)?;
-        let own = connection.own_account()?;
-        ledger_commands::register_person(&mut connection, own);
-        let name = Some(&*invitation.account).filter(|name| !name.is_empty());
-        context.output.value("account", name.into(), || logged_in(name.unwrap_or("an operator"), &dir, context));
-        Ok(0)
+        log_in(context, &invitation, self.name)
     }
+}
+
+/// Accepts an invitation, and uses its cluster from now on. `name` is that of the cluster on this machine.
+pub fn log_in(context: &Context, invitation: &node::Invitation, name: Option<String>) -> CommandResult {
+    let (dir, listed) = match &context.cluster {
+        Some(dir) => (dir.clone(), None),
+        None => {
+            let known = known_clusters()?;
+            let name = name.unwrap_or_else(|| known.free_name(&default_name(invitation)));
+            (known.path_of(&name), Some((known, name)))
+        }
+    };
+    let cluster = account::accept(invitation, &dir)?;
+    if let Some((known, name)) = listed {
+        known.choose(&name).map_err(|error| Failure::unwritable(&dir, &error))?;
+        warn_of_variable(context);
+    }
+    // An answer to this request proves that the key works.
+    let mut connection = Connection::open(cluster)?;
+    let own = connection.own_account()?;
+    ledger_commands::register_person(&mut connection, own);
+    let name = Some(&*invitation.account).filter(|name| !name.is_empty());
+    context.output.value("account", name.into(), || logged_in(name.unwrap_or("an operator"), &dir, context));
+    Ok(0)
 }
 
 /// The host of an invitation's first master.

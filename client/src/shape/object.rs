@@ -406,6 +406,10 @@ pub struct NodeJson {
     pub load: Option<LoadJson>,
     /// True if several jobs fail on this worker that succeed elsewhere
     pub is_suspect: bool,
+    /// `ok`, `full` or `stalled`; a node takes new work only if its disk is ok
+    pub disk: &'static str,
+    /// Version of its program
+    pub version: Option<String>,
     /// What a worker cannot enforce, in words
     pub not_enforced: Vec<&'static str>,
 }

@@ -18,6 +18,7 @@ fn master(peer: PeerId) -> MasterAddress {
 
 fn a_load_balancer() -> LoadBalancer {
     let config = CoreConfig {
+        generation: 0,
         node: sample::BALANCER,
         boot: sample::BOOT,
         name: "lb1".into(),

@@ -19,6 +19,7 @@ fn master(endpoint: &str) -> MasterAddress {
 
 fn a_storage_node() -> Storage {
     let config = CoreConfig {
+        generation: 0,
         node: sample::STORAGE,
         boot: sample::BOOT,
         name: "s1".into(),

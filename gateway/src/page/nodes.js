@@ -94,6 +94,7 @@ function allNodes(nodes) {
 
 const oneNode = (node) => [
   div({ class: 'head' }, h1(a({ href: '#/nodes' }, 'Nodes'), ` ${node.name}`), span(stateOf(node)), drainButton(node)),
+  node.disk !== 'ok' && p({ class: 'problem' }, `The disk of this node is ${node.disk}, so it takes no new work.`),
   node.is_suspect && p({ class: 'problem' }, 'Several jobs fail on this worker that succeed elsewhere.'),
   definitions([
     ['Role', node.role],

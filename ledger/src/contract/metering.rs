@@ -3,6 +3,7 @@
 //! Times are recorded when a job ends and every `meter_flush_ticks`, so that a job of a million chunks is one row, not a
 //! million.
 
+use crate::Name;
 use crate::Result;
 use crate::event::emit;
 use crate::ledger::{Applied, Ledger};
@@ -50,17 +51,19 @@ impl Ledger {
 
     /// Pays what the protocols owe, except those that pay by hand.
     pub(crate) fn pay_debts(&mut self) {
-        if !self.jobs.is_connected || self.expect_registry_grant().is_err() {
-            return;
-        }
-        let mut debts = Vec::new();
-        for (key, protocol) in self.registry.protocols.iter().filter(|(_, it)| !it.pays_by_hand && it.fund.amount > 0) {
-            let payable = protocol.debts.iter().filter(|(_, debt)| debt.due.units() > 0);
-            debts.extend(payable.map(|((role, contributor), _)| (*key, *role, *contributor)));
-        }
-        for (key, role, contributor) in debts {
+        for (key, role, contributor) in self.payable_debts().collect::<Vec<_>>() {
             self.pay(key, role, contributor);
         }
+    }
+
+    pub(crate) fn payable_debts(&self) -> impl Iterator<Item = ((Name, Name), ContributorRole, Name)> {
+        let may_pay = self.jobs.is_connected && self.expect_registry_grant().is_ok();
+        let funds =
+            self.registry.protocols.iter().filter(move |(_, it)| may_pay && !it.pays_by_hand && it.fund.amount > 0);
+        funds.flat_map(|(key, protocol)| {
+            let payable = protocol.debts.iter().filter(|(_, debt)| debt.due.units() > 0);
+            payable.map(|((role, contributor), _)| (*key, *role, *contributor))
+        })
     }
 
     /// Records and pays the metered time of a job that has ended.

@@ -20,10 +20,15 @@ pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
         ..NodeHello::DEFAULT
     };
     let names = NodeNames { name: config.name.clone(), endpoint: config.endpoint.clone(), ..NodeNames::default() };
-    MasterLink::new(&config.masters, hello, &names, now)
+    MasterLink::new(&config.masters, config.generation, hello, &names, now)
 }
 
 impl LoadBalancer {
+    /// The connection to the masters.
+    pub fn master_link(&self) -> &MasterLink {
+        &self.masters
+    }
+
     /// The leader, or the master to try while none is known to lead.
     pub(super) fn leader(&self) -> PeerId {
         self.masters.target().expect("the settings name a master")

@@ -65,6 +65,8 @@ pub struct CoreConfig {
     pub pid: u32,
     /// The masters in the settings and the connections to them, in the order of the settings.
     pub masters: Vec<(PeerId, MasterAddress)>,
+    /// The highest generation of the cluster that an earlier boot has seen.
+    pub generation: u64,
     pub timings: Timings,
 }
 
@@ -306,6 +308,9 @@ impl LoadBalancer {
     }
 
     fn on_frame(&mut self, from: PeerId, frame: &[u8]) {
+        if !self.masters.screen(from, frame, &mut self.actions) {
+            return;
+        }
         let message = match ToLoadBalancer::decode(frame) {
             Ok(message) => message,
             Err(error) => {

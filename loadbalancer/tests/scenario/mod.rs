@@ -212,6 +212,7 @@ pub fn address_of(master: PeerId) -> MasterAddress {
 
 pub fn config(masters: &[PeerId]) -> CoreConfig {
     CoreConfig {
+        generation: 0,
         node: US,
         boot: OUR_BOOT,
         name: "l1".into(),

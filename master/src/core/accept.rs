@@ -137,6 +137,7 @@ impl Core {
             | LogRequest::ArchiveSegment(_)
             | LogRequest::ArchiveShard(_)
             | LogRequest::ArchiveDefinition(_)
+            | LogRequest::ArchiveJournal(_)
             | LogRequest::Expire(_)
             | LogRequest::ImportKeys(_)
             | LogRequest::StoreSecret(_)
@@ -480,7 +481,7 @@ impl Core {
     /// Checks that a majority of the remaining voters is up.
     fn check_removal(&mut self, node: NodeId) -> Check {
         if node == self.config.node {
-            self.raft.transfer_leader();
+            self.raft.transfer_leader(|_| true);
             return refuse(ErrorCode::NotReady, "this master must transfer leadership first: try again");
         }
         let is_remaining =

@@ -1,5 +1,5 @@
-//! Chooses the data to move from memory to files. There are three kinds: segments (the records of a range of a job's
-//! ended chunks), definitions of ended jobs, and shards of the ledger's table of recorded work.
+//! Chooses the data to move from memory to files. There are four kinds: segments (the records of a range of a job's
+//! ended chunks), definitions of ended jobs, shards of the ledger's table of recorded work, and parts of its journal.
 //!
 //! One item is stored at a time. A segment is archived as soon as all its chunks have ended. Jobs that are smaller than
 //! a segment keep their records in memory, because many small files would cost more than they save. But if the records
@@ -17,7 +17,7 @@ use wire::range_map::complement;
 use wire::record::StoredFile;
 use wire::{ChunkRange, Duration, Hash, Instant, JobId};
 
-use super::entry::{ArchivedDefinition, ArchivedSegment, ArchivedShard};
+use super::entry::{ArchivedDefinition, ArchivedSegment, ArchivedShard, journal_frame};
 use super::event::Ticket;
 use super::state::{AcceptedJob, State};
 use crate::config::Limits;
@@ -36,6 +36,7 @@ pub(super) enum ArchiveItem {
     Segment { job: JobId, range: ChunkRange },
     Definition(JobId),
     Shard(u16),
+    Journal,
 }
 
 /// An item that is being stored.
@@ -137,6 +138,7 @@ impl Archiver {
             Some((job, range)) => ArchiveItem::Segment { job, range },
             None => match state.definitions.surplus(limits.definition_bytes_max) {
                 Some(job) => ArchiveItem::Definition(job),
+                None if state.journal.tail.len() >= limits.journal_bytes_max => ArchiveItem::Journal,
                 None => ArchiveItem::Shard(self.next_shard(state, limits, now)?),
             },
         };
@@ -146,6 +148,7 @@ impl Archiver {
             }
             ArchiveItem::Definition(job) => state.jobs[&job].definition().expect("it is in memory").to_vec(),
             ArchiveItem::Shard(shard) => state.ledger.as_ref().expect("shards are in the ledger").shard_content(shard),
+            ArchiveItem::Journal => state.journal.tail.clone(),
         };
         self.upload = Some(PendingUpload { ticket, item, hash: content::hash_bytes(&bytes), is_stored: false });
         Some(bytes)
@@ -203,6 +206,7 @@ impl Archiver {
             ArchiveItem::Segment { job, range } => ArchivedSegment { job, range, file }.frame(),
             ArchiveItem::Definition(job) => ArchivedDefinition { job, file }.frame(),
             ArchiveItem::Shard(shard) => ArchivedShard { shard, file }.frame(),
+            ArchiveItem::Journal => journal_frame(file),
         })
     }
 
@@ -238,6 +242,7 @@ impl Archiver {
             }
             // If the shard got another row meanwhile, it stays in memory, and `SHARD_DELAY` starts again.
             ArchiveItem::Shard(shard) => drop(self.long.remove(&shard)),
+            ArchiveItem::Journal => {}
         }
         Some(item)
     }

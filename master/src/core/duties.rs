@@ -16,6 +16,8 @@ use super::state::{AcceptedJob, Membership};
 
 /// Maximum number of entries by which a learner may lag when it is promoted.
 const LEARNER_LAG_MAX: u64 = 64;
+/// Time between two blocks of the ledger while nothing waits for one.
+const IDLE_BLOCK_INTERVAL: wire::Duration = wire::Duration::from_secs(120);
 
 impl Core {
     /// Adds a request to the next entry, unless the same one is in progress.
@@ -92,17 +94,25 @@ impl Core {
     }
 
     /// Creates the ledger, or adds a block at each interval. Missed blocks are skipped.
-    pub(super) fn consider_ledger(&mut self, now: Instant) {
+    pub(super) fn consider_ledger(&mut self, now: Instant, wall: WallTime) {
         if !self.is_ready() || self.is_disk_full || self.is_disk_low {
             return;
         }
         let interval = self.config.timings.ledger_tick_ms;
+        let is_early = |interval| self.ledger_tick_at.is_some_and(|at| now.since(at) < interval);
         let frame = match (&self.state.ledger, &self.config.genesis) {
             (None, None) => return,
             (None, Some(genesis)) => {
                 founding_frame(&ledger::Genesis { cluster: self.state.cluster(), ..genesis.clone() })
             }
-            (Some(_), _) if self.ledger_tick_at.is_some_and(|at| now.since(at) < interval) => return,
+            (Some(_), _) if is_early(interval) => return,
+            (Some(ledger), _)
+                if is_early(IDLE_BLOCK_INTERVAL)
+                    && ledger.is_idle_until(wall.0 / 1_000_000)
+                    && !self.mailbox.has_letters(ledger.height()) =>
+            {
+                return;
+            }
             (Some(ledger), _) => tick_frame(&self.live_workers(ledger, now), &self.running_services(ledger, now)),
         };
         self.ledger_tick_at = Some(now);

@@ -69,9 +69,11 @@ enum LeaderRequest<'a> {
     ShareKey(KeyShares),
     #[bilrost(14)]
     Meter(MeterReport),
+    #[bilrost(15)]
+    ArchiveJournal(StoredFile),
 }
 
-choice_record!(LeaderRequest<'a>, 1 - 14);
+choice_record!(LeaderRequest<'a>, 1 - 15);
 
 impl LeaderRequest<'_> {
     fn frame(&self) -> Vec<u8> {
@@ -127,6 +129,11 @@ pub fn survived_frame(items: &[ChunkItem]) -> Vec<u8> {
 /// Encodes a request to add a block to the ledger.
 pub fn tick_frame(alive: &[NodeId], running: &[JobId]) -> Vec<u8> {
     LeaderRequest::TickLedger { alive: alive.to_vec(), running: running.to_vec() }.frame()
+}
+
+/// Encodes a request to move the next part of the ledger's journal to a stored file.
+pub fn journal_frame(file: StoredFile) -> Vec<u8> {
+    LeaderRequest::ArchiveJournal(file).frame()
 }
 
 /// Encodes a request to start a task.
@@ -203,6 +210,10 @@ impl<'a> LogRequest<'a> {
             LeaderRequest::ArchiveDefinition(archived) => {
                 check_name(&archived.file)?;
                 Self::ArchiveDefinition(archived)
+            }
+            LeaderRequest::ArchiveJournal(file) => {
+                check_name(&file)?;
+                Self::ArchiveJournal(file)
             }
             LeaderRequest::Expire(expiry) => Self::Expire(expiry),
             LeaderRequest::FoundLedger(bytes) => {
@@ -382,7 +393,7 @@ fn check_access_change(change: &AccessChange) -> Result<(), String> {
         AccessChange::SetAllocator(plan) => return plan.check(),
         AccessChange::SetSecret(secret) => return secret.check(),
         AccessChange::RemoveSecret { name } => return wire::secret::check_secret_name(name),
-        AccessChange::RemoveAllocator { .. } => return Ok(()),
+        AccessChange::RemoveAllocator { .. } | AccessChange::ResumeDeletion | AccessChange::NoteBackup => return Ok(()),
         AccessChange::Join { key, .. } | AccessChange::Revoke { key, .. } => *key,
         AccessChange::Remove { account, .. }
         | AccessChange::SetUnixUser { account, .. }
@@ -579,9 +590,9 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
     let Some(sandbox) = SandboxLevel::from_number(fixed.sandbox) else {
         return Err(RequestError::Rule(format!("unknown sandbox level {}", fixed.sandbox)));
     };
-    let NodeNames { name, endpoint, bulk_endpoint, failure_domain, offer } = Record::from_record(body)?;
+    let NodeNames { name, endpoint, bulk_endpoint, failure_domain, offer, version } = Record::from_record(body)?;
     offer.check().map_err(RequestError::Rule)?;
-    for text in [&name, &endpoint, &bulk_endpoint, &failure_domain, &offer.host] {
+    for text in [&name, &endpoint, &bulk_endpoint, &failure_domain, &offer.host, &version] {
         check_length("a name, endpoint or failure domain", text.as_bytes())?;
     }
     Ok(NodeRecord {
@@ -597,6 +608,7 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         endpoint,
         bulk_endpoint,
         offer,
+        version,
         ..NodeRecord::new(fixed.subject, role)
     })
 }
@@ -623,6 +635,7 @@ pub(super) fn hello_frame(record: &NodeRecord) -> Vec<u8> {
         name: record.name.clone(),
         endpoint: record.endpoint.clone(),
         bulk_endpoint: record.bulk_endpoint.clone(),
+        version: record.version.clone(),
         ..NodeNames::default()
     };
     fixed.frame(record.node, &names.to_record())

@@ -27,14 +27,14 @@ pub enum Event<'a> {
     SegmentStored { ticket: Ticket, file: &'a StoredFile },
     /// No storage node accepted the segment with this ticket.
     SegmentNotStored { ticket: Ticket },
-    /// Bytes of the ledger's journal from `position` on, for the query `request`.
-    JournalRead { to: PeerId, request: u64, bytes: &'a [u8] },
     /// The disk has no space for a `Persist`. The shell keeps retrying the write. The disk counts as full until the
     /// next `Persisted`.
     DiskFull,
     /// The free disk space fell below the reserve, or rose above it. The reserve is for requests that end or delete
     /// something.
     DiskLow { is_low: bool },
+    /// The newest daily backup of this master has this time.
+    BackedUp { at: WallTime },
     /// The connection is closed. Its id is never used again.
     PeerGone { peer: PeerId },
     /// The process is about to end. A leader transfers leadership.
@@ -79,11 +79,6 @@ pub enum Action {
     SaveSnapshot { ticket: Ticket, index: u64, term: u64, bytes: Vec<u8> },
     /// Stores a segment on one of these storage nodes, then reports the result.
     StoreSegment { ticket: Ticket, bytes: Vec<u8>, nodes: Vec<NodeRecord> },
-    /// Writes records to the ledger's journal. They replace existing records from the first one's number on, and must
-    /// be durable before the next snapshot.
-    Journal { records: Vec<u8> },
-    /// Reads the ledger's journal from byte `position` on. The answer is `Event::JournalRead`.
-    ReadJournal { to: PeerId, request: u64, position: u64 },
     /// Deletes the log entries up to `index`.
     Compact { index: u64 },
     /// Ends the process: this master was removed, or its state may be wrong.

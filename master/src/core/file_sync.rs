@@ -31,6 +31,11 @@ pub(super) struct FileSync {
     hurried: BTreeSet<NodeId>,
 }
 
+fn empty_page(state: &State) -> ReconcileFiles {
+    let (generation, keeps_all) = (state.generation(), state.recovery.is_deletion_paused);
+    ReconcileFiles { group: state.group, generation, keeps_all, ..ReconcileFiles::DEFAULT }
+}
+
 impl FileSync {
     /// Returns the messages that `master` sends in reply to a heartbeat of `node`. Empty unless `node` is a storage
     /// node.
@@ -95,14 +100,7 @@ impl FileSync {
         self.hurried.insert(node);
         // The page covers an empty range of ids, so the node does not compare its other files with it.
         let num_files = files.len() as u32;
-        let fixed = ReconcileFiles {
-            after: LAST,
-            last: LAST,
-            num_files,
-            group: state.group,
-            are_removed: true,
-            ..ReconcileFiles::DEFAULT
-        };
+        let fixed = ReconcileFiles { after: LAST, last: LAST, num_files, are_removed: true, ..empty_page(state) };
         let mut body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
         body.extend(wire::bits(files.iter().map(|_| true)));
         Some(fixed.frame(master, &body))
@@ -127,7 +125,7 @@ impl FileSync {
         let mut body: Vec<u8> = files.iter().flat_map(|file| file.0).collect();
         body.extend(wire::bits(are_condemned));
         let num_files = files.len() as u32;
-        let fixed = ReconcileFiles { after, last, num_files, group: state.group, ..ReconcileFiles::DEFAULT };
+        let fixed = ReconcileFiles { after, last, num_files, ..empty_page(state) };
         fixed.frame(master, &body)
     }
 }

@@ -43,6 +43,7 @@ impl Core {
         match message {
             ToMember::RaftMessage(fixed, body) => self.on_raft(peer, from, &fixed, body, turn),
             ToMember::Error(error, detail) => self.on_excluded(from, &error, detail, turn),
+            ToMember::MasterNotice(notice, _) => self.on_notice(from, &notice, turn),
             _ if !is_member => log_stranger(from, turn),
             ToMember::StateHash(fixed, _) => {
                 self.hashes.on_received(from, (fixed.index, fixed.hash), &self.state, turn);
@@ -221,6 +222,7 @@ impl Core {
     pub(super) fn tick_group(&mut self, turn: &mut Turn<'_>) {
         self.send_hello(turn);
         self.connect_members(turn);
+        self.send_notices(turn);
         self.promote_learners();
         self.request_exclusion(turn);
         let tick = self.config.timings.tick_ms;
@@ -231,14 +233,6 @@ impl Core {
     fn leader_address(&self) -> String {
         let leader = self.peers.node(self.raft.leader()).and_then(|node| self.state.nodes.get(&node));
         leader.and_then(MasterAddress::of).map_or(String::new(), |address| address.to_string())
-    }
-
-    /// Transfers leadership, because this master has no disk space.
-    pub(super) fn step_down(&mut self, turn: &mut Turn<'_>) {
-        if self.is_ready() && !self.is_lone() {
-            turn.log(LogLevel::Info, "the disk is full or almost full: transferring leadership".into());
-            self.raft.transfer_leader();
-        }
     }
 
     /// Handles an entry that may have changed the members.
@@ -273,18 +267,17 @@ impl Core {
 
     /// Connects to masters that are new or have moved, and disconnects from removed ones.
     fn connect_members(&mut self, turn: &mut Turn<'_>) {
-        for node in self.state.members.keys().filter(|node| **node != turn.node) {
-            let Some(record) = self.state.nodes.get(node).filter(|record| !record.bulk_endpoint.is_empty()) else {
-                continue;
-            };
-            let address = (record.bulk_endpoint.clone(), record.public_key);
-            if self.peers.connected.get(node) != Some(&address) {
+        let others = self.state.members.keys().filter(|node| **node != turn.node);
+        let records = others.filter_map(|node| self.state.nodes.get(node)).chain(self.former_masters(turn.wall));
+        let reachable = records.filter(|record| !record.bulk_endpoint.is_empty());
+        let wanted: BTreeMap<_, _> = reachable.map(|it| (it.node, (it.bulk_endpoint.clone(), it.public_key))).collect();
+        for (node, address) in &wanted {
+            if self.peers.connected.insert(*node, address.clone()).as_ref() != Some(address) {
                 let (endpoint, key) = address.clone();
                 turn.actions.push(Action::ConnectMaster { node: *node, endpoint, key });
-                self.peers.connected.insert(*node, address);
             }
         }
-        let removed = self.peers.connected.extract_if(.., |node, _| !self.state.members.contains_key(node));
+        let removed = self.peers.connected.extract_if(.., |node, _| !wanted.contains_key(node));
         turn.actions.extend(removed.map(|(node, _)| Action::DisconnectMaster { node }));
     }
 

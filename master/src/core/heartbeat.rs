@@ -1,5 +1,6 @@
 //! Handles heartbeats. The replies identify the leader and announce changes.
 
+use wire::health::DiskState;
 use wire::record::{ChunkItem, NodeRecord, holding};
 use wire::running::{RunningChunk, decode_running};
 use wire::{
@@ -45,7 +46,7 @@ impl Core {
             return None;
         }
         self.presence.on_inputs(&self.state, fixed);
-        self.presence.set_full(node, fixed.is_full);
+        self.presence.set_disk(node, DiskState::of(fixed.is_full, fixed.is_stalled));
         // A worker of another account could claim to run any chunk.
         let is_served = |run: &RunningChunk| self.state.jobs.get(&run.job).is_some_and(|job| job.is_served_by(record));
         let listed = decode_running(body, fixed.num_items).into_iter().flatten();
@@ -117,6 +118,7 @@ impl Core {
             epoch: self.state.epoch.number,
             nodes_version: self.state.welcome_version(node),
             is_leader: true,
+            generation: self.state.generation(),
             ..LeaderHeartbeat::DEFAULT
         };
         turn.send(to, fixed.frame(turn.node, b""));

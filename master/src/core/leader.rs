@@ -150,6 +150,7 @@ impl Core {
             nodes_version: self.state.welcome_version(node),
             copies: self.config.copies,
             num_keys,
+            generation: self.state.generation(),
             seal_key: if role == Role::LoadBalancer { content::seal_key(&self.config.receipt_key) } else { Hash::NIL },
             ..NodeWelcome::DEFAULT
         };

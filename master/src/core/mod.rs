@@ -13,6 +13,7 @@
 mod accept;
 mod archive;
 mod backlog;
+mod backup;
 mod clocks;
 mod duties;
 pub mod entry;
@@ -20,9 +21,11 @@ mod event;
 mod file_sync;
 mod group;
 mod guests;
+mod health;
 mod heartbeat;
 mod leader;
 mod metering;
+mod notices;
 mod output;
 mod peers;
 mod presence;
@@ -56,6 +59,7 @@ use wire::{
 use crate::config::CoreConfig;
 
 pub use ::raft::eraftpb::{Entry, HardState};
+pub use backup::Backup;
 pub use event::{Action, Event, LogLevel, Persist, Ticket};
 pub use raft::{LogError, raft_id};
 pub use recovery::{RecoverError, Recovered, decode_snapshot, encode_snapshot};
@@ -115,6 +119,9 @@ pub struct Core {
     are_seeds_imported: bool,
     is_disk_full: bool,
     is_disk_low: bool,
+    /// Time of the newest daily backup of this master.
+    backed_up_at: Option<WallTime>,
+    troubles: health::Troubles,
     /// Time at which this master became leader and had applied all earlier entries. `None` if it does not lead.
     leading_since: Option<Instant>,
     /// The term in which it became leader.
@@ -137,6 +144,7 @@ pub struct Core {
     refused: AdminEvents,
     /// Version of the account directory whose keys were last passed to the shell.
     admitted: u64,
+    offered_backup: Option<backup::OfferedBackup>,
 }
 
 impl Core {
@@ -172,6 +180,8 @@ impl Core {
             are_seeds_imported: false,
             is_disk_full: false,
             is_disk_low: false,
+            backed_up_at: None,
+            troubles: health::Troubles::default(),
             leading_since: None,
             leading_term: 0,
             backlog: Backlog::default(),
@@ -187,6 +197,7 @@ impl Core {
             ledger_tick_at: None,
             refused: AdminEvents::default(),
             admitted: 0,
+            offered_backup: None,
             state,
             config,
         };
@@ -224,18 +235,14 @@ impl Core {
             Event::SegmentNotStored { ticket } => self.archiver.on_not_stored(ticket, now),
             Event::DiskFull => {
                 self.is_disk_full = true;
-                self.step_down(turn);
-            }
-            Event::JournalRead { to, request, bytes } => {
-                self.on_journal_read(to, request, bytes, turn);
+                self.step_down_if_sick(now);
             }
             Event::DiskLow { is_low } => {
                 self.is_disk_low = is_low;
-                if is_low {
-                    self.step_down(turn);
-                }
+                self.step_down_if_sick(now);
             }
-            Event::Stop => self.raft.transfer_leader(),
+            Event::BackedUp { at } => self.backed_up_at = Some(at),
+            Event::Stop => self.raft.transfer_leader(|_| true),
             Event::PeerGone { peer } => {
                 self.watchers.on_peer_gone(peer);
                 self.outputs.on_peer_gone(peer);
@@ -292,6 +299,12 @@ impl Core {
         self.raft.leader() != 0 && !self.raft.is_leader() && !self.state.members.is_empty()
     }
 
+    /// True if this master has a leader, and has applied the log at least up to its own start.
+    pub fn is_up_to_date(&self) -> bool {
+        let is_registered = self.state.nodes.get(&self.config.node).is_some_and(|own| own.boot == self.config.boot);
+        (self.is_ready() || self.follows()) && is_registered && self.are_seeds_imported
+    }
+
     /// Panics if the core is inconsistent. `checked` holds the index of the last state that was checked, so that an
     /// unchanged state is skipped. It must be `None` for a new core.
     pub fn check_invariants(&self, checked: &mut Option<u64>) {
@@ -320,17 +333,20 @@ impl Core {
                         self.raft.tick();
                     }
                     self.tick_group(turn);
+                    self.step_down_if_sick(turn.now);
+                    self.log_troubles(turn);
                     self.hashes.resend(&self.state, self.config.timings.tick_ms, turn);
                     self.consider_epoch(turn.now);
                     self.consider_archive(turn);
                     self.consider_retention(turn.now, turn.wall);
-                    self.consider_ledger(turn.now);
+                    self.consider_ledger(turn.now, turn.wall);
                     self.consider_meter(turn.wall);
                     self.consider_seeds();
                     self.consider_key_shares();
                     self.consider_begins(turn.wall);
                     self.consider_guests(turn.now);
                     self.expire_output_reads(turn);
+                    self.expire_backup(turn.now);
                     self.presence.expire_runs(turn.now, self.config.timings.grace_ms);
                 }
                 Timer::Flush => {}
@@ -387,7 +403,7 @@ impl Core {
         let (term, index) = (self.raft.term(), self.state.index);
         (self.leading_since, self.leading_term) = (Some(turn.now), term);
         self.archiver = Archiver::new(&self.state, self.config.limits.segment_chunks);
-        self.retention = RetentionClock::new(self.state.stamp, turn.now);
+        self.retention = RetentionClock::new(&self.state, turn.now);
         turn.log(LogLevel::Info, format!("leading in term {term} from index {index}"));
         self.register_self();
         self.consider_epoch(turn.now);
@@ -402,9 +418,6 @@ impl Core {
             self.on_members_changed(&before, turn);
         }
         self.raft.on_applied(index);
-        if !applied.journal.is_empty() {
-            turn.actions.push(Action::Journal { records: applied.journal });
-        }
         self.hashes.on_applied(&self.state, turn);
         self.snapshots.log_bytes += data.len();
         for event in &applied.events {
@@ -444,6 +457,9 @@ impl Core {
             }
         };
         let received = Received { from, role, key, message, frame };
+        if self.answer_health(received, turn) {
+            return;
+        }
         if !self.is_ready() {
             if let ToMaster::LoadBalancerHeartbeat(fixed, body) = message {
                 // Ignore a decoding error: the message is redirected below in any case.
@@ -580,6 +596,7 @@ impl Core {
             pid,
             public_key,
             name: self.config.name.clone(),
+            version: wire::health::VERSION.into(),
             endpoint: self.config.endpoint.clone(),
             bulk_endpoint: self.config.raft_endpoint.clone(),
             ..NodeRecord::new(node, Role::Master)

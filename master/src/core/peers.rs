@@ -1,9 +1,11 @@
 //! One master's view of the other masters in its group.
 
 use std::collections::BTreeMap;
+use wire::health::DiskState;
 
 use wire::{BootNonce, ClientKey, Instant, NodeId};
 
+use super::notices::NOTICE_INTERVAL;
 use super::raft::raft_id;
 
 /// This master's view of the other masters.
@@ -20,18 +22,36 @@ pub(super) struct MasterPeers {
     pub connected: BTreeMap<NodeId, (String, ClientKey)>,
     /// Time of the last message by which this master registered, or asked for confirmation of its removal.
     pub hello_at: Option<Instant>,
+    /// Time of the last notices.
+    pub notice_at: Option<Instant>,
+    /// What the last notice of each master said about its disk, and when.
+    pub disks: BTreeMap<NodeId, (DiskState, Instant)>,
 }
 
 impl MasterPeers {
     pub(super) fn new(nodes: impl IntoIterator<Item = NodeId>, no_vote_until: Instant) -> Self {
         let (boots, connected) = (BTreeMap::new(), BTreeMap::new());
-        let mut peers = Self { names: BTreeMap::new(), boots, no_vote_until, connected, hello_at: None };
+        let mut peers = Self {
+            names: BTreeMap::new(),
+            boots,
+            no_vote_until,
+            connected,
+            hello_at: None,
+            notice_at: None,
+            disks: BTreeMap::new(),
+        };
         peers.extend(nodes);
         peers
     }
 
     pub(super) fn extend(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         self.names.extend(nodes.into_iter().map(|node| (raft_id(node), node)));
+    }
+
+    /// The disk of another master. It is well unless that master keeps saying otherwise.
+    pub(super) fn disk(&self, node: NodeId, now: Instant) -> DiskState {
+        let recent = self.disks.get(&node).filter(|(_, at)| now.since(*at) < 3 * NOTICE_INTERVAL);
+        recent.map_or(DiskState::Ok, |(disk, _)| *disk)
     }
 
     /// The master with this raft id.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wire::health::DiskState;
 use wire::record::{InputCounts, NodeInputs, RunLoad};
 use wire::running::RunningChunk;
 use wire::{
@@ -30,8 +31,8 @@ pub(super) struct Presence {
     jobs: BTreeMap<JobId, BTreeMap<NodeId, u64>>,
     /// Each worker's statistics on input files.
     inputs: BTreeMap<NodeId, InputCounts>,
-    /// Workers and storage nodes whose disks are full.
-    full: BTreeSet<NodeId>,
+    /// The workers and storage nodes whose disks are not well.
+    disks: BTreeMap<NodeId, DiskState>,
 }
 
 /// The last heartbeat of a worker.
@@ -102,19 +103,22 @@ impl Presence {
         }
     }
 
-    /// Records whether the disk of a node is full.
-    pub(super) fn set_full(&mut self, node: NodeId, is_full: bool) {
-        let _ = if is_full { self.full.insert(node) } else { self.full.remove(&node) };
+    pub(super) fn set_disk(&mut self, node: NodeId, disk: DiskState) {
+        let _ = if disk == DiskState::Ok { self.disks.remove(&node) } else { self.disks.insert(node, disk) };
+    }
+
+    pub(super) fn disk(&self, node: NodeId) -> DiskState {
+        self.disks.get(&node).copied().unwrap_or_default()
     }
 
     pub(super) fn full(&self) -> impl Iterator<Item = NodeId> {
-        self.full.iter().copied()
+        self.disks.iter().filter(|(_, disk)| **disk == DiskState::Full).map(|(node, _)| *node)
     }
 
     /// True if a storage node that is alive has no room for new input files.
     pub(super) fn is_storage_full(&self, state: &State, now: Instant, silence_max: Duration) -> bool {
         let is_storage = |node: &NodeId| state.nodes.get(node).is_some_and(|record| record.role == Role::Storage);
-        self.full.iter().any(|node| is_storage(node) && self.is_alive(*node, now, silence_max))
+        self.full().any(|node| is_storage(&node) && self.is_alive(node, now, silence_max))
     }
 
     /// Records the chunks that run on a worker. A chunk's start time is computed from the first heartbeat that lists
@@ -164,7 +168,7 @@ impl Presence {
         self.take_runs(worker);
         self.contacts.remove(&worker);
         self.inputs.remove(&worker);
-        self.full.remove(&worker);
+        self.disks.remove(&worker);
     }
 
     /// True if a heartbeat of this worker has told which chunks it runs.

@@ -13,18 +13,18 @@ use std::cmp::Reverse;
 use ledger::{Rejection, View};
 use wire::limit::{FRAME_SIZE_MAX, KIB};
 use wire::query::{
-    AnyQuestion, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, JournalPart, LedgerAnswer,
-    ListFiles, Page, Paging, Question, TokenAccount,
+    AnyQuestion, CheckReadable, CheckShown, CheckStored, ClusterSecret, FileVerdicts, LedgerAnswer, ListFiles, Page,
+    Paging, Question, TokenAccount,
 };
 use wire::record::NodeRecord;
 use wire::record::{AccountRecord, EventRecord, FileRecord};
 use wire::{
     AccountId, Answer, Duration, ErrorCode, FileId, FixedPart, Hash, Instant, JobId, Kind, NodeId, PeerId, Query,
-    Record, Scope, WallTime,
+    Record, Scope, ToMaster, WallTime,
 };
 
 use super::Core;
-use super::event::{Action, ErrorReply, Turn};
+use super::event::{ErrorReply, Received, Turn};
 use super::state::Caller;
 use super::state::access::owns;
 use page::{after_previous, by_position, numbered, page_of};
@@ -73,11 +73,6 @@ impl Core {
             let detail = "this master has just become leader and is waiting for status reports";
             return Err(ErrorReply::new(ErrorCode::NotReady, detail));
         }
-        if let AnyQuestion::ReadJournal(read) = question {
-            self.state.ledger.as_ref().ok_or_else(ErrorReply::no_ledger)?;
-            turn.actions.push(Action::ReadJournal { to: from, request: fixed.request, position: read.position });
-            return Ok(());
-        }
         let asker = Asker { by, node: fixed.header.sender(), now: turn.now, wall: self.state.stamp.max(turn.wall) };
         let answer = self.answer_to(asker, &question)?;
         if answer.len() > ANSWER_SIZE_MAX {
@@ -93,7 +88,7 @@ impl Core {
         Ok(())
     }
 
-    fn answer_to(&self, asker: Asker, question: &AnyQuestion) -> Result<Vec<u8>, ErrorReply> {
+    fn answer_to(&mut self, asker: Asker, question: &AnyQuestion) -> Result<Vec<u8>, ErrorReply> {
         let by = asker.by;
         Ok(match question {
             AnyQuestion::ListJobs(list) => encoded(list, self.jobs(by, list)),
@@ -114,7 +109,7 @@ impl Core {
             AnyQuestion::CheckStored(check) => encoded(check, self.stored(by, check)),
             AnyQuestion::ListNodes(list) => encoded(list, self.nodes(asker, list.page)),
             AnyQuestion::ListInputCounts(list) => encoded(list, by_position(self.presence.inputs(), list.page)),
-            AnyQuestion::GetStatus(get) => encoded(get, self.status()),
+            AnyQuestion::GetStatus(get) => encoded(get, self.status(asker.now)),
             AnyQuestion::ListAccounts(list) => encoded(list, self.accounts(by, list.page)),
             AnyQuestion::GetOwnAccount(get) => encoded(get, self.own_account(by)?),
             AnyQuestion::FindTokenOwner(find) => {
@@ -139,17 +134,28 @@ impl Core {
                 encoded(list, by_position(self.state.projects.records().cloned(), list.page))
             }
             AnyQuestion::ViewLedger(view) => encoded(view, self.ledger_view(by, &view.path)?),
-            AnyQuestion::ReadJournal(_) => unreachable!("the shell reads it"),
+            AnyQuestion::ReadJournal(read) => {
+                self.state.ledger.as_ref().ok_or_else(ErrorReply::no_ledger)?;
+                encoded(read, self.state.journal.read(read.position))
+            }
+            AnyQuestion::GetHealth(_) => unreachable!("it is answered at once"),
+            AnyQuestion::ReadBackup(read) => encoded(read, self.read_backup(read, asker.now)?),
         })
+    }
+
+    /// Answers `GetHealth`, which needs no leader. Returns false for any other message.
+    pub(super) fn answer_health(&self, received: Received<'_>, turn: &mut Turn<'_>) -> bool {
+        let ToMaster::Query(fixed, body) = received.message else { return false };
+        let Ok(AnyQuestion::GetHealth(get)) = AnyQuestion::from_record(body) else { return false };
+        if let Some(by) = self.admit(received, turn) {
+            self.send_answer(received.from, fixed.request, &encoded(&get, self.own_health(by, turn)), turn);
+        }
+        true
     }
 
     fn send_answer(&self, to: PeerId, request: u64, body: &[u8], turn: &mut Turn<'_>) {
         let answer = Answer { request, index: self.state.index, term: self.raft.term(), ..Answer::DEFAULT };
         turn.send(to, answer.frame(turn.node, body));
-    }
-
-    pub(super) fn on_journal_read(&self, to: PeerId, request: u64, bytes: &[u8], turn: &mut Turn<'_>) {
-        self.send_answer(to, request, &JournalPart { bytes: bytes.to_vec() }.to_record(), turn);
     }
 
     /// True if this master does not know yet which chunks run, because it has just started.

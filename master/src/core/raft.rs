@@ -12,8 +12,8 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState, Entry, Message as Step, MessageType};
 use raft::prelude::RawNode;
 use raft::{Config as RaftConfig, ReadOnlyOption, SnapshotStatus, StateRole};
-use wire::NodeId;
 use wire::limit::MIB;
+use wire::{Instant, NodeId};
 
 use super::event::{Action, Persist, Ticket, Turn};
 use frame::SnapshotFile;
@@ -31,6 +31,7 @@ struct PendingReady {
     /// `None` if it is durable, or contains nothing to persist. Even then it stays queued, because raft-rs must be
     /// notified in order.
     ticket: Option<Ticket>,
+    since: Instant,
     /// Messages to send once it is durable.
     steps: Vec<Step>,
     /// Index of the snapshot that it contains. raft-rs considers it applied once it is durable.
@@ -281,8 +282,8 @@ impl Raft {
         others.map(|(_, progress)| progress.matched).min().unwrap_or(u64::MAX)
     }
 
-    /// Transfers leadership to the active voter with the longest log, if there is one.
-    pub fn transfer_leader(&mut self) {
+    /// Transfers leadership to the active voter with the longest log, if there is one. `is_fit` may rule members out.
+    pub fn transfer_leader(&mut self, is_fit: impl Fn(u64) -> bool) {
         if !self.is_leader() {
             return;
         }
@@ -290,7 +291,9 @@ impl Raft {
         let voters = self.node.raft.prs().conf().to_conf_state().voters;
         let members = self.node.raft.prs().iter();
         let others = members.filter(|(id, progress)| **id != me && progress.recent_active && voters.contains(id));
-        if let Some(heir) = others.max_by_key(|(_, progress)| progress.matched).map(|(id, _)| *id) {
+        if let Some(heir) =
+            others.filter(|(id, _)| is_fit(**id)).max_by_key(|(_, progress)| progress.matched).map(|(id, _)| *id)
+        {
             self.node.transfer_leader(heir);
         }
     }
@@ -330,6 +333,7 @@ impl Raft {
             self.node.advance_append_async(ready);
             self.unpersisted.push_back(PendingReady {
                 number,
+                since: turn.now,
                 ticket,
                 steps,
                 snapshot: snapshot.map(|(index, _)| index),
@@ -357,6 +361,11 @@ impl Raft {
     /// True while the disk is writing.
     pub fn is_persisting(&self) -> bool {
         self.unpersisted.iter().any(|waiting| waiting.ticket.is_some())
+    }
+
+    /// When the oldest write was requested that has not ended.
+    pub fn persisting_since(&self) -> Option<Instant> {
+        self.unpersisted.iter().find(|waiting| waiting.ticket.is_some()).map(|waiting| waiting.since)
     }
 
     /// Reports that all entries up to `index` are applied.

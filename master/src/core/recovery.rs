@@ -48,6 +48,15 @@ impl Recovered {
         self.entries.retain(|entry| entry.index > index);
     }
 
+    /// Returns the state of the snapshot, its term, and all later entries, including those that may not be committed.
+    pub fn into_unapplied(self, members: &[NodeId]) -> Result<(State, u64, Vec<Entry>), RecoverError> {
+        let mut entries = self.entries.clone();
+        let (state, log) = self.restore(members)?;
+        entries.retain(|entry| (state.index + 1..=log.last()).contains(&entry.index));
+        let term = log.term_of(log.last()).unwrap_or(0);
+        Ok((state, term, entries))
+    }
+
     pub(super) fn restore(self, members: &[NodeId]) -> Result<(State, Log), RecoverError> {
         let (state, term) = match &self.snapshot {
             Some(bytes) => decode_snapshot(bytes).map_err(RecoverError::Snapshot)?,

@@ -11,8 +11,8 @@ use crate::config::Retention;
 /// The clock that determines the age of jobs and files.
 #[derive(Debug, Default)]
 pub(super) struct RetentionClock {
-    /// The newest stamp in the log when this master became leader, and the monotonic time at that moment.
-    start: Option<(WallTime, Instant)>,
+    /// The time of the newest entry when this master became leader (see `Leaps`), and the monotonic time at that moment.
+    start: Option<(u64, Instant)>,
     /// Earliest time at which the next job's remains may be deleted early because storage is full.
     spare_at: Instant,
 }
@@ -21,10 +21,13 @@ pub(super) struct RetentionClock {
 /// the space.
 const SPARE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The log gets an entry at least this often, so that idle time counts: see `Leaps`. In microseconds.
+const ENTRY_INTERVAL_US: u64 = 3_000_000_000;
+
 impl RetentionClock {
     /// Starts the clock of a new leader, before its own wall clock stamps any entry.
-    pub(super) fn new(stamp: WallTime, now: Instant) -> Self {
-        Self { start: (stamp != WallTime(0)).then_some((stamp, now)), spare_at: now }
+    pub(super) fn new(state: &State, now: Instant) -> Self {
+        Self { start: (state.stamp != WallTime(0)).then_some((state.leaps.counted(state.stamp), now)), spare_at: now }
     }
 
     /// The request to delete data that is older than `retention` allows, if there is any. If storage is full, the
@@ -41,11 +44,15 @@ impl RetentionClock {
         if state.stamp == WallTime(0) {
             return None;
         }
-        // If the wall clock jumps ahead, jobs and files must not expire early. So time passes no faster than the
+        let is_entry_due = wall.0.saturating_sub(state.stamp.0) >= ENTRY_INTERVAL_US;
+        if state.recovery.is_deletion_paused {
+            return is_entry_due.then(Expiry::default);
+        }
+        // If the wall clock jumps ahead, jobs and files must not expire early. So time also passes no faster than the
         // monotonic clock.
-        let (stamp, at) = *self.start.get_or_insert((state.stamp, now));
-        let today = wall.0.min(stamp.0.saturating_add(now.0.saturating_sub(at.0)));
-        let before = |age: Duration| WallTime(today.saturating_sub(age.as_micros() as u64));
+        let (start, at) = *self.start.get_or_insert((state.leaps.counted(state.stamp), now));
+        let today = state.leaps.counted_next(state.stamp, wall).min(start.saturating_add(now.0.saturating_sub(at.0)));
+        let before = |age: Duration| state.leaps.stamp(today.saturating_sub(age.as_micros() as u64));
         let mut expiry = Expiry {
             jobs_before: before(retention.jobs_s),
             remains_before: before(retention.remains_s),
@@ -61,6 +68,6 @@ impl RetentionClock {
         let has_old = state.jobs_ended.first().is_some_and(|(end, _)| *end <= expiry.jobs_before)
             || state.jobs_with_remains(expiry.remains_before).next().is_some()
             || state.files.idle.first().is_some_and(|(since, _)| *since <= expiry.files_before);
-        has_old.then_some(expiry)
+        (has_old || is_entry_due).then_some(expiry)
     }
 }

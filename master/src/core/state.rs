@@ -20,6 +20,8 @@ mod graphs;
 mod identity;
 mod job;
 mod job_settings;
+mod journal;
+mod leaps;
 mod ledger;
 mod limits;
 mod masters;
@@ -29,6 +31,7 @@ mod nodes;
 mod outcome;
 mod paid;
 mod projects;
+mod restore;
 mod results;
 mod reuse;
 mod secrets;
@@ -73,6 +76,7 @@ use limits::JobTallies;
 use node_index::NodeIndex;
 use outcome::Changed;
 pub use outcome::{AppliedEntry, Epoch, Membership, RequestOutcome};
+pub use restore::UsedNumbers;
 pub use results::AcceptedResult;
 use secrets::SecretTable;
 pub use tries::Tries;
@@ -186,6 +190,15 @@ pub struct State {
     /// The jobs that run the checks of agreements.
     #[bilrost(tag(28), encoding(packed))]
     pub(crate) checks: BTreeSet<JobId>,
+    #[bilrost(29)]
+    pub journal: journal::StoredJournal,
+    #[bilrost(30)]
+    pub recovery: restore::RecoveryHistory,
+    #[bilrost(31)]
+    pub(crate) leaps: leaps::Leaps,
+    /// The account whose request is being applied. After a panic, it names the cause.
+    #[bilrost(ignore)]
+    pub applying: Option<AccountId>,
     /// Sum of `AcceptedJob::record_bytes`.
     #[bilrost(ignore)]
     pub record_bytes: u64,
@@ -228,7 +241,10 @@ impl State {
     pub fn apply<'a>(&mut self, index: u64, entry: &'a [u8]) -> AppliedEntry<'a> {
         self.index = index;
         let mut applied = AppliedEntry::default();
+        self.applying = Some(AccountId::Operators);
         self.apply_requests(entry, &mut applied);
+        self.applying = None;
+        self.journal.tail.extend(&applied.journal);
         self.chain = applied.chained(self.chain, entry);
         applied
     }
@@ -239,6 +255,9 @@ impl State {
         if self.stamp.0.saturating_sub(stamp.0) >= BillingClock::STALL_MIN_US {
             self.stalled_at = self.stamp;
         }
+        if let Some((from, to)) = self.leaps.note(self.stamp, stamp) {
+            self.files.extend_pins(from, to);
+        }
         self.stamp = self.stamp.max(stamp);
         self.follow_calendar(applied);
         for frame in frames {
@@ -246,6 +265,7 @@ impl State {
             let (key, frame) = split_account(frame);
             let key = key.unwrap_or_default();
             let by = self.caller(key);
+            self.applying = Some(self.directory.acting_account(by));
             let outcome = match LogRequest::decode(frame) {
                 Ok(request) => match access::check(self, by, self.directory.scope(key), &request) {
                     Ok(()) => {
@@ -292,6 +312,7 @@ impl State {
             LogRequest::ArchiveSegment(archived) => self.archive(&archived).into(),
             LogRequest::ArchiveDefinition(archived) => self.archive_definition(&archived).into(),
             LogRequest::ArchiveShard(archived) => self.archive_shard(&archived, &mut applied.journal),
+            LogRequest::ArchiveJournal(file) => self.archive_journal(&file).into(),
             LogRequest::ChangeMaster(change) => self.change_master(change, applied).into(),
             LogRequest::DropFiles(drop, files) => self.drop_copies(&drop, files).into(),
             LogRequest::Pin(file, step) => self.pin(file, &step, by.account()).into(),
@@ -334,6 +355,11 @@ impl State {
         self.place_paid_jobs(applied);
         self.serve_agreements(applied);
         self.serve_reservations(None, applied);
+    }
+
+    /// The files that the ledger refers to.
+    fn files_of_ledger(&self) -> impl Iterator<Item = FileId> {
+        self.shard_files.iter().chain(&self.image_files).copied().chain(self.journal.files())
     }
 
     /// The caller with this key. `key` is zero for nodes and operators.
@@ -434,6 +460,13 @@ impl State {
                 return self.set_budget(holder, unit, budget, applied);
             }
             (AccessChange::ChangeProject { name, step }, _) => return self.change_project(name, step, applied),
+            (AccessChange::ResumeDeletion, _) => {
+                return Ok(std::mem::take(&mut self.recovery.is_deletion_paused).into());
+            }
+            (AccessChange::NoteBackup, _) => {
+                self.recovery.backed_up_at = Some(stamp);
+                return Ok(1);
+            }
             (AccessChange::SetAllocator(plan), by) => return self.directory.allocators.set(by.account(), plan, stamp),
             (AccessChange::RemoveAllocator { name }, by) => {
                 return Ok(self.directory.allocators.remove(by.account(), &name));
@@ -818,7 +851,7 @@ impl State {
         assert_eq!(ended.collect::<BTreeSet<_>>(), self.jobs_ended, "jobs_ended contains exactly the ended jobs");
         assert!(self.jobs.keys().all(|job| !self.forgotten.names(*job)), "deleted jobs are not in the state");
         let needs = self.jobs.values().flat_map(AcceptedJob::references);
-        self.files.check_invariants(needs.chain(self.shard_files.iter().chain(&self.image_files).copied()));
+        self.files.check_invariants(needs.chain(self.files_of_ledger()));
         self.ledger.iter().for_each(::ledger::Ledger::check_invariants);
         self.usage.check_invariants();
         assert!(self.removed.keys().all(|node| !self.members.contains_key(node)), "removed masters are not members");

@@ -15,9 +15,9 @@ use wire::NodeId;
 /// Folder of the log in the data directory.
 pub(super) const LOG: &str = "log";
 /// The uuids of the masters that found the group, one per line, or `JOINED`. If empty, this master founds it alone.
-const FOUNDERS: &str = "FOUNDERS";
+pub(super) const FOUNDERS: &str = "FOUNDERS";
 /// Permanent copy of `FOUNDERS`, or `JOINED`.
-const MEMBERS: &str = "MEMBERS";
+pub(super) const MEMBERS: &str = "MEMBERS";
 /// Content of `MEMBERS` if this master joined an existing group.
 const JOINED: &str = "joined";
 
@@ -27,13 +27,13 @@ pub enum DataDirError {
     #[error(
         "{} contains no master. To create a cluster, run zg cluster init. To add a master to an existing cluster, \
          invite it: zg invite master. If this master has run before, its data is lost: remove it with zg node \
-         remove-master and invite another one, or restore a backup that was made while it was stopped",
+         remove-master and invite another one, or restore a backup: zg restore",
         dir.display()
     )]
     Empty { dir: PathBuf },
     #[error(
         "{} is missing, but {} exists, so this master may have lost acknowledged requests and cannot start. Remove it \
-         with zg node remove-master and invite another one, or restore a backup that was made while it was stopped",
+         with zg node remove-master and invite another one, or restore a backup: zg restore",
         missing.display(), beside.display()
     )]
     Torn { missing: PathBuf, beside: PathBuf },
@@ -98,6 +98,13 @@ impl DataDir {
         let _ = fs::remove_file(self.dir.join(FOUNDERS));
         Ok(())
     }
+}
+
+/// The founders of the group of a master that has data. Empty if it has joined an existing group.
+pub(super) fn founders_of(dir: &Path) -> Result<Vec<NodeId>, DataDirError> {
+    let path = [MEMBERS, FOUNDERS].map(|name| dir.join(name)).into_iter().find(|path| path.exists());
+    let path = path.ok_or_else(|| DataDirError::Empty { dir: dir.to_owned() })?;
+    parse(&read(&path)?.unwrap_or_default(), &path)
 }
 
 fn read(path: &Path) -> Result<Option<String>, DataDirError> {

@@ -12,9 +12,8 @@ use std::collections::VecDeque;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -25,15 +24,12 @@ use node::{Bell, Clock};
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::{Command, Engine, LogBatch, MessageExt, ReadableSize};
 
-use wire::PeerId;
-
 use crate::core::{Persist, Recovered, Ticket};
 
 use super::data_dir::LOG;
-use super::journal::LedgerJournal;
 use super::load_error::LoadError;
 use super::mark::SyncMark;
-use super::snapshot;
+use super::{panics, snapshot};
 
 /// raft-engine can store several logs. This is the id of the only one.
 const GROUP: u64 = 1;
@@ -49,8 +45,6 @@ const FILE_HEAD: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5
 
 /// Commands in the channel to the log thread. Further ones wait in `DiskThreads::waiting`.
 const COMMANDS_MAX: usize = 1_024;
-/// Reads of the ledger's journal that may wait.
-const READS_MAX: usize = 64;
 /// Bytes of entries per write.
 const WRITE_SIZE_MAX: usize = 16 * wire::limit::MIB;
 /// How often the free space of a full disk is checked.
@@ -64,12 +58,6 @@ pub(super) enum DiskEvent {
     /// All data up to this ticket is durable.
     Persisted(Ticket),
     SnapshotSaved(Ticket),
-    /// See `Event::JournalRead`.
-    JournalRead {
-        to: PeerId,
-        request: u64,
-        bytes: Vec<u8>,
-    },
     /// There is no space for the log. The write is tried again, so a `Persisted` follows once there is.
     Full,
     /// The free space fell below `free_bytes_min`, or rose above it.
@@ -81,20 +69,11 @@ enum LogCommand {
     Compact { index: u64 },
 }
 
-enum SnapshotCommand {
-    /// Makes a snapshot durable.
-    Snapshot {
-        ticket: Ticket,
-        index: u64,
-        bytes: Vec<u8>,
-    },
-    /// Appends records to the ledger's journal.
-    Journal(Vec<u8>),
-    ReadJournal {
-        to: PeerId,
-        request: u64,
-        position: u64,
-    },
+/// A snapshot to make durable.
+struct SnapshotCommand {
+    ticket: Ticket,
+    index: u64,
+    bytes: Vec<u8>,
 }
 
 /// Queues commands for the disk threads and returns their events.
@@ -103,8 +82,7 @@ pub(super) struct DiskThreads {
     /// Commands for which the channel has no room. Their number is limited, because the core limits its backlog.
     waiting: VecDeque<LogCommand>,
     saves: Orders<SnapshotCommand>,
-    /// Commands that wait for the snapshot thread: journal writes, at most `READS_MAX` journal reads, and at most two
-    /// snapshots (this master's own, and one from the leader).
+    /// At most two: this master's own snapshot, and one from the leader.
     waiting_saves: VecDeque<SnapshotCommand>,
     done: Inbox<DiskEvent>,
     /// Duration of writes to the log, including fsync.
@@ -141,8 +119,7 @@ impl DiskThreads {
             writes: log_writes.clone(),
         };
         let log_thread = spawn("master-log", move || log.run(&command_rx))?;
-        let journal = LedgerJournal::new(dir);
-        let saver = SnapshotThread { dir: dir.to_owned(), journal, free_bytes_min, done: outbox };
+        let saver = SnapshotThread { dir: dir.to_owned(), free_bytes_min, done: outbox };
         let snapshot_thread = spawn("master-snapshot", move || saver.run(&save_rx))?;
         let threads = [log_thread, snapshot_thread];
         let (waiting, waiting_saves) = (VecDeque::new(), VecDeque::new());
@@ -159,24 +136,7 @@ impl DiskThreads {
     }
 
     pub(super) fn save_snapshot(&mut self, ticket: Ticket, index: u64, bytes: Vec<u8>) {
-        self.waiting_saves.push_back(SnapshotCommand::Snapshot { ticket, index, bytes });
-    }
-
-    /// Queues records of the ledger's journal. They become durable before the next snapshot.
-    pub(super) fn write_journal(&mut self, records: Vec<u8>) {
-        match self.waiting_saves.back_mut() {
-            Some(SnapshotCommand::Journal(before)) => before.extend(records),
-            Some(SnapshotCommand::Snapshot { .. } | SnapshotCommand::ReadJournal { .. }) | None => {
-                self.waiting_saves.push_back(SnapshotCommand::Journal(records))
-            }
-        }
-    }
-
-    /// Queues a read of the ledger's journal. If many wait already, it is dropped: the client repeats it.
-    pub(super) fn read_journal(&mut self, to: PeerId, request: u64, position: u64) {
-        if self.waiting_saves.len() < READS_MAX {
-            self.waiting_saves.push_back(SnapshotCommand::ReadJournal { to, request, position });
-        }
+        self.waiting_saves.push_back(SnapshotCommand { ticket, index, bytes });
     }
 
     /// Moves queued commands to the threads.
@@ -245,12 +205,13 @@ impl OpenedDisk {
     fn read(dir: &Path, config: raft_engine::Config) -> Result<Self, LoadError> {
         let path = dir.join(LOG);
         check_heads(&path)?;
-        let (engine, entries, hard_state) = unwound(|| {
+        // raft-engine panics on some damaged files.
+        let (engine, entries, hard_state) = panics::caught(|| {
             let engine = Engine::open(raft_engine::Config { dir: path.to_string_lossy().into_owned(), ..config })?;
             let (entries, hard_state) = read_log(&engine)?;
             Ok((engine, entries, hard_state))
         })
-        .unwrap_or_else(|panic| Err(raft_engine::Error::Corruption(panic)))
+        .unwrap_or_else(|panic| Err(raft_engine::Error::Corruption(panic.message)))
         .map_err(|source| {
             if is_damage(&source) { damaged(&path, &source) } else { LoadError::Log { path: path.clone(), source } }
         })?;
@@ -289,19 +250,9 @@ fn check_heads(log: &Path) -> Result<(), LoadError> {
     Ok(())
 }
 
-/// Calls `read` and returns a panic as an error, because raft-engine panics on some damaged files. The panic hook,
-/// which would end the process, is disabled meanwhile.
-fn unwound<T>(read: impl FnOnce() -> T) -> Result<T, String> {
-    static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock().expect("no thread panics while it holds the lock");
-    let hook = panic::take_hook();
-    panic::set_hook(Box::new(|_| {}));
-    let result = panic::catch_unwind(AssertUnwindSafe(read));
-    panic::set_hook(hook);
-    result.map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        text.unwrap_or("unreadable").to_owned()
-    })
+/// Reads the log and the newest snapshot of a master that does not run.
+pub(super) fn read(dir: &Path) -> Result<Recovered, LoadError> {
+    OpenedDisk::read(dir, engine_config()).map(|opened| opened.recovered)
 }
 
 /// True if the content of the log is damaged, rather than inaccessible.
@@ -471,39 +422,19 @@ impl LogThread {
 
 struct SnapshotThread {
     dir: PathBuf,
-    journal: LedgerJournal,
     free_bytes_min: u64,
     done: Outbox<DiskEvent>,
 }
 
 impl SnapshotThread {
-    fn run(mut self, commands: &node::channel::Receiver<SnapshotCommand>) {
-        const IN_DOUBT: &str = "a failed write aborts the process";
+    fn run(self, commands: &node::channel::Receiver<SnapshotCommand>) {
         let mut waiting = VecDeque::new();
-        while let Some(command) = waiting.pop_front().or_else(|| commands.recv().ok()) {
-            let size = match &command {
-                SnapshotCommand::Journal(bytes) | SnapshotCommand::Snapshot { bytes, .. } => bytes.len() as u64,
-                SnapshotCommand::ReadJournal { .. } => 0,
-            };
-            if size > 0 && !self.wait_for_room(size, commands, &mut waiting) {
+        while let Some(SnapshotCommand { ticket, index, bytes }) = waiting.pop_front().or_else(|| commands.recv().ok())
+        {
+            if !self.wait_for_room(bytes.len() as u64, commands, &mut waiting) {
                 return;
             }
-            let (ticket, index, bytes) = match command {
-                SnapshotCommand::Journal(records) => {
-                    self.journal.write(&records).expect(IN_DOUBT);
-                    continue;
-                }
-                SnapshotCommand::ReadJournal { to, request, position } => {
-                    match self.journal.read(position) {
-                        Ok(bytes) => drop(self.done.send(DiskEvent::JournalRead { to, request, bytes })),
-                        Err(error) => tracing::warn!(%error, "cannot read the ledger's journal"),
-                    }
-                    continue;
-                }
-                SnapshotCommand::Snapshot { ticket, index, bytes } => (ticket, index, bytes),
-            };
-            self.journal.sync().expect(IN_DOUBT);
-            snapshot::save(&self.dir, index, bytes).expect(IN_DOUBT);
+            snapshot::save(&self.dir, index, bytes).expect("a failed write aborts the process");
             if self.done.send(DiskEvent::SnapshotSaved(ticket)).is_err() {
                 return;
             }
@@ -527,7 +458,7 @@ impl SnapshotThread {
             }
             if !is_reported {
                 let dir = self.dir.display();
-                tracing::error!(%dir, free, free_bytes_min, "the disk is full: a snapshot or journal write waits");
+                tracing::error!(%dir, free, free_bytes_min, "the disk is full: a snapshot waits");
                 is_reported = true;
             }
             match commands.recv_timeout(FULL_RETRY_INTERVAL) {

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use super::data_dir::write_new;
 use super::load_error::LoadError;
 
-const NAME: &str = "SYNCED";
+pub(super) const NAME: &str = "SYNCED";
 
 /// The file `SYNCED`.
 pub(super) struct SyncMark {

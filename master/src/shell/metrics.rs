@@ -5,8 +5,8 @@ use node::metrics::{Histogram, labels};
 
 use crate::core::Core;
 
-pub(super) fn write(core: &Core, log_writes: &Histogram, to: &mut Metrics) {
-    let (status, state) = (core.status(), core.state());
+pub(super) fn write(core: &Core, now: wire::Instant, log_writes: &Histogram, to: &mut Metrics) {
+    let (status, state) = (core.status(now), core.state());
     let is_leader = core.is_ready();
     to.gauge("master_is_leader", "1 if this master leads.", u8::from(is_leader));
     to.gauge("master_term", "Raft term. It increases with each election.", status.term);

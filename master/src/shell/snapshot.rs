@@ -10,7 +10,7 @@ use std::path::Path;
 use super::data_dir::{numbered_files, write_new};
 use super::load_error::LoadError;
 
-const DIR: &str = "snapshots";
+pub(super) const DIR: &str = "snapshots";
 const SUFFIX: &str = ".snapshot";
 const HASH_SIZE: usize = 32;
 /// Number of snapshots to keep.

@@ -59,6 +59,8 @@ pub struct Group {
     pub messages: VecDeque<PeerMessage>,
     /// Masters without a connection to the others.
     pub cut: BTreeSet<usize>,
+    /// Masters whose writes do not finish.
+    pub stalled: BTreeSet<usize>,
     /// Maps each process with a copied identity to the number of the original master.
     pub copies: BTreeMap<usize, usize>,
     /// Messages to clients, and the master that sent them.
@@ -91,6 +93,7 @@ impl Group {
             clocks_ahead: BTreeMap::new(),
             messages: VecDeque::new(),
             cut: BTreeSet::new(),
+            stalled: BTreeSet::new(),
             copies: BTreeMap::new(),
             replies: Vec::new(),
             positions: Vec::new(),
@@ -174,7 +177,6 @@ impl Group {
                     self.messages.push_back(PeerMessage { from: n, to, frame, payload });
                 }
                 Action::Persist(_) | Action::SaveSnapshot { .. } => member.unwritten.push_back(action),
-                Action::Journal { .. } | Action::ReadJournal { .. } => {}
                 Action::Compact { index } => member.disk.compact(index),
                 Action::StoreSegment { ticket, bytes, .. } => member.segments.push_back((ticket, bytes)),
                 Action::Halt { why } => member.halted = Some(why),
@@ -227,8 +229,9 @@ impl Group {
                     self.deliver(&message);
                 }
             }
-            (0..self.members.len()).for_each(|n| self.write_one(n));
-            let is_busy = !self.messages.is_empty() || self.members.iter().any(|member| !member.unwritten.is_empty());
+            let writers: Vec<usize> = (0..self.members.len()).filter(|n| !self.stalled.contains(n)).collect();
+            writers.iter().for_each(|n| self.write_one(*n));
+            let is_busy = !self.messages.is_empty() || writers.iter().any(|n| !self.members[*n].unwritten.is_empty());
             if is_busy {
                 continue;
             }

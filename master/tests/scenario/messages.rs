@@ -230,7 +230,14 @@ pub fn hello(request: u64, record: &NodeRecord) -> Vec<u8> {
         ..NodeHello::DEFAULT
     };
     let NodeRecord { name, endpoint, bulk_endpoint, placement, offer, .. } = record.clone();
-    let names = NodeNames { name, endpoint, bulk_endpoint, failure_domain: placement.failure_domain, offer };
+    let names = NodeNames {
+        name,
+        endpoint,
+        bulk_endpoint,
+        failure_domain: placement.failure_domain,
+        offer,
+        version: String::new(),
+    };
     fixed.frame(record.node, &names.to_record())
 }
 

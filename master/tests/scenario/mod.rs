@@ -70,7 +70,10 @@ impl Builder {
     }
 
     pub fn build(self) -> Scenario {
-        let now = Instant(1_000_000);
+        self.build_at(Instant(1_000_000))
+    }
+
+    fn build_at(self, now: Instant) -> Scenario {
         let core = Core::new(self.config.clone(), self.disk.clone(), now).expect("the disk is undamaged");
         let mut master = Scenario {
             set_back_us: 0,
@@ -82,7 +85,6 @@ impl Builder {
             unwritten: VecDeque::new(),
             log: Vec::new(),
             segments: VecDeque::new(),
-            journal: Vec::new(),
             admitted: Vec::new(),
             checks_invariants: true,
             checked: None,
@@ -106,8 +108,6 @@ pub struct Scenario {
     pub log: Vec<String>,
     /// Segments that the master wants to store, oldest first.
     pub segments: VecDeque<(Ticket, Vec<u8>)>,
-    /// Records of the ledger's journal since the last start.
-    pub journal: Vec<u8>,
     /// The keys of accounts that are admitted.
     pub admitted: Vec<ClientKey>,
     /// False for states that are too large to be checked after each step.
@@ -203,8 +203,6 @@ impl Scenario {
             | Action::DisconnectMaster { .. }
             | Action::Admit { .. }
             | Action::Compact { .. }
-            | Action::Journal { .. }
-            | Action::ReadJournal { .. }
             | Action::Halt { .. }
             | Action::StoreSegment { .. }
             | Action::Log { .. } => unreachable!("not a write"),
@@ -218,7 +216,7 @@ impl Scenario {
         if self.checks_invariants {
             self.core.check_invariants(&mut self.checked);
         }
-        let (mut sent, mut reads) = (Vec::new(), Vec::new());
+        let mut sent = Vec::new();
         for action in actions {
             match action {
                 Action::Send { to, frame } => sent.push((to, frame)),
@@ -235,24 +233,27 @@ impl Scenario {
                     self.admitted = keys.into_iter().filter(|key| key.role != 0).map(|key| key.key).collect()
                 }
                 Action::Compact { index } => self.disk.compact(index),
-                Action::Journal { records } => self.journal.extend(records),
-                Action::ReadJournal { to, request, position } => reads.push((to, request, position)),
                 Action::Log { line, .. } => self.log.push(line),
             }
-        }
-        for (to, request, position) in reads {
-            let bytes = self.journal.split_off(position as usize);
-            sent.extend(self.step(Event::JournalRead { to, request, bytes: &bytes }));
-            self.journal.extend(bytes);
         }
         sent
     }
 
-    /// Restarts the master from its durable data.
+    /// Restarts the master from its durable data. Its clocks begin anew.
     pub fn crash_and_restart(self) -> Scenario {
+        self.crashed().build()
+    }
+
+    /// Like `crash_and_restart`, with clocks that go on.
+    pub fn crash_at_the_same_time(self) -> Scenario {
+        let now = self.now;
+        self.crashed().build_at(now)
+    }
+
+    fn crashed(self) -> Builder {
         let mut config = self.config;
         config.boot = wire::BootNonce(config.boot.0 + (1 << 32));
-        Builder { config, disk: self.disk, waits_for_disk: self.waits_for_disk }.build()
+        Builder { config, disk: self.disk, waits_for_disk: self.waits_for_disk }
     }
 
     pub fn registers(&mut self, from: PeerId, record: &NodeRecord) -> &mut Self {

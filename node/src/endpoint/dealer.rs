@@ -18,6 +18,9 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// If a name has several addresses, each is tried this long.
 const ADDRESS_TIME: Duration = Duration::from_secs(4);
 
+/// A server refuses a key by silence in the middle of the handshake (see `zap`). It admits one in less than this time.
+const ADMISSION_TIME_MAX: Duration = Duration::from_millis(700);
+
 /// An outgoing connection.
 pub(super) struct Dealer {
     /// `None` until the connection is needed, and its host name is resolved.
@@ -30,6 +33,12 @@ pub(super) struct Dealer {
     pub(super) grant: Grant,
     pub(super) identity: Identity,
     pub(super) is_connected: bool,
+    /// When the current handshake began.
+    opened_at: Option<Instant>,
+    /// True if the server has refused this key since the last connection.
+    pub(super) is_refused: bool,
+    /// True once a master has named its generation on the current connection.
+    pub(super) has_generation: bool,
     pub(super) queue: SendQueue,
 }
 
@@ -111,6 +120,9 @@ impl Endpoint {
             grant: Grant::Server { role },
             identity: Identity { role, node: None, key: server_key.unwrap_or_default(), class, is_account: false },
             is_connected: false,
+            opened_at: None,
+            is_refused: false,
+            has_generation: false,
             queue: SendQueue::new(self.queued_total.clone()),
         };
         let peer = self.next_peer();
@@ -138,6 +150,7 @@ impl Endpoint {
         dealer.is_connected = false;
         // Another node may answer at this address now.
         dealer.identity.node = None;
+        dealer.has_generation = false;
         Ok(())
     }
 
@@ -149,10 +162,14 @@ impl Endpoint {
             while let Some(change) = dealer.link.as_mut().and_then(|link| link.monitor.next_change()) {
                 let was_connected = std::mem::replace(&mut dealer.is_connected, change == ConnectionChange::Connected);
                 tracing::debug!(address = dealer.address, ?change, "connection");
+                dealer.opened_at = (change == ConnectionChange::Opened).then_some(now);
+                dealer.is_refused &= !dealer.is_connected;
                 if was_connected && change == ConnectionChange::Disconnected {
                     replaced.push(*peer);
                 }
             }
+            let is_unanswered = dealer.opened_at.is_some_and(|at| now.since(at) >= ADMISSION_TIME_MAX);
+            dealer.is_refused |= is_unanswered && dealer.link.as_ref().is_some_and(|link| link.monitor.is_welcomed());
             if dealer.lookup_at().is_some_and(|at| at <= now)
                 && let Some(host) = &mut dealer.name
             {

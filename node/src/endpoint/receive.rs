@@ -1,6 +1,6 @@
 //! Receives messages, identifies their senders, and passes on those that admission accepts.
 
-use wire::{ClientKey, ErrorCode, Kind, PeerId, Role, ToClient};
+use wire::{ClientKey, ErrorCode, Kind, MasterLink, PeerId, Role, ToClient};
 
 use super::Endpoint;
 use crate::address::Protection;
@@ -104,6 +104,13 @@ impl Endpoint {
                 dealer.identity.node = Some(admitted.node);
                 let is_from_master = dealer.identity.role == Role::Master && class == PeerClass::Control;
                 self.is_removed |= is_from_master && admitted.kind == Kind::Error && is_exclusion(first);
+                if is_from_master && self.standing.saved.generation > 0 && admitted.kind != Kind::Error {
+                    // `MasterLink::screen` cannot see that an old master has taken over the address of a new one.
+                    dealer.has_generation = dealer.has_generation || MasterLink::generation_in(first).is_some();
+                    if !dealer.has_generation {
+                        return Some(false);
+                    }
+                }
                 self.traffic.note_received(first[0], size(&frames));
                 each(peer, &dealer.identity, frames);
                 Some(true)

@@ -100,6 +100,14 @@ impl ProcessSettings {
     }
 }
 
+/// Returns the settings `new`, with the values that `old` has for these keys.
+pub fn carry_over(new: &str, old: &str, keys: &[&str]) -> Result<String, String> {
+    let parse = |text: &str| text.parse::<toml::Table>().map_err(|error| error.to_string());
+    let (mut new, mut old) = (parse(new)?, parse(old)?);
+    new.extend(keys.iter().filter_map(|key| old.remove_entry(*key)));
+    Ok(new.to_string())
+}
+
 /// Formats the `masters` setting for a client's TOML file.
 pub fn masters_line(masters: &[Server]) -> String {
     let entry = |Server { endpoint, key }: &Server| {

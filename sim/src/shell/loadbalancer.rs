@@ -21,6 +21,7 @@ impl LoadBalancerShell {
             timings.pause_max = Duration::from_millis(100);
         }
         let config = CoreConfig {
+            generation: 0,
             node: identity.node,
             boot: identity.boot,
             name: identity.name.clone(),

@@ -183,7 +183,6 @@ impl MasterShell {
                     context.sent.push((network::server(Host(host)), frames));
                 }
                 // The checkers read the journal from the log.
-                Action::Journal { .. } | Action::ReadJournal { .. } => {}
                 // All simulated machines are connected.
                 Action::ConnectMaster { .. } | Action::DisconnectMaster { .. } | Action::Admit { .. } => {}
                 Action::Halt { why } => context.halted = Some(why),

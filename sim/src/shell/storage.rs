@@ -41,6 +41,7 @@ impl StorageShell {
     pub fn start(identity: &SimSettings, mut disk: StorageDisk, context: &TurnContext<'_>) -> Self {
         disk.start();
         let config = CoreConfig {
+            generation: 0,
             node: identity.node,
             boot: identity.boot,
             name: identity.name.clone(),

@@ -99,6 +99,8 @@ pub struct CoreConfig {
     pub receipt_key: [u8; 32],
     /// The masters in the settings and the connections to them, in the order of the settings.
     pub masters: Vec<(PeerId, MasterAddress)>,
+    /// The highest generation of the cluster that an earlier boot has seen.
+    pub generation: u64,
     pub limits: StorageLimits,
 }
 
@@ -113,6 +115,10 @@ pub enum Event<'a> {
     Performed { ticket: DiskTicket, result: DiskResult },
     /// The answer to `Action::Connect`: the id of the new connection, which may not be established yet.
     Connecting { peer: PeerId, address: MasterAddress },
+    /// The disk has no room for new input files. The core finds out itself when it has room again.
+    DiskFull,
+    /// Whether writes take many seconds.
+    DiskStalled { is_stalled: bool },
     /// A deadline has passed, or the shell has delivered all pending events.
     Tick,
 }
@@ -195,6 +201,8 @@ struct Reconciler {
     damaged: BTreeSet<FileId>,
     /// The file that was scrubbed last.
     scrubbed: FileId,
+    /// True while the masters have paused deletion.
+    keeps_all: bool,
 }
 
 /// The state machine of a storage node.
@@ -220,6 +228,7 @@ pub struct Storage {
     counts: StorageCounts,
     /// The disk has no room for new input files.
     is_full: bool,
+    is_stalled: bool,
     readers: Readers,
     /// Time of the current event.
     now: Instant,
@@ -252,6 +261,7 @@ impl Storage {
             read_bytes: 0,
             counts: StorageCounts::default(),
             is_full: false,
+            is_stalled: false,
             readers: Readers::default(),
             now,
             actions: Vec::new(),
@@ -268,6 +278,8 @@ impl Storage {
             Event::Received { from, key, frame, payload } => self.on_frame(from, key, frame, payload),
             Event::Performed { ticket, result } => self.on_performed(ticket, result),
             Event::Connecting { peer, address } => self.masters.on_connecting(peer, address, &mut self.actions),
+            Event::DiskFull => self.set_full(true),
+            Event::DiskStalled { is_stalled } => self.is_stalled = is_stalled,
             Event::Tick => {}
         }
         while let Some(timer) = self.timers.pop_due(now) {
@@ -296,6 +308,9 @@ impl Storage {
     }
 
     fn on_frame(&mut self, from: PeerId, key: ClientKey, frame: &[u8], payload: u64) {
+        if !self.masters.screen(from, frame, &mut self.actions) {
+            return;
+        }
         let message = match ToStorage::decode(frame) {
             Ok(message) => message,
             Err(error) => {
@@ -320,6 +335,8 @@ impl Storage {
         let request = if let ToStorage::PutBlock(block, _) = message { block.upload } else { message.request() };
         let result = match message {
             ToStorage::HaveRequest(have, body) => self.on_have_request(from, &have, body, is_worker, may_read),
+            // Senders turn to another node if this one is silent, as they do if it is dead.
+            ToStorage::PutBegin(..) | ToStorage::PutBlock(..) | ToStorage::PutCommit(..) if self.is_stalled => return,
             ToStorage::PutBegin(..) if !is_worker && !may_read(MAY_WRITE) => {
                 Err(refusal(ErrorCode::NotAllowed, "this key does not allow storing files"))
             }

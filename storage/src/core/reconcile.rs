@@ -56,6 +56,7 @@ impl Storage {
         let files: Vec<FileId> = ids[..count].iter().map(|id| FileId(*id)).collect();
         let bits = &body[count * 16..];
         let to_go = files.iter().enumerate().filter(|(at, _)| bit(bits, *at)).map(|(_, file)| *file).collect();
+        self.reconciler.keeps_all = page.keeps_all;
         self.reconciler.is_comparing = true;
         let order = DiskOrder::Compare { group: page.group, after: page.after, last: page.last, files };
         let is_removed = page.are_removed;
@@ -76,7 +77,7 @@ impl Storage {
             false => (&mut self.reconciler.leases, self.config.limits.lease),
         };
         leases.turn(lease, self.now);
-        to_go.retain(|file| !leases.has(*file, self.now));
+        to_go.retain(|file| !self.reconciler.keeps_all && !leases.has(*file, self.now));
         // Lost files are more urgent: they have to be copied again.
         self.report_damaged();
         if !to_go.is_empty() && self.reconciler.dropping.is_none() {
@@ -162,7 +163,7 @@ impl Storage {
     }
 
     pub(super) fn on_trash_due(&mut self) {
-        let age = self.config.limits.trash_time;
+        let age = if self.reconciler.keeps_all { Duration::MAX } else { self.config.limits.trash_time };
         self.order(PendingOrder::EmptyTrash, DiskOrder::EmptyTrash { age });
         self.timers.set(Timer::Trash, self.now + TRASH_INTERVAL);
     }

@@ -22,16 +22,21 @@ pub(super) fn link(config: &CoreConfig, now: Instant) -> MasterLink {
         ..NodeHello::DEFAULT
     };
     let names = NodeNames {
-        offer: Default::default(),
         name: config.name.clone(),
         endpoint: config.endpoint.clone(),
         bulk_endpoint: config.bulk_endpoint.clone(),
         failure_domain: config.placement.failure_domain.clone(),
+        ..NodeNames::default()
     };
-    MasterLink::new(&config.masters, hello, &names, now)
+    MasterLink::new(&config.masters, config.generation, hello, &names, now)
 }
 
 impl Storage {
+    /// The connection to the masters.
+    pub fn master_link(&self) -> &MasterLink {
+        &self.masters
+    }
+
     /// The leader, if this node is registered with it.
     pub(super) fn leader(&self) -> Option<PeerId> {
         self.masters.leader().filter(|_| self.is_registered())
@@ -51,8 +56,9 @@ impl Storage {
     /// Sends a heartbeat to the leader, or to every master while the leader is unknown.
     pub(super) fn on_heartbeat_due(&mut self) {
         if self.is_registered() {
-            let (boot, is_full) = (self.config.boot, self.is_full);
-            let frame = WorkerStatus { boot, is_full, ..WorkerStatus::DEFAULT }.frame(self.config.node, &[]);
+            let (boot, is_full, is_stalled) = (self.config.boot, self.is_full, self.is_stalled);
+            let frame =
+                WorkerStatus { boot, is_full, is_stalled, ..WorkerStatus::DEFAULT }.frame(self.config.node, &[]);
             let send = |to| Action::Send { to, frame: frame.clone() };
             self.actions.extend(self.masters.recipients().into_iter().map(send));
             self.ask_to_drop();

@@ -58,6 +58,7 @@ pub fn address_of(master: PeerId) -> MasterAddress {
 
 pub fn a_storage_node(limits: StorageLimits, masters: &[PeerId]) -> Scenario {
     let config = CoreConfig {
+        generation: 0,
         node: NODE,
         boot: BootNonce(7),
         name: "s1".into(),

@@ -1,5 +1,6 @@
 //! The records in answers to queries: nodes, jobs, chunks, files and the status.
 
+use crate::health::DiskState;
 use std::collections::BTreeMap;
 
 use crate::job::{JobControl, Requirements};
@@ -65,6 +66,9 @@ pub struct NodeRecord {
     /// True for a worker that has shut down and holds no chunks. Only drained workers keep their record then.
     #[bilrost(20)]
     pub has_left: bool,
+    /// The version of its program.
+    #[bilrost(21)]
+    pub version: String,
 }
 
 /// What a worker offers besides CPUs and memory. Other nodes have the default.
@@ -182,6 +186,7 @@ impl NodeRecord {
             health: NodeHealth::default(),
             offer: WorkerOffer::default(),
             has_left: false,
+            version: String::new(),
         }
     }
 }
@@ -218,6 +223,8 @@ pub struct NodeHealth {
     /// Workers: true if several jobs fail there that succeed elsewhere.
     #[bilrost(6)]
     pub is_suspect: bool,
+    #[bilrost(7)]
+    pub disk: DiskState,
 }
 
 /// The nodes in a `node_welcome`.
@@ -603,7 +610,7 @@ pub struct StatusRecord {
     /// Masters whose clocks are wrong, and by how many seconds they are ahead of the others.
     #[bilrost(17)]
     pub clocks_wrong: Vec<(NodeId, i32)>,
-    /// Workers and storage nodes whose disks have no room for new work or files.
+    /// Nodes whose disks have no room for new work or files.
     #[bilrost(tag(18), encoding(packed))]
     pub full: Vec<NodeId>,
     /// The addresses of the gateways, the one that started last first. Some may have stopped since.
@@ -618,6 +625,26 @@ pub struct StatusRecord {
     /// Number of workers on which several jobs fail that succeed elsewhere.
     #[bilrost(22)]
     pub workers_suspect: u64,
+    /// The restores in the history of the cluster, oldest first.
+    #[bilrost(23)]
+    pub restores: Vec<RestoreRecord>,
+    /// True from a restore until an operator resumes deletion.
+    #[bilrost(24)]
+    pub is_deletion_paused: bool,
+}
+
+/// A restore of the masters, from a backup or from one survivor.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct RestoreRecord {
+    /// The time of the restore in seconds since 1970, but above the generation before. A new cluster has generation 0.
+    #[bilrost(1)]
+    pub generation: u64,
+    /// Everything after this time was lost.
+    #[bilrost(2)]
+    pub kept_until: WallTime,
+    /// Number of the last record of the ledger's journal that was kept.
+    #[bilrost(3)]
+    pub journal_record: u64,
 }
 
 /// The chunks of a job in one state.

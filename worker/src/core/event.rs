@@ -287,6 +287,10 @@ pub enum Event<'a> {
     DiskLow {
         is_low: bool,
     },
+    /// Whether writes take many seconds. No chunk starts while they do.
+    DiskStalled {
+        is_stalled: bool,
+    },
     /// The disk is almost full, and neither the cache nor the trash can give up space.
     DiskMeasured {
         usage: &'a DiskUsage,

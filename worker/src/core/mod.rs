@@ -112,6 +112,7 @@ pub struct Worker {
     kind: WorkerKind,
     reported: ReportedCredit,
     is_disk_low: bool,
+    is_disk_stalled: bool,
     is_stopping: bool,
     lifetime: EndStage,
     activity: Activity,
@@ -147,6 +148,7 @@ impl Worker {
             kind,
             reported: ReportedCredit::default(),
             is_disk_low: false,
+            is_disk_stalled: false,
             is_stopping: false,
             lifetime: EndStage::Running,
             activity: Activity::new(now),
@@ -187,6 +189,7 @@ impl Worker {
             Event::Stop => self.on_stop(now, actions),
             Event::SlotSignaled { slot } => self.return_runs(|other| other == slot, now, actions),
             Event::DiskLow { is_low } => self.on_disk_low(is_low, actions),
+            Event::DiskStalled { is_stalled } => self.is_disk_stalled = is_stalled,
             Event::DiskMeasured { usage } => self.on_disk_measured(usage, actions),
             Event::FailedOnFullDisk { run, usage } => self.on_failed_on_full_disk(run, usage),
             Event::Measured { loads } => self.on_measured(loads),
@@ -273,10 +276,13 @@ impl Worker {
 
     /// False while no chunk may start.
     fn starts_chunks(&self) -> bool {
-        !self.is_disk_low && !self.is_stopping && self.lifetime == EndStage::Running
+        !self.is_disk_low && !self.is_disk_stalled && !self.is_stopping && self.lifetime == EndStage::Running
     }
 
     fn on_frame(&mut self, from: PeerId, frame: &[u8], now: Instant, actions: &mut Vec<Action>) {
+        if !self.masters.screen(from, frame, actions) {
+            return;
+        }
         let message = match ToWorker::decode(frame) {
             Ok(message) => message,
             Err(error) => {
@@ -351,6 +357,7 @@ impl Worker {
             seen_sequence: self.assignment.seen,
             confirmed_index: self.assignment.confirmed_index,
             is_full: self.is_disk_low,
+            is_stalled: self.is_disk_stalled,
             ..WorkerStatus::DEFAULT
         }
     }

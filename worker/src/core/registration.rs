@@ -107,12 +107,17 @@ pub(super) fn master_link(settings: &CoreConfig, now: Instant) -> MasterLink {
         offer: settings.offer.clone(),
         ..NodeNames::default()
     };
-    let mut link = MasterLink::new(&settings.masters, hello, &names, now);
+    let mut link = MasterLink::new(&settings.masters, settings.generation, hello, &names, now);
     link.heartbeat_interval = link.heartbeat_interval.max(settings.heartbeat_interval);
     link
 }
 
 impl Worker {
+    /// The connection to the masters.
+    pub fn master_link(&self) -> &MasterLink {
+        &self.masters
+    }
+
     /// The messages to send at shutdown, after all programs have ended. No answer is expected.
     ///
     /// They let the load balancers reassign this worker's chunks. A worker without runs and results also deregisters, so that the

@@ -81,6 +81,8 @@ pub struct CoreConfig {
     pub serves_one_account: bool,
     /// Connections to the masters listed in the settings, in the same order.
     pub masters: Vec<(PeerId, MasterAddress)>,
+    /// The highest generation of the cluster that an earlier boot has seen.
+    pub generation: u64,
     pub load_balancers: Vec<ServerAddress>,
     pub heartbeat_interval: Duration,
     /// Unconfirmed results are resent after this interval. It doubles each time, up to `resend_interval_max`.
@@ -123,6 +125,7 @@ impl CoreConfig {
             sandbox: SandboxLevel::None,
             serves_one_account: false,
             masters: Vec::new(),
+            generation: 0,
             load_balancers: Vec::new(),
             heartbeat_interval: Duration::from_secs(1),
             resend_interval_min: Duration::from_secs(1),

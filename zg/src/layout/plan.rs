@@ -31,9 +31,10 @@ pub struct Place {
 pub enum PlaceKind {
     /// This machine, on any free port of its loopback address.
     Loopback,
-    /// This machine, on all its addresses. `address` is the setting.
+    /// This machine, on all its addresses. `address` is the setting, and `port` is preferred if it is free.
     Here {
         address: Option<String>,
+        port: Option<u16>,
     },
     At {
         host: String,
@@ -106,8 +107,12 @@ impl NodePlan {
             PlaceKind::Here { .. } if role == Role::Gateway => {
                 (binds_at(LOOPBACK, free_port(role)), None, LOOPBACK.to_owned())
             }
-            PlaceKind::Here { address } => {
-                (binds_on_all_interfaces(free_port(role), address.as_deref()), address, LOOPBACK.to_owned())
+            PlaceKind::Here { address, port } => {
+                let is_free = |port: &u16| {
+                    *port < u16::MAX && [*port, port + 1].iter().all(|it| TcpListener::bind(("0.0.0.0", *it)).is_ok())
+                };
+                let port = port.filter(is_free).unwrap_or_else(|| free_port(role));
+                (binds_on_all_interfaces(port, address.as_deref()), address, LOOPBACK.to_owned())
             }
             PlaceKind::At { host, port } => (binds_at(&host, port), Some(host.clone()), host),
         };

@@ -10,37 +10,47 @@ use crate::dev::{CommandOutput, run, short_folder, until, zg};
 use crate::processes::Process;
 
 /// A person whose home is a temporary folder.
-struct Operator(tempfile::TempDir);
+pub struct Operator(pub tempfile::TempDir);
 
 impl Operator {
-    fn home(&self) -> &Path {
+    pub fn home(&self) -> &Path {
         self.0.path()
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub fn command(&self, line: &str) -> Command {
         let mut command = zg(&line.split(' ').collect::<Vec<_>>());
         command.current_dir(self.home()).env("HOME", self.home());
         command
     }
 
-    fn zg(&self, line: &str) -> CommandOutput {
+    pub fn zg(&self, line: &str) -> CommandOutput {
         run(&mut self.command(line))
     }
 
-    fn start(&self, log: &str, line: &str) -> Process {
+    pub fn start(&self, log: &str, line: &str) -> Process {
         Process::of(&mut self.command(line), &self.home().join(format!("{log}.log")))
     }
 
-    fn log(&self, name: &str) -> String {
+    pub fn log(&self, name: &str) -> String {
         fs::read_to_string(self.home().join(format!("{name}.log"))).unwrap_or_default()
     }
 
-    fn nodes(&self) -> Vec<Value> {
+    /// Runs a command that must succeed, and returns what it prints.
+    pub fn says(&self, line: &str) -> String {
+        self.zg(line).expect_success().text()
+    }
+
+    /// Waits until a log has these words.
+    pub fn expect_logged(&self, name: &str, words: &str) {
+        assert!(until(|| self.log(name).contains(words).then_some(())).is_some(), "{words}: {}", self.log(name));
+    }
+
+    pub fn nodes(&self) -> Vec<Value> {
         let answer: Value = serde_json::from_slice(&self.zg("--json node list").stdout).unwrap_or_default();
         answer["nodes"].as_array().cloned().unwrap_or_default()
     }
 
-    fn expect_up(&self, count: usize) {
+    pub fn expect_up(&self, count: usize) {
         let is_up = |node: &&Value| node["state"] == "up" && node["is_learner"] == false;
         let found = until(|| (self.nodes().iter().filter(is_up).count() == count).then_some(()));
         assert!(

@@ -26,6 +26,8 @@ pub enum LogRequest<'a> {
     ArchiveSegment(ArchivedSegment),
     ArchiveShard(ArchivedShard),
     ArchiveDefinition(ArchivedDefinition),
+    /// A stored file with the next part of the ledger's journal.
+    ArchiveJournal(StoredFile),
     ChangeMaster(MasterChange),
     /// Copies that a storage node wants to delete, or has lost.
     DropFiles(DropFiles, &'a [FileId]),
@@ -280,7 +282,7 @@ pub struct RecordedFile<'a> {
 }
 
 /// Deletes old jobs, their remains (outputs of failed and canceled attempts), and unused files.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, bilrost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Message)]
 pub struct Expiry {
     /// Deletes jobs that ended before this time.
     #[bilrost(1)]

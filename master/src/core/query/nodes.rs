@@ -51,7 +51,11 @@ impl Core {
             is_learner,
             is_primary: record.role == Role::LoadBalancer
                 && (record.node, record.boot) == (epoch.load_balancer, epoch.boot),
-            health: if is_leader { NodeHealth::default() } else { self.health(record, now) },
+            health: if is_leader {
+                NodeHealth { disk: self.disk_state(now), ..NodeHealth::default() }
+            } else {
+                self.health(record, now)
+            },
             ..record.clone()
         }
     }
@@ -78,14 +82,16 @@ impl Core {
             chunks_running: runs().count() as u64,
             held,
             load: load_of(runs()),
+            disk: self.disk_of(record.node, now),
             is_suspect: primary.is_some_and(|view| view.suspects.contains(&record.node)),
         }
     }
 
     /// The record that `zg status` shows. Only a leader knows which chunks are running.
-    pub fn status(&self) -> StatusRecord {
+    pub fn status(&self, now: Instant) -> StatusRecord {
         let live = || self.state.jobs_live.iter().map(|id| self.counts(&self.state.jobs[id]));
         let default_limit = |kind: &LimitKind| Some((*kind, self.state.quotas.default_limit(*kind)?));
+        let is_full = |master: &NodeId| self.disk_of(*master, now) == wire::health::DiskState::Full;
         StatusRecord {
             leader: self.config.node,
             term: self.raft.term(),
@@ -104,10 +110,12 @@ impl Core {
             files_lost: self.state.files.lost.len() as u64,
             clocks_wrong: self.clocks.wrong(&self.state),
             totals: self.state.totals.clone(),
-            full: self.presence.full().collect(),
+            full: self.presence.full().chain(self.state.members.keys().copied().filter(is_full)).collect(),
             gateways: self.state.directory.gateways.clone(),
             pools: self.pools(),
             default_limits: LimitKind::ALL.iter().filter_map(default_limit).collect(),
+            restores: self.state.recovery.restores.clone(),
+            is_deletion_paused: self.state.recovery.is_deletion_paused,
             workers_suspect: self.presence.primary(&self.state.epoch).map_or(0, |view| view.suspects.len() as u64),
         }
     }

@@ -119,7 +119,7 @@ fn admit_to_chunk(state: &State, sender: MessageSender, job: JobId, verb: &str) 
 
 /// Refuses a query of this kind. Each answer then contains only what the caller may see.
 fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), String> {
-    let MessageSender { by, role, .. } = sender;
+    let MessageSender { by, role, scope } = sender;
     let (is_operator, is_worker) = (by == Caller::Operator, matches!(by, Caller::Worker(_)));
     let (is_allowed, who) = match question {
         AnyQuestion::ListNodes(_)
@@ -132,6 +132,7 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         | AnyQuestion::ListFiles(_)
         | AnyQuestion::GetFile(_)
         | AnyQuestion::GetStatus(_)
+        | AnyQuestion::GetHealth(_)
         | AnyQuestion::ListInputCounts(_)
         | AnyQuestion::ViewLedger(_)
         | AnyQuestion::ListStates(_)
@@ -155,6 +156,9 @@ fn admit_query(sender: MessageSender, question: &AnyQuestion) -> Result<(), Stri
         AnyQuestion::FindTokenOwner(_) => (is_operator || by == Caller::Account(gateway_account()), "gateways"),
         AnyQuestion::GetJobSecrets(_) => (role.is_none_or(|role| role == Role::Worker), "workers"),
         AnyQuestion::GetGatewayKey(_) | AnyQuestion::GetRegistryLogin(_) => (role == Some(Role::Gateway), "gateways"),
+        AnyQuestion::ReadBackup(_) => {
+            (is_operator && scope == Scope::Admin && role.is_none_or(|role| role == Role::Client), "operators")
+        }
         AnyQuestion::GetReceiptKey(_) => {
             (matches!(role, Some(Role::Master | Role::Storage)), "masters and storage nodes")
         }
@@ -242,6 +246,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
             Err(needs_operator(account, "start workers for all accounts"))
         }
         LogRequest::ChangeAccess(AccessChange::SetQuotas { .. }) => Err(needs_operator(account, "set limits or pools")),
+        LogRequest::ChangeAccess(AccessChange::ResumeDeletion) => Err(needs_operator(account, "resume deletion")),
         LogRequest::ChangeAccess(AccessChange::SetBudget { .. }) => Err(needs_operator(account, "set budgets")),
         LogRequest::ChangeAccess(AccessChange::ChangeProject { name, step }) => {
             let owner = state.projects.get(*name).map(|project| project.owner);
@@ -273,6 +278,8 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
                 | AccessChange::SetUnixUser { .. }
                 | AccessChange::SetQuotas { .. }
                 | AccessChange::SetBudget { .. }
+                | AccessChange::ResumeDeletion
+                | AccessChange::NoteBackup
                 | AccessChange::ChangeProject { .. } => false,
             };
             if is_own { Ok(()) } else { Err(needs_operator(account, "change the access of others")) }
@@ -288,6 +295,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         | LogRequest::ArchiveSegment(_)
         | LogRequest::ArchiveShard(_)
         | LogRequest::ArchiveDefinition(_)
+        | LogRequest::ArchiveJournal(_)
         | LogRequest::DropFiles(..)
         | LogRequest::Expire(_)
         | LogRequest::ImportKeys(_)

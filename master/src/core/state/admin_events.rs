@@ -124,6 +124,8 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
                 ProjectStep::RemoveMember(member) => format!("remove {member} from project {name}"),
                 ProjectStep::Remove => format!("remove project {name}"),
             },
+            AccessChange::ResumeDeletion => "resume deletion".into(),
+            AccessChange::NoteBackup => "write a backup".into(),
             AccessChange::RemoveSecret { name } => format!("remove the secret {name}"),
             AccessChange::Invite(invited) if invited.allocation.is_some() => GUESTS_INVITED.into(),
             AccessChange::Join { is_guest: true, .. } => GUESTS_JOINED.into(),
@@ -173,6 +175,7 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
         | LogRequest::ArchiveSegment(_)
         | LogRequest::ArchiveShard(_)
         | LogRequest::ArchiveDefinition(_)
+        | LogRequest::ArchiveJournal(_)
         | LogRequest::DropFiles(..)
         | LogRequest::Pin(..)
         | LogRequest::Expire(_)

@@ -446,12 +446,9 @@ impl AccountDirectory {
             revoked.insert(next);
             open.extend(made.remove(&Some(next)).unwrap_or_default());
         }
-        let is_operator = |key: &ListedKey| {
-            key.account.is_operators() && key.role == Role::Client && matches!(key.usage, KeyUse::Holder { .. })
-        };
-        let operators = || self.keys.iter().filter(|(_, key)| is_operator(key)).map(|(id, _)| id);
+        let operators = || self.operator_keys();
         if operators().next().is_some() && operators().all(|id| revoked.contains(id)) {
-            return refuse(match is_operator(&self.keys[&key]) && operators().count() == 1 {
+            return refuse(match operators().eq([&key]) {
                 true => "this is the key of the last operator: invite another one first",
                 false => "all operators joined through this key: revoke the keys one by one",
             });
@@ -459,6 +456,20 @@ impl AccountDirectory {
         let count = revoked.iter().filter(|id| self.keys[id].usage != KeyUse::Revoked).count();
         self.withdraw(|id, _| revoked.contains(id));
         Ok(self.changed(count as u64))
+    }
+
+    /// The keys with which operators have logged in.
+    pub fn operator_keys(&self) -> impl Iterator<Item = &ClientKey> {
+        let is_operator = |key: &ListedKey| {
+            key.account.is_operators() && key.role == Role::Client && matches!(key.usage, KeyUse::Holder { .. })
+        };
+        self.keys.iter().filter(move |(_, key)| is_operator(key)).map(|(id, _)| id)
+    }
+
+    /// The numbers of usable keys and of accounts, each with its limit.
+    pub fn fill(&self) -> [(u64, u64); 2] {
+        let keys = self.keys.values().filter(|key| key.is_usable()).count();
+        [(keys as u64, KEYS_MAX as u64), (u64::from(self.next_number() - 1), ACCOUNTS_MAX.into())]
     }
 
     /// The keys through which a key was made, nearest first.

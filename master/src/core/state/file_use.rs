@@ -36,6 +36,7 @@ impl State {
             || jobs.is_some_and(|jobs| jobs.iter().any(|job| self.jobs[job].is_shared_with(account)))
             || self.brings_image(account, file)
             || self.is_in_datadir(account, file)
+            || self.is_in_journal(file)
     }
 
     pub(super) fn record_file(&mut self, recorded: &RecordedFile<'_>, account: AccountId) -> Changed<bool> {

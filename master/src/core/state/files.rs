@@ -380,6 +380,17 @@ impl FileTable {
         Ok(())
     }
 
+    /// Makes the pins that last beyond `from` longer by the time from then until `to`.
+    pub fn extend_pins(&mut self, from: WallTime, to: WallTime) {
+        let pinned = self.by_id.iter().filter(|(_, file)| file.pinned_until() > Some(from));
+        for id in pinned.map(|(id, _)| *id).collect::<Vec<FileId>>() {
+            self.change(id, |file| {
+                let ends = file.holders.iter_mut().filter_map(|hold| hold.pinned_until.as_mut());
+                ends.filter(|end| **end > from).for_each(|end| end.0 = end.0.saturating_add(to.0 - from.0));
+            });
+        }
+    }
+
     /// Removes an account's pin and starts a new idle period. Operators who do not hold the file remove all pins.
     pub fn unpin(&mut self, id: FileId, account: AccountId, stamp: WallTime) -> Changed<()> {
         self.get(id).ok_or(RequestOutcome::UnknownFile { file: id })?;

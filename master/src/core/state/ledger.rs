@@ -13,8 +13,8 @@ use super::copies::COMPARED_MAX;
 use super::directory::gateway_account;
 use super::{AppliedEntry, RequestOutcome, State};
 
-/// Interval at which the signing keys of expired tokens are revoked.
-const EXPIRY_CHECK_BLOCKS: u64 = 60;
+/// Interval at which the signing keys of expired tokens are revoked, in seconds.
+const EXPIRY_CHECK_S: u64 = 60;
 
 impl State {
     pub(super) fn command(&mut self, command: &[u8], sender: ClientKey, journal: &mut Vec<u8>) -> RequestOutcome {
@@ -209,7 +209,11 @@ impl State {
 
     pub(super) fn tick_ledger(&mut self, alive: &[NodeId], journal: &mut Vec<u8>) -> RequestOutcome {
         let stamp = self.stamp.0;
-        if self.ledger.as_ref().is_some_and(|ledger| ledger.height().is_multiple_of(EXPIRY_CHECK_BLOCKS)) {
+        if self
+            .ledger
+            .as_ref()
+            .is_some_and(|ledger| ledger.block_epoch() / EXPIRY_CHECK_S != stamp / 1_000_000 / EXPIRY_CHECK_S)
+        {
             self.end_logins(journal);
         }
         if !alive.is_empty() {

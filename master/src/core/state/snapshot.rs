@@ -56,9 +56,9 @@ impl State {
         for node in self.nodes.values().filter(|node| node.state == NodeState::Draining) {
             self.files.set_leaving(node.node, true);
         }
-        for file in self.shard_files.iter().chain(&self.image_files) {
-            require(self.files.get(*file).is_some(), "a file of the ledger is unknown")?;
-            self.files.need(*file);
+        for file in self.files_of_ledger().collect::<Vec<_>>() {
+            require(self.files.get(file).is_some(), "a file of the ledger is unknown")?;
+            self.files.need(file);
         }
         self.forgotten.restore()?;
         self.restore_jobs()?;

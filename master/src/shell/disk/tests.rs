@@ -1,7 +1,5 @@
 //! Recovery of a log from disk, and behaviour on a full disk.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-
 use super::*;
 
 #[test]
@@ -9,11 +7,11 @@ fn a_snapshot_waits_for_space_without_reporting_a_full_disk() {
     let dir = tempfile::tempdir().unwrap();
     let (outbox, done) = to_owner(1, &Bell::new().unwrap());
     let (saves, save_rx) = to_helper(1);
-    let command = SnapshotCommand::Snapshot { ticket: Ticket(1), index: 1, bytes: b"state".to_vec() };
+    let command = SnapshotCommand { ticket: Ticket(1), index: 1, bytes: b"state".to_vec() };
     assert!(saves.try_send(command).is_ok());
     drop(saves);
-    let (dir, journal) = (dir.path().to_owned(), LedgerJournal::new(dir.path()));
-    SnapshotThread { dir, journal, free_bytes_min: u64::MAX / 2, done: outbox }.run(&save_rx);
+    let dir = dir.path().to_owned();
+    SnapshotThread { dir, free_bytes_min: u64::MAX / 2, done: outbox }.run(&save_rx);
     assert!(done.try_recv().is_err(), "no event");
 }
 
@@ -30,18 +28,6 @@ fn write_entries(dir: &Path, count: u64) -> PathBuf {
     }
     disk.close();
     dir.join(LOG).join("0000000000000001.raftlog")
-}
-
-#[test]
-fn only_panics_of_the_reader_become_errors() {
-    static SEEN: AtomicU32 = AtomicU32::new(0);
-    panic::set_hook(Box::new(|_| {
-        SEEN.fetch_add(1, Ordering::Relaxed);
-    }));
-    assert_eq!(unwound(|| panic!("at byte {}", 7)), Err::<(), _>("at byte 7".into()));
-    assert_eq!((unwound(|| 7), SEEN.load(Ordering::Relaxed)), (Ok(7), 0));
-    assert!(panic::catch_unwind(|| panic!()).is_err());
-    assert_eq!(SEEN.load(Ordering::Relaxed), 1);
 }
 
 #[test]

@@ -1,0 +1,108 @@
+//! Backups: the replicated state, with everything that one master needs to run it. See
+//! `doc/decisions/0027-backups.md`.
+
+use std::io::{self, Read};
+
+use wire::limit::BLOCK_SIZE;
+use wire::query::{BackupPart, ReadBackup};
+use wire::{Duration, ErrorCode, Hash, Instant, NodeId, Record};
+
+use super::Core;
+use super::event::ErrorReply;
+use super::recovery::encode_snapshot;
+
+/// The first bytes of a backup. The length of its record follows in 8 bytes, then the record and its hash.
+const MAGIC: &[u8] = b"ziggurat backup 1\n";
+/// How long the leader keeps a backup of which no part is read.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct Backup {
+    /// The master that made it.
+    #[bilrost(1)]
+    pub node: NodeId,
+    #[bilrost(2)]
+    pub name: String,
+    /// The secret key of that master.
+    #[bilrost(3)]
+    pub secret_key: Hash,
+    #[bilrost(4)]
+    pub receipt_key: Hash,
+    /// The text of its settings file.
+    #[bilrost(5)]
+    pub settings: String,
+    /// See `decode_snapshot`.
+    #[bilrost(tag(6), encoding(plainbytes))]
+    pub snapshot: Vec<u8>,
+}
+
+impl Backup {
+    pub fn encode(&self) -> Vec<u8> {
+        let record = self.to_record();
+        [MAGIC, &(record.len() as u64).to_le_bytes(), &record, &content::hash_bytes(&record).0].concat()
+    }
+
+    /// True if these are the first bytes of a backup.
+    pub fn begins(mut from: impl Read) -> bool {
+        let mut magic = [0; MAGIC.len()];
+        from.read_exact(&mut magic).is_ok() && magic == MAGIC
+    }
+
+    /// Reads a backup, and nothing after it. Fails with `InvalidData` if it is none, or is damaged.
+    pub fn read(mut from: impl Read) -> io::Result<Self> {
+        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+        if !Self::begins(&mut from) {
+            return Err(invalid("this is not a backup"));
+        }
+        let mut take = |length: u64| {
+            let mut bytes = Vec::new();
+            from.by_ref().take(length).read_to_end(&mut bytes).map(|_| bytes)
+        };
+        let record = take(8).and_then(|length| take(length.try_into().map_or(0, u64::from_le_bytes)))?;
+        if take(size_of::<Hash>() as u64)? != content::hash_bytes(&record).0 {
+            return Err(invalid("this backup is damaged or incomplete"));
+        }
+        Self::from_record(&record).map_err(|_| invalid("this backup is from a newer version of zg"))
+    }
+}
+
+/// The backup that an operator is reading.
+#[derive(Debug)]
+pub(super) struct OfferedBackup {
+    number: u64,
+    bytes: Vec<u8>,
+    read_at: Instant,
+}
+
+impl Core {
+    /// A backup of all entries that this master has applied.
+    pub fn backup(&self) -> Backup {
+        let term = self.raft.log().term_of(self.state.index).expect("the log contains the last applied entry");
+        Backup {
+            node: self.config.node,
+            name: self.config.name.clone(),
+            secret_key: Hash(self.config.secret_key),
+            receipt_key: Hash(self.config.receipt_key),
+            settings: self.config.settings.clone(),
+            snapshot: encode_snapshot(term, &self.state),
+        }
+    }
+
+    pub(super) fn read_backup(&mut self, read: &ReadBackup, now: Instant) -> Result<BackupPart, ErrorReply> {
+        let ReadBackup { number, position } = *read;
+        if position == 0 && self.offered_backup.as_ref().is_none_or(|offered| offered.number != number) {
+            self.offered_backup = Some(OfferedBackup { number, bytes: self.backup().encode(), read_at: now });
+        }
+        let Some(offered) = self.offered_backup.as_mut().filter(|offered| offered.number == number) else {
+            let detail = "the leader has changed, or another backup has begun: try again";
+            return Err(ErrorReply::new(ErrorCode::InvalidRequest, detail));
+        };
+        offered.read_at = now;
+        let rest = offered.bytes.get(position as usize..).unwrap_or_default();
+        Ok(BackupPart { bytes: rest[..rest.len().min(BLOCK_SIZE)].to_vec(), length: offered.bytes.len() as u64 })
+    }
+
+    pub(super) fn expire_backup(&mut self, now: Instant) {
+        self.offered_backup.take_if(|offered| now.since(offered.read_at) >= KEPT_FOR);
+    }
+}

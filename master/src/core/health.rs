@@ -1,0 +1,118 @@
+//! What a master does when it is sick, and what it tells `zg doctor`.
+
+use wire::health::{DiskState, MasterHealth, TableUse, Upkeep};
+use wire::record::NodeRecord;
+use wire::{Duration, Instant, NodeId};
+
+use super::Core;
+use super::event::{LogLevel, Turn};
+use super::state::{Caller, Membership};
+
+/// The disk counts as stalled if a write has been pending for this long.
+const STALL_MIN: Duration = Duration::from_secs(5);
+/// Time without a leader that is not worth a line in the log. An election takes less.
+const LEADERLESS_MIN: Duration = Duration::from_secs(3);
+
+/// What this master has logged, so that it logs each trouble once.
+#[derive(Debug, Default)]
+pub(super) struct Troubles {
+    is_stalled: bool,
+    leaderless_since: Option<Instant>,
+    is_leaderless: bool,
+}
+
+impl Core {
+    pub(super) fn disk_state(&self, now: Instant) -> DiskState {
+        let is_stalled = self.raft.persisting_since().is_some_and(|since| now.since(since) >= STALL_MIN);
+        DiskState::of(self.is_disk_full || self.is_disk_low, is_stalled)
+    }
+
+    /// The disk of any node, as far as this master knows.
+    pub(super) fn disk_of(&self, node: NodeId, now: Instant) -> DiskState {
+        match self.state.members.contains_key(&node) {
+            true if node == self.config.node => self.disk_state(now),
+            true => self.peers.disk(node, now),
+            false => self.presence.disk(node),
+        }
+    }
+
+    /// Transfers leadership if this master cannot write well, and another one can.
+    pub(super) fn step_down_if_sick(&mut self, now: Instant) {
+        if self.disk_state(now) != DiskState::Ok {
+            let peers = &self.peers;
+            self.raft.transfer_leader(|id| peers.node(id).is_some_and(|node| peers.disk(node, now) == DiskState::Ok));
+        }
+    }
+
+    pub(super) fn log_troubles(&mut self, turn: &mut Turn<'_>) {
+        let is_stalled = self.disk_state(turn.now) == DiskState::Stalled;
+        let since = self.troubles.leaderless_since.unwrap_or(turn.now);
+        self.troubles.leaderless_since = (self.raft.leader() == 0).then_some(since);
+        let is_leaderless = self.raft.leader() == 0 && turn.now.since(since) >= LEADERLESS_MIN;
+        let Troubles { is_stalled: was_stalled, is_leaderless: was_leaderless, .. } = &mut self.troubles;
+        for (was, is, begun, ended) in [
+            (
+                was_stalled,
+                is_stalled,
+                "the disk is stalled: a write has been pending for seconds",
+                "the write has ended",
+            ),
+            (
+                was_leaderless,
+                is_leaderless,
+                "no master leads: a majority may be missing. See: zg doctor",
+                "a master leads again",
+            ),
+        ] {
+            match (std::mem::replace(was, is), is) {
+                (false, true) => turn.log(LogLevel::Warn, begun.into()),
+                (true, false) => turn.log(LogLevel::Info, ended.into()),
+                (false, false) | (true, true) => {}
+            }
+        }
+    }
+
+    pub(super) fn own_health(&self, by: Caller, turn: &Turn<'_>) -> MasterHealth {
+        let record = |node: &NodeRecord| NodeRecord {
+            is_learner: self.state.members.get(&node.node) == Some(&Membership::Learner),
+            ..node.clone()
+        };
+        MasterHealth {
+            node: self.config.node,
+            name: self.config.name.clone(),
+            wall: turn.own_wall,
+            is_leader: self.is_ready(),
+            index: self.state.index,
+            disk: self.disk_state(turn.now),
+            nodes: self.state.listed_nodes().map(record).collect(),
+            upkeep: (by == Caller::Operator).then(|| self.upkeep()),
+        }
+    }
+
+    fn upkeep(&self) -> Upkeep {
+        let (state, limits) = (&self.state, &self.config.limits);
+        let [keys, accounts] = state.directory.fill();
+        let tables = [
+            ("keys and tokens", keys, "zg key revoke, zg token revoke"),
+            ("accounts, with the removed ones,", accounts, "use projects, or another cluster, for further people"),
+            ("nodes", (state.nodes.len() as u64, limits.nodes_max as u64), "zg node forget"),
+            (
+                "bytes for records of chunks",
+                (state.record_bytes, limits.record_bytes_max),
+                "zg node list; records move to storage nodes that are up and have room",
+            ),
+        ];
+        let table = |(what, (used, max), remedy): (&str, _, &str)| TableUse {
+            what: what.into(),
+            used,
+            max,
+            remedy: remedy.into(),
+        };
+        Upkeep {
+            backed_up_at: self.backed_up_at.max(state.recovery.backed_up_at),
+            operator_keys: state.directory.operator_keys().count() as u64,
+            tables: tables.map(table).into(),
+            is_deletion_paused: state.recovery.is_deletion_paused,
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Reads the data directory of a master that does not run, and gives it the state of a new generation.
+//!
+//! The old data moves to `replaced-GENERATION`. That folder is called `replaced.partial` until the new data is complete,
+//! and the next restore finishes or undoes what a crash has interrupted. Meanwhile, the master has either all of its old
+//! data, or all of the new, or refuses to start.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use wire::NodeId;
+
+use super::data_dir::{FOUNDERS, LOG, MEMBERS, founders_of, write_new};
+use super::{disk, mark, panics, snapshot};
+use crate::core::state::{State, UsedNumbers};
+use crate::core::{encode_snapshot, entry};
+
+const PARTIAL: &str = "replaced.partial";
+/// What a restore replaces. Without the first two, a master does not start.
+const DATA: [&str; 5] = [FOUNDERS, MEMBERS, LOG, mark::NAME, snapshot::DIR];
+/// Marks in `PARTIAL` that all old data is there.
+const MOVED: &str = "MOVED";
+
+/// A locked data directory.
+pub struct StoppedMaster {
+    dir: PathBuf,
+    _lock: File,
+}
+
+impl StoppedMaster {
+    /// Fails if the master runs.
+    pub fn open(dir: &Path) -> Result<Self, String> {
+        let _lock = node::identity::lock(dir).map_err(|error| error.to_string())?;
+        let master = Self { dir: dir.to_owned(), _lock };
+        master.settle().map_err(|error| format!("{}: {error}", dir.join(PARTIAL).display()))?;
+        Ok(master)
+    }
+
+    /// The state after all entries of the log, or those before an index, and the numbers that this master has used.
+    ///
+    /// Entries count even if this master does not know that they were committed: they may have been acknowledged.
+    pub fn read(&self, before: Option<u64>) -> Result<(State, UsedNumbers), String> {
+        let founders = founders_of(&self.dir).map_err(|error| error.to_string())?;
+        let recovered = disk::read(&self.dir).map_err(|error| error.to_string())?;
+        let (mut state, term, entries) = recovered.into_unapplied(&founders).map_err(|error| error.to_string())?;
+        let last = entries.last().map_or(state.index, |entry| entry.index);
+        if let Some(before) = before.filter(|before| !(state.index + 1..=last).contains(before)) {
+            let first = state.index + 1;
+            return Err(format!("entry {before} is not in the log, which has the entries from {first} up to {last}"));
+        }
+        for entry in entries.iter().take_while(|entry| before.is_none_or(|before| entry.index < before)) {
+            if panics::caught(|| drop(state.apply(entry.index, entry::payload(entry)))).is_err() {
+                return Err(panics::poisoned(entry.index, state.applying.unwrap_or_default()));
+            }
+        }
+        let used = UsedNumbers { index: last, ..UsedNumbers::of(&state, term) };
+        Ok((state, used))
+    }
+
+    /// Makes `state` the only data of the master `node`. Returns the folder with the old data, if there was any.
+    pub fn replace(&self, node: NodeId, state: &State, term: u64) -> io::Result<Option<PathBuf>> {
+        let has_data = DATA.iter().any(|name| self.dir.join(name).exists());
+        for step in self.steps(node, state, term) {
+            step()?;
+            File::open(&self.dir)?.sync_all()?;
+        }
+        let kept = self.kept(state.generation());
+        if has_data { Ok(Some(kept)) } else { fs::remove_dir_all(kept).map(|()| None) }
+    }
+
+    fn kept(&self, generation: u64) -> PathBuf {
+        self.dir.join(format!("replaced-{generation}"))
+    }
+
+    /// The steps of `replace`. A crash may happen after each.
+    fn steps<'a>(&'a self, node: NodeId, state: &'a State, term: u64) -> Vec<Box<dyn Fn() -> io::Result<()> + 'a>> {
+        let partial = || self.dir.join(PARTIAL);
+        let mut steps: Vec<Box<dyn Fn() -> io::Result<()>>> = vec![Box::new(move || fs::create_dir(partial()))];
+        steps.extend(DATA.map(|name| Box::new(move || move_if_there(name, &self.dir, &partial())) as Box<_>));
+        steps.extend([
+            Box::new(move || write_new(&partial().join(MOVED), state.generation().to_string().as_bytes())) as Box<_>,
+            Box::new(|| fs::create_dir(self.dir.join(snapshot::DIR))) as Box<_>,
+            Box::new(move || snapshot::save(&self.dir, state.index, encode_snapshot(term, state))) as Box<_>,
+            Box::new(move || write_new(&self.dir.join(FOUNDERS), format!("{node}\n").as_bytes())) as Box<_>,
+            Box::new(|| self.settle()) as Box<dyn Fn() -> io::Result<()>>,
+        ]);
+        steps
+    }
+
+    /// Finishes a restore whose new data is complete, and undoes any other.
+    fn settle(&self) -> io::Result<()> {
+        let partial = self.dir.join(PARTIAL);
+        if !partial.exists() {
+            return Ok(());
+        }
+        if let Ok(generation) = fs::read_to_string(partial.join(MOVED)) {
+            if [FOUNDERS, MEMBERS].iter().any(|name| self.dir.join(name).exists()) {
+                return fs::rename(&partial, self.kept(generation.parse().unwrap_or(0)));
+            }
+            node::remove::remove_tree(&self.dir.join(snapshot::DIR))?;
+            fs::remove_file(partial.join(MOVED))?;
+        }
+        DATA.iter().rev().try_for_each(|name| move_if_there(name, &partial, &self.dir))?;
+        fs::remove_dir_all(partial)
+    }
+}
+
+fn move_if_there(name: &str, from: &Path, to: &Path) -> io::Result<()> {
+    if from.join(name).exists() { fs::rename(from.join(name), to.join(name)) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::WallTime;
+    use wire::record::AdmittedKey;
+
+    use super::super::data_dir::DataDir;
+    use super::*;
+
+    const NODE: NodeId = NodeId([1; 16]);
+
+    /// Starts a master as far as its directory is concerned, and returns the generation of its state.
+    fn start(dir: &Path) -> Option<u64> {
+        let data = DataDir::open(dir, Some(NODE)).ok()?;
+        let recovered = disk::read(dir).unwrap();
+        data.mark_initialized().unwrap();
+        Some(recovered.into_unapplied(&data.founders).unwrap().0.generation())
+    }
+
+    fn of_generation(generation: u64) -> State {
+        let mut state = State::founded(&[NODE]);
+        state.begin_generation(NODE, AdmittedKey::default(), Default::default(), WallTime(generation * 1_000_000));
+        state
+    }
+
+    #[test]
+    fn after_a_crash_at_any_step_the_data_is_the_old_or_the_new() {
+        let (old, new) = (of_generation(5), of_generation(9));
+        let mut found = Vec::new();
+        for count in 0..=DATA.len() + 6 {
+            let dir = tempfile::tempdir().unwrap();
+            assert_eq!(StoppedMaster::open(dir.path()).unwrap().replace(NODE, &old, 1).unwrap(), None);
+            assert_eq!(start(dir.path()), Some(5));
+            let master = StoppedMaster::open(dir.path()).unwrap();
+            master.steps(NODE, &new, 2)[..count].iter().for_each(|step| step().unwrap());
+            drop(master);
+            let started = start(dir.path());
+            let settled = StoppedMaster::open(dir.path()).unwrap().read(None).unwrap().0.generation();
+            assert!(started.is_none_or(|started| started == settled) && start(dir.path()) == Some(settled));
+            assert_eq!(dir.path().join("replaced-9").join(LOG).exists(), settled == 9);
+            found.push(settled);
+        }
+        assert_eq!(found, [5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 9, 9]);
+    }
+}

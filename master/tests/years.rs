@@ -1,0 +1,92 @@
+//! One master over a long time: nothing only grows, and a wrong clock deletes nothing.
+
+use master::core::Event;
+use wire::change::{NodeStep, PinStep};
+use wire::{Duration, PeerId, Role};
+
+use crate::guests::{add_ann, add_guest};
+use crate::ledger::genesis;
+use crate::scenario::frames::*;
+use crate::scenario::group::job;
+use crate::scenario::*;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Lets time pass with one tick in each hour, and stores what the master wants to store.
+fn pass_hours(master: &mut Scenario, hours: u32) {
+    for _ in 0..hours {
+        master.now = master.now + HOUR;
+        master.tick();
+        while let Some((ticket, bytes)) = master.segments.pop_front() {
+            master.step(Event::SegmentStored { ticket, file: &a_file(&bytes) });
+            master.tick();
+        }
+    }
+}
+
+#[test]
+fn a_leap_of_the_clock_brings_a_deletion_forward_by_at_most_a_day() {
+    let (mut master, file) = (a_master().build(), a_file(b"pinned for a week"));
+    master.receives_all(&[(CLIENT_PEER, submit(1, J1, &a_spec(1))), (CLIENT_PEER, record_file(2, &file))]);
+    master.receives(CLIENT_PEER, cancel(3, J1, 0, 1));
+    master.receives(CLIENT_PEER, pin_file(file.file, PinStep::Pin { seconds: 7 * 86_400, name: None }));
+    master.now = master.now + 40 * 24 * HOUR;
+    master.tick();
+    for _ in 0..2 {
+        master = master.crash_at_the_same_time();
+    }
+    let has = |master: &Scenario| {
+        let state = master.core.state();
+        (state.jobs.contains_key(&J1), state.files.get(file.file).is_some())
+    };
+    // The leap counts as one day. An unused file stays for a day after its pin, and a job for 30 days.
+    for (hours, expected) in
+        [(7 * 24 - 1, (true, true)), (2, (true, false)), (22 * 24 - 2, (true, false)), (2, (false, false))]
+    {
+        pass_hours(&mut master, hours);
+        assert_eq!(has(&master), expected, "{hours}");
+    }
+}
+
+#[test]
+fn an_idle_master_writes_between_an_entry_an_hour_and_one_a_minute() {
+    for mut master in [a_master().build(), a_master().genesis(genesis()).build()] {
+        master.wait(Duration::from_secs(5));
+        let before = master.core.state().index;
+        master.wait(2 * HOUR);
+        let entries = master.core.state().index - before;
+        assert!((2..=120).contains(&entries), "{entries}");
+    }
+}
+
+#[test]
+fn the_state_stops_growing() {
+    const DAYS: u64 = 250;
+    let master = a_master().genesis(genesis()).limits(|limits| limits.journal_bytes_max = 20_000).build();
+    let mut master = add_ann(master);
+    master.checks_invariants = false;
+    master.registers(PeerId(9), &a_node(STORAGE, Role::Storage, 1));
+    let mut sizes = Vec::new();
+    for day in 0..DAYS {
+        for number in day * 20..(day + 1) * 20 {
+            let guest = add_guest(&mut master, number as u16);
+            master.registers(W1_PEER, &guest);
+            master.receives(CLIENT_PEER, change_node(1, guest.node, NodeStep::Leave { boot: guest.boot }));
+        }
+        let jobs = || (day * 200..(day + 1) * 200).map(|number| (number, job(number)));
+        master.receives_all(&jobs().map(|(n, job)| (CLIENT_PEER, submit(n, job, &a_spec(1)))).collect::<Vec<_>>());
+        master.receives_all(&jobs().map(|(n, job)| (CLIENT_PEER, cancel(n, job, 0, 1))).collect::<Vec<_>>());
+        pass_hours(&mut master, 24);
+        if [DAYS / 2, DAYS].contains(&(day + 1)) {
+            let state = master.core.state();
+            state.check_invariants();
+            assert_eq!((state.last_job_number, state.jobs.len() / 1_000), ((day + 1) * 200, 6));
+            sizes.push(state.encode().len() - state.journal.tail.len());
+            assert!(state.journal.tail.len() < 21_000);
+        }
+    }
+    // The uuids of deleted jobs take 17 bytes each, until there are 200,000. The rest is for the events that every account
+    // keeps, for larger numbers, and for the list of the journal's files.
+    let allowed = 25_000 * 17 + 70_000;
+    assert!(sizes[1] < sizes[0] + allowed, "{sizes:?}");
+}

@@ -1,0 +1,89 @@
+//! What a master says about itself, even without a leader. `zg doctor` asks each master for it.
+
+use crate::record::NodeRecord;
+use crate::{NodeId, WallTime};
+
+/// The version of this program.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// Whether a node can write.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, bilrost::Enumeration)]
+pub enum DiskState {
+    #[default]
+    Ok = 0,
+    /// There is too little room for new work.
+    Full = 1,
+    /// A write has been pending for seconds.
+    Stalled = 2,
+}
+
+impl DiskState {
+    pub fn of(is_full: bool, is_stalled: bool) -> Self {
+        match (is_full, is_stalled) {
+            (true, _) => Self::Full,
+            (false, true) => Self::Stalled,
+            (false, false) => Self::Ok,
+        }
+    }
+
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Full => "full",
+            Self::Stalled => "stalled",
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct MasterHealth {
+    #[bilrost(1)]
+    pub node: NodeId,
+    #[bilrost(2)]
+    pub name: String,
+    /// The clock of its machine.
+    #[bilrost(3)]
+    pub wall: WallTime,
+    #[bilrost(4)]
+    pub is_leader: bool,
+    /// Index of the last entry that it has applied. The following fields are as of that entry.
+    #[bilrost(5)]
+    pub index: u64,
+    #[bilrost(6)]
+    pub disk: DiskState,
+    /// Masters, load balancers and storage nodes.
+    #[bilrost(7)]
+    pub nodes: Vec<NodeRecord>,
+    /// Only for operators.
+    #[bilrost(8)]
+    pub upkeep: Option<Upkeep>,
+}
+
+/// What operators must attend to.
+#[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]
+pub struct Upkeep {
+    /// The newest backup that this master knows of.
+    #[bilrost(1)]
+    pub backed_up_at: Option<WallTime>,
+    #[bilrost(2)]
+    pub operator_keys: u64,
+    #[bilrost(3)]
+    pub tables: Vec<TableUse>,
+    #[bilrost(4)]
+    pub is_deletion_paused: bool,
+}
+
+/// How full a table of the masters is.
+#[derive(Clone, PartialEq, Eq, Debug, bilrost::Message)]
+pub struct TableUse {
+    /// What it counts, in the plural.
+    #[bilrost(1)]
+    pub what: String,
+    #[bilrost(2)]
+    pub used: u64,
+    #[bilrost(3)]
+    pub max: u64,
+    /// How to make room.
+    #[bilrost(4)]
+    pub remedy: String,
+}

@@ -1,0 +1,318 @@
+//! `zg restore`, and the commands that follow a disaster: `zg cluster move` and `zg key recover`.
+
+use std::fs::{self, File};
+use std::io::BufReader;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use client::{Cluster, Connection};
+use master::core::Backup;
+use master::core::state::{State, UsedNumbers};
+use master::shell::StoppedMaster;
+use node::directory::{ProcessDir, SETTINGS, default_dir, host_name, state_dir};
+use node::settings::Server;
+use node::settings::file::{carry_over, masters_line};
+use node::{Announcer, Certificate, Clock};
+use serde_json::json;
+use wire::record::AdmittedKey;
+use wire::{AccountId, ClientKey, Duration, ErrorCode, MasterAddress, NodeId, Role};
+
+use super::cluster::{known_clusters, use_new_cluster};
+use super::context::{CommandResult, Context};
+use super::failure::Failure;
+use super::layout::{self, LOOPBACK, Layout, Place, PlaceKind};
+use super::output::{local_time, quoted};
+use super::server::SERVER_ROLES;
+use super::user::{log_in, owner_name};
+use super::{backup, role};
+
+/// The settings of a master that do not depend on its machine.
+const CARRIED_OVER: [&str; 6] = ["copies", "free_bytes_min", "backup_dir", "timings", "records", "retention"];
+
+/// Found the cluster again, from a backup or from one surviving master
+///
+/// Stop all masters first. The cluster goes on with one master, and everything after the backup is lost. Nodes need no
+/// restart. Nothing is deleted until you run `zg cluster resume-deletion`.
+#[derive(Args)]
+pub struct RestoreCommand {
+    /// A file from `zg backup`, or the directory of a master or server, which is restored in place
+    #[arg(value_name = "FILE|DATA_DIR")]
+    source: PathBuf,
+    /// Drop this log entry and all later ones, because it crashes the masters
+    #[arg(long, value_name = "INDEX")]
+    before: Option<u64>,
+    /// The master or server that gets the backup; a new directory becomes a server [default: as for zg server]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Host name or IP address at which other machines reach this one
+    #[arg(long, value_name = "HOST", value_parser = node::parse_host)]
+    address: Option<String>,
+    /// Only store the files of the backup; do this when the restored cluster runs
+    #[arg(long, conflicts_with_all = ["before", "dir", "address"])]
+    files: bool,
+}
+
+/// The result of a restore.
+struct Restored {
+    state: State,
+    /// The settings file of the master.
+    settings: PathBuf,
+    /// The cluster directory with the new key.
+    operator: PathBuf,
+    /// The folder with the data that was replaced.
+    replaced: Option<PathBuf>,
+}
+
+fn invalid(message: impl ToString) -> Failure {
+    Failure::new(ErrorCode::ClusterInvalid, message.to_string())
+}
+
+/// The settings of the master in the directory of a master or a server.
+fn master_in(dir: &Path) -> Option<PathBuf> {
+    let has_other_role =
+        |dir: &Path| ProcessDir(dir.to_owned()).certificate(Role::Master, "").is_err() && !dir.join("log").exists();
+    let dirs = [dir.to_owned(), dir.join("master")].into_iter();
+    dirs.filter(|dir| dir.join(SETTINGS).exists() && !has_other_role(dir)).map(|dir| dir.join(SETTINGS)).next()
+}
+
+fn no_master(dir: &Path) -> Failure {
+    Failure::usage(format!("{} has no master", quoted(dir))).hint("Name the directory of a master or a server")
+}
+
+/// The settings and the certificate of a master.
+fn load_master(settings: &Path) -> Result<(master::Config, Certificate, NodeId), Failure> {
+    let config = master::Config::load(settings).map_err(invalid)?;
+    let certificate = Certificate::load(&config.certificate).map_err(invalid)?;
+    let node = config.node.or(certificate.node()).ok_or_else(|| invalid("the settings of the master name no node"))?;
+    Ok((config, certificate, node))
+}
+
+/// The address of a master for this machine, and that for others.
+fn endpoints_of(config: &master::Config) -> [String; 2] {
+    let others = Announcer::new(config.address.as_deref(), []).endpoint(config.endpoint.as_deref(), &config.bind);
+    let is_on_all = config.bind.contains("//0.0.0.0:") || config.bind.contains("//[::]:");
+    [
+        if is_on_all { Announcer::new(Some(LOOPBACK), []).endpoint(None, &config.bind) } else { config.bind.clone() },
+        others,
+    ]
+}
+
+/// Makes the key of a new operator in this cluster directory.
+fn new_operator(dir: &Path) -> Result<AdmittedKey, Failure> {
+    let own = ProcessDir(dir.to_owned()).certificate(Role::Client, "")?;
+    let node = own.node().expect("the certificate names a node");
+    Ok(AdmittedKey { key: own.public, node, role: Role::Client as u8, ..AdmittedKey::default() })
+}
+
+impl RestoreCommand {
+    pub fn execute(self, context: &Context) -> CommandResult {
+        if self.files {
+            return backup::store_files(context, &self.source);
+        }
+        let restored = if self.source.is_dir() {
+            if self.dir.is_some() {
+                return Err(Failure::usage("a directory is restored in place: leave out --dir"));
+            }
+            self.in_place(&master_in(&self.source).ok_or_else(|| no_master(&self.source))?, None)?
+        } else {
+            let file = File::open(&self.source).map_err(|error| Failure::unreadable(&self.source, &error))?;
+            let (backup, mut state, term) = backup::read(BufReader::new(file), &self.source)?;
+            state.recovery.backed_up_at = Some(state.stamp);
+            if let Some(before) = self.before.filter(|before| *before <= state.index) {
+                let message = format!("the backup includes entry {before}: it ends at entry {}", state.index);
+                return Err(Failure::usage(message).hint("Use an older backup, or the data directory of a master"));
+            }
+            let (dir, used) =
+                (self.dir.clone().unwrap_or_else(|| default_dir("server")), UsedNumbers::of(&state, term));
+            match master_in(&dir) {
+                Some(settings) => self.in_place(&settings, Some((state, used)))?,
+                None => self.as_new_server(&dir, &backup, state, used)?,
+            }
+        };
+        report(context, &restored)
+    }
+
+    /// Gives an existing master the state of a backup, or its own.
+    fn in_place(&self, settings: &Path, backup: Option<(State, UsedNumbers)>) -> Result<Restored, Failure> {
+        let (config, certificate, node) = load_master(settings)?;
+        let owner = fs::metadata(&config.dir).map_err(|error| Failure::io(&config.dir, &error))?.uid();
+        if owner != rustix::process::geteuid().as_raw() {
+            let message = format!("{} belongs to user {owner}, who could not read the new files", quoted(&config.dir));
+            return Err(Failure::usage(message).hint("Run this command as that user"));
+        }
+        let master = StoppedMaster::open(&config.dir).map_err(|why| invalid(why).hint("Stop the master first"))?;
+        let (mut state, used) = match backup {
+            // Its own data may be what is broken.
+            Some((state, used)) => (state, [used, master.read(None).map_or(used, |(_, own)| own)]),
+            None => master.read(self.before).map(|(state, used)| (state, [used; 2])).map_err(invalid)?,
+        };
+        if !state.members.contains_key(&node) {
+            let message =
+                format!("{} is of another cluster than {}, or has joined later", config.name, quoted(&self.source));
+            return Err(
+                Failure::usage(message).hint("Use another master, or restore a backup with --dir NEW_DIRECTORY")
+            );
+        }
+        let dir = ProcessDir(settings.parent().expect("it is a file").to_owned());
+        self.address.iter().try_for_each(|address| dir.set_address(address))?;
+        let now = Clock::new().wall();
+        let operator = dir.0.join(format!("operator-{}", now.0 / 1_000_000));
+        let term = state.begin_generation(node, new_operator(&operator)?, used, now);
+        let [endpoint, _] = endpoints_of(&config);
+        let masters = masters_line(&[Server { endpoint, key: certificate.public }]);
+        layout::write(&operator.join("cluster.toml"), &masters, 0o600)?;
+        let replaced = master.replace(node, &state, term).map_err(|error| Failure::io(&config.dir, &error))?;
+        Ok(Restored { state, settings: settings.to_owned(), operator, replaced })
+    }
+
+    /// Creates a server whose master is that of the backup. Its other processes are new.
+    fn as_new_server(
+        &self,
+        dir: &Path,
+        backup: &Backup,
+        mut state: State,
+        used: UsedNumbers,
+    ) -> Result<Restored, Failure> {
+        let dir = layout::open_kept(dir)?;
+        if dir.join("cluster.toml").exists() {
+            return Err(
+                no_master(&dir).hint("Name one master with --dir, such as DIR/master1 of zg dev, or a new directory")
+            );
+        }
+        let lock = layout::lock(&dir)?;
+        let own = ProcessDir(dir.join("master"));
+        let certificate = Certificate::from_secret(backup.secret_key.0);
+        own.write_certificate(
+            &certificate.with("role", Role::Master).with("node", backup.node).with("name", &backup.name),
+        )?;
+        // The state is written before the settings: without it, the master would found an empty cluster.
+        let term = state.begin_generation(backup.node, new_operator(&dir)?, [used; 2], Clock::new().wall());
+        let master = StoppedMaster::open(&own.0).map_err(invalid)?;
+        master.replace(backup.node, &state, term).map_err(|error| Failure::io(&own.0, &error))?;
+        drop(lock);
+        let old_port = state.nodes.get(&backup.node).and_then(|old| old.endpoint.rsplit_once(':')?.1.parse().ok());
+        let place = |role: Role| {
+            let mut names =
+                (1..).map(|n| format!("{}-{role}{}", host_name(), if n == 1 { String::new() } else { n.to_string() }));
+            let is_free = |name: &String| state.nodes.values().all(|node| node.name != *name);
+            let (address, port) = (self.address.clone(), old_port.filter(|_| role == Role::Master));
+            let name = names.find(is_free).expect("there are enough numbers");
+            Place { name, folder: role.word().into(), role, location: PlaceKind::Here { address, port } }
+        };
+        let roles = SERVER_ROLES.into_iter().filter(|role| role::is_built_in(*role));
+        Layout::init(&dir, roles.map(place).collect(), Some(backup.receipt_key))?;
+        let new = fs::read_to_string(own.settings()).map_err(|error| Failure::io(&own.settings(), &error))?;
+        own.write(SETTINGS, &carry_over(&new, &backup.settings, &CARRIED_OVER).map_err(invalid)?)?;
+        Ok(Restored { state, settings: own.settings(), operator: dir, replaced: None })
+    }
+}
+
+fn report(context: &Context, restored: &Restored) -> CommandResult {
+    let Restored { state, settings, operator, replaced } = restored;
+    let (config, certificate, node) = load_master(settings)?;
+    let ([_, endpoint], key) = (endpoints_of(&config), wire::hex(&certificate.public.0));
+    let restore = state.recovery.restores.last().expect("it was just added");
+    let accounts = state.directory.record(AccountId::Operators).into_iter().chain(state.directory.records());
+    let mut keys = Vec::new();
+    for account in accounts {
+        let row = |key: &wire::record::KeyRecord| {
+            let node = state.nodes.values().find(|node| node.public_key == key.key).map(|node| node.name.clone());
+            let held_by = node.unwrap_or_else(|| key.role.to_string());
+            vec![owner_name(account.account), key.kind.to_string(), held_by, wire::z85(&key.key.0)]
+        };
+        keys.extend(account.keys.iter().map(row));
+        keys.extend(
+            account.keys.is_empty().then(|| vec![owner_name(account.account), "-".into(), "-".into(), "-".into()]),
+        );
+    }
+    let to_json = |row: &Vec<String>| json!({ "account": row[0], "kind": row[1], "holder": row[2], "key": row[3] });
+    let value = json!({
+        "generation": restore.generation, "kept_until": client::shape::time(restore.kept_until), "jobs": state.jobs.len(),
+        "endpoint": endpoint, "key": key, "operator": operator, "keys": keys.iter().map(to_json).collect::<Vec<_>>(),
+    });
+    context.output.value("restore", value, || {
+        let (until, jobs, next) = (local_time(restore.kept_until), state.jobs.len(), state.last_job_number + 1);
+        let mut text = format!(
+            "restored the cluster as of {until}, with {jobs} jobs; the next is job {next}\n\
+             Everything after that time is lost, and chunks that had not ended by then run again.\n\n\
+             These accounts and keys are valid again, even if you have removed them since:\n"
+        );
+        text += &context.output.table(&["ACCOUNT", "KIND", "HOLDER", "KEY"], &keys);
+        text += &format!("\nA new operator's key is in {}\n", quoted(operator));
+        text.extend(replaced.iter().map(|old| format!("The replaced data is in {}\n", quoted(old))));
+        let server = settings.parent().filter(|dir| dir.ends_with("master")).and_then(Path::parent);
+        let server = server.filter(|dir| dir.join("lock").exists());
+        text += &match server {
+            Some(dir) => format!("\nStart the server as before, or with: zg server init --dir {}\n", quoted(dir)),
+            None => format!("\nStart the master as before, or with: zg master {}\n", quoted(settings)),
+        };
+        if let Some(old) = state.nodes.get(&node).filter(|old| old.endpoint != endpoint) {
+            let old = &old.endpoint;
+            text += &format!("If {old} does not lead here, run on each machine: zg cluster move {endpoint} {key}\n");
+        }
+        text + "Nothing is deleted until you run: zg cluster resume-deletion\n"
+    });
+    use_new_cluster(context, "restored", operator);
+    Ok(0)
+}
+
+/// `zg cluster move`: gives the nodes and clients of this machine the new address of a master.
+pub fn move_master(context: &Context, moved: &MasterAddress, dirs: Vec<PathBuf>) -> CommandResult {
+    let children = |dir: &PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut dirs = if dirs.is_empty() {
+        let known =
+            known_clusters().into_iter().flat_map(|known| known.names().into_iter().map(move |it| known.path_of(&it)));
+        children(&state_dir()).chain(known).chain(Cluster::find(context.cluster.as_deref())).collect()
+    } else {
+        dirs
+    };
+    // A server has a directory for each of its processes.
+    dirs.extend(dirs.iter().flat_map(children).filter(|dir| dir.join(SETTINGS).exists()).collect::<Vec<_>>());
+    let dirs: std::collections::BTreeSet<PathBuf> = dirs.iter().filter_map(|dir| dir.canonicalize().ok()).collect();
+    let mut changed = Vec::new();
+    for dir in dirs {
+        let client = Cluster::load(&dir).ok().filter(|it| it.masters.iter().any(|master| master.key == moved.key));
+        client.iter().try_for_each(|client| client.put_first(&moved.endpoint, moved.key))?;
+        if node::move_master(&dir, moved).map_err(|error| Failure::unwritable(&dir, &error))? || client.is_some() {
+            changed.push((dir, client.is_some_and(|client| client.certificate.role() == Some(Role::Gateway))));
+        }
+    }
+    if changed.is_empty() {
+        let message = "no node or client of this user knows a master with that key";
+        return Err(Failure::new(ErrorCode::NotFound, message).hint("Name their directories with --dir"));
+    }
+    let line = |(dir, is_gateway): &(PathBuf, bool)| {
+        format!("told {}{}\n", quoted(dir), if *is_gateway { "; restart this gateway" } else { "" })
+    };
+    let dirs = changed.iter().map(|(dir, _)| json!(dir)).collect();
+    context.output.value("dirs", dirs, || changed.iter().map(line).collect());
+    Ok(0)
+}
+
+/// Parses the public key of a master, as `zg restore` prints it.
+pub fn parse_master_key(text: &str) -> Result<ClientKey, String> {
+    client::key::parse(text).map(ClientKey).ok_or_else(|| "expected the 64 digits that zg restore has printed".into())
+}
+
+/// Parses the address of a master, as `zg restore` prints it.
+pub fn parse_endpoint(text: &str) -> Result<String, String> {
+    let address = text.strip_prefix("tcp://").and_then(|address| address.rsplit_once(':'));
+    let is_valid = |(host, port): (&str, &str)| node::parse_host(host).is_ok() && port.parse::<u16>().is_ok();
+    if address.is_some_and(is_valid) { Ok(text.into()) } else { Err("expected tcp://HOST:PORT".into()) }
+}
+
+/// `zg key recover`: invites an operator with the key of a master, and logs in.
+pub fn recover_operator(context: &Context, dir: Option<PathBuf>) -> CommandResult {
+    let defaults = ["server", "master"].map(default_dir);
+    let dirs = dir.map_or(defaults.to_vec(), |dir| vec![dir]);
+    let settings = dirs.iter().find_map(|dir| master_in(dir));
+    let settings =
+        settings.ok_or_else(|| no_master(&dirs[0]).hint("Run this as the user of a master, or use --dir"))?;
+    let (config, certificate, node) = load_master(&settings)?;
+    let [endpoint, _] = endpoints_of(&config);
+    let masters = vec![Server { endpoint, key: certificate.public }];
+    let mut connection = Connection::open(Cluster { dir: config.dir, masters, certificate, node })?;
+    let invitation = connection.invite(Role::Client, AccountId::Operators, 1, Duration::from_secs(600))?;
+    log_in(context, &invitation, None)
+}
