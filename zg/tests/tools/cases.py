@@ -53,7 +53,7 @@ def submitit_checkpoint():
 
         def __call__(self):
             while self.next < 10:
-                if self.next == 5 and os.environ["SLURM_RESTART_COUNT"] == "0":
+                if self.next == 5 and os.environ.get("SLURM_RESTART_COUNT", "0") == "0":
                     time.sleep(60)
                 self.total, self.next = self.total + square(self.next), self.next + 1
             return self.total
