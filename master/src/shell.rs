@@ -30,7 +30,7 @@ use daily_backups::{BackupNews, DailyBackups};
 use data_dir::DataDir;
 use disk::{DiskEvent, DiskThreads};
 use load_error::LoadError;
-pub use restore::StoppedMaster;
+pub use restore::{RestoreError, StoppedMaster};
 use segment::SegmentStore;
 
 const EVENTS_PER_TURN_MAX: usize = 512;
@@ -140,7 +140,9 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let mut is_announced = false;
     while !stop.requested() {
         shell.turn();
-        backups.iter().for_each(|backups| shell.serve_backups(backups));
+        if let Some(backups) = &backups {
+            shell.serve_backups(backups);
+        }
         exporter.publish(|to| {
             metrics::write(&shell.core, shell.now, &shell.disk.log_writes, to);
             shell.endpoint.traffic().write_metrics(to);

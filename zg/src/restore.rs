@@ -9,7 +9,7 @@ use clap::Args;
 use client::{Cluster, Connection};
 use master::core::Backup;
 use master::core::state::{State, UsedNumbers};
-use master::shell::StoppedMaster;
+use master::shell::{RestoreError, StoppedMaster};
 use node::directory::{ProcessDir, SETTINGS, default_dir, host_name, state_dir};
 use node::settings::Server;
 use node::settings::file::{carry_over, masters_line};
@@ -66,6 +66,13 @@ struct Restored {
 
 fn invalid(message: impl ToString) -> Failure {
     Failure::new(ErrorCode::ClusterInvalid, message.to_string())
+}
+
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Self {
+        let is_running = matches!(error, RestoreError::Locked(node::IdentityError::InUse { .. }));
+        invalid(error).hint(if is_running { "Stop the master first" } else { "" })
+    }
 }
 
 /// The settings of the master in the directory of a master or a server.
@@ -141,11 +148,11 @@ impl RestoreCommand {
             let message = format!("{} belongs to user {owner}, who could not read the new files", quoted(&config.dir));
             return Err(Failure::usage(message).hint("Run this command as that user"));
         }
-        let master = StoppedMaster::open(&config.dir).map_err(|why| invalid(why).hint("Stop the master first"))?;
-        let (mut state, used) = match backup {
+        let master = StoppedMaster::open(&config.dir)?;
+        let (mut state, used, seen) = match backup {
             // Its own data may be what is broken.
-            Some((state, used)) => (state, [used, master.read(None).map_or(used, |(_, own)| own)]),
-            None => master.read(self.before).map(|(state, used)| (state, [used; 2])).map_err(invalid)?,
+            Some((state, used)) => (state, used, master.read(None).map_or(used, |(_, own)| own)),
+            None => master.read(self.before).map(|(state, used)| (state, used, used))?,
         };
         if !state.members.contains_key(&node) {
             let message =
@@ -155,10 +162,12 @@ impl RestoreCommand {
             );
         }
         let dir = ProcessDir(settings.parent().expect("it is a file").to_owned());
-        self.address.iter().try_for_each(|address| dir.set_address(address))?;
+        if let Some(address) = &self.address {
+            dir.set_address(address)?;
+        }
         let now = Clock::new().wall();
         let operator = dir.0.join(format!("operator-{}", now.0 / 1_000_000));
-        let term = state.begin_generation(node, new_operator(&operator)?, used, now);
+        let term = state.begin_generation(node, new_operator(&operator)?, used, seen, now);
         let [endpoint, _] = endpoints_of(&config);
         let masters = masters_line(&[Server { endpoint, key: certificate.public }]);
         layout::write(&operator.join("cluster.toml"), &masters, 0o600)?;
@@ -187,8 +196,8 @@ impl RestoreCommand {
             &certificate.with("role", Role::Master).with("node", backup.node).with("name", &backup.name),
         )?;
         // The state is written before the settings: without it, the master would found an empty cluster.
-        let term = state.begin_generation(backup.node, new_operator(&dir)?, [used; 2], Clock::new().wall());
-        let master = StoppedMaster::open(&own.0).map_err(invalid)?;
+        let term = state.begin_generation(backup.node, new_operator(&dir)?, used, used, Clock::new().wall());
+        let master = StoppedMaster::open(&own.0)?;
         master.replace(backup.node, &state, term).map_err(|error| Failure::io(&own.0, &error))?;
         drop(lock);
         let old_port = state.nodes.get(&backup.node).and_then(|old| old.endpoint.rsplit_once(':')?.1.parse().ok());
@@ -273,7 +282,9 @@ pub fn move_master(context: &Context, moved: &MasterAddress, dirs: Vec<PathBuf>)
     let mut changed = Vec::new();
     for dir in dirs {
         let client = Cluster::load(&dir).ok().filter(|it| it.masters.iter().any(|master| master.key == moved.key));
-        client.iter().try_for_each(|client| client.put_first(&moved.endpoint, moved.key))?;
+        if let Some(client) = &client {
+            client.put_first(&moved.endpoint, moved.key)?;
+        }
         if node::move_master(&dir, moved).map_err(|error| Failure::unwritable(&dir, &error))? || client.is_some() {
             changed.push((dir, client.is_some_and(|client| client.certificate.role() == Some(Role::Gateway))));
         }

@@ -4,6 +4,7 @@
 //! same entries hold the same state, so time comes only from the entries' stamps.
 
 pub mod access;
+mod access_change;
 mod admin_events;
 mod adoption;
 mod allocators;
@@ -54,7 +55,7 @@ use wire::{
     log,
 };
 
-use wire::change::{AccessChange, NewInvitation, NewToken, Sharing};
+use wire::change::Sharing;
 
 use super::entry::{
     ArchivedDefinition, ArchivedSegment, Cancel, EpochGrant, JobChange, JobShare, LogRequest, ResultBatch,
@@ -438,90 +439,6 @@ impl State {
         if let Some(range) = self.jobs.get(&job).map(AcceptedJob::range) {
             self.cancel(&Cancel { job, range, running: Vec::new() }, applied).expect("the job exists");
         }
-    }
-
-    /// Changes who may use the cluster. The jobs of a removed account are canceled.
-    fn change_access(&mut self, change: AccessChange, sender: ClientKey, applied: &mut AppliedEntry<'_>) -> Changed {
-        let stamp = self.stamp;
-        if let AccessChange::Invite(NewInvitation { key, .. }) | AccessChange::Join { key, .. } = change
-            && self.nodes.values().any(|node| node.public_key == key)
-        {
-            return Err(RequestOutcome::not_allowed("this is the key of a node"));
-        }
-        if let AccessChange::Invite(NewInvitation { account, .. }) | AccessChange::AddToken(NewToken { account, .. }) =
-            change
-        {
-            self.projects.check_free(account)?;
-        }
-        let maker = Some(sender).filter(|key| *key != ClientKey::default());
-        let changed = match (change, self.caller(sender)) {
-            (AccessChange::SetQuotas { changes }, _) => return self.set_quotas(changes, applied),
-            (AccessChange::SetBudget { holder, unit, budget }, _) => {
-                return self.set_budget(holder, unit, budget, applied);
-            }
-            (AccessChange::ChangeProject { name, step }, _) => return self.change_project(name, step, applied),
-            (AccessChange::ResumeDeletion, _) => {
-                return Ok(std::mem::take(&mut self.recovery.is_deletion_paused).into());
-            }
-            (AccessChange::NoteBackup, _) => {
-                self.recovery.backed_up_at = Some(stamp);
-                return Ok(1);
-            }
-            (AccessChange::SetAllocator(plan), by) => return self.directory.allocators.set(by.account(), plan, stamp),
-            (AccessChange::RemoveAllocator { name }, by) => {
-                return Ok(self.directory.allocators.remove(by.account(), &name));
-            }
-            (AccessChange::SetSecret(_), _) => return Err(RequestOutcome::refused("the secret is not encrypted")),
-            (AccessChange::RemoveSecret { name }, by) => return Ok(self.secrets.remove(by.account(), &name)),
-            (AccessChange::Invite(invited), _) => self.directory.invite(&invited, maker, stamp)?,
-            (AccessChange::Join { key, node, is_guest }, Caller::Invited(invitation)) => {
-                self.directory.join(invitation, key, node, is_guest, stamp)?
-            }
-            (AccessChange::Join { .. }, _) => return Err(RequestOutcome::refused("this key is not an invitation")),
-            (AccessChange::SetUnixUser { account, user }, _) => self.directory.set_unix_user(account, user)?,
-            (AccessChange::Revoke { key, with_joined }, _) => {
-                let mut masters = self.members.keys().filter_map(|node| self.nodes.get(node));
-                if let Some(master) = masters.find(|master| master.public_key == key) {
-                    let detail = format!("this is the key of {}: use zg node remove-master", master.name);
-                    return Err(RequestOutcome::not_allowed(detail));
-                }
-                let revoked = self.directory.revoke(key, with_joined)?;
-                self.end_logins(&mut applied.journal);
-                revoked
-            }
-            (AccessChange::AddGateway { url }, _) => self.directory.add_gateway(url),
-            (AccessChange::AddToken(token), _) => self.directory.add_token(token, maker, stamp)?,
-            (AccessChange::Remove { heir: Some(heir), .. }, _) if !self.directory.has(heir) => {
-                return Err(RequestOutcome::refused(format!("no account {heir}: see zg user list")));
-            }
-            (AccessChange::Remove { account, heir }, _) if heir == Some(account) => {
-                return Err(RequestOutcome::refused(format!("{account} cannot be its own heir: name another account")));
-            }
-            (AccessChange::Remove { account, heir }, _) => {
-                let removed = self.directory.remove(account)?;
-                self.secrets.remove_account(account);
-                self.projects.remove_account(account, heir);
-                self.usage.remove_budgets(account);
-                self.close_account(account, heir, &mut applied.journal);
-                if let Some(heir) = heir {
-                    self.files.give(account, heir);
-                }
-                // The funds of the account have ended, so nothing would pay for their jobs.
-                let is_ended = |job: &&AcceptedJob| {
-                    job.owner == account || job.payer.is_some_and(|it| Name::of(it) == Name::of(account))
-                };
-                let ended: Vec<JobId> =
-                    self.jobs_live.iter().map(|job| &self.jobs[job]).filter(is_ended).map(|job| job.job).collect();
-                for job in ended {
-                    self.cancel_whole(job, applied);
-                }
-                self.follow_ledger(applied);
-                removed
-            }
-        };
-        // Keys are distributed with the node list, so a new version makes storage nodes fetch them.
-        self.keys_version += changed;
-        Ok(changed)
     }
 
     fn share(&mut self, share: JobShare) -> Changed<bool> {

@@ -79,9 +79,13 @@ mod tests {
     fn the_last_seven_of_this_master_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let others = ["2020-01-01.m2.backup", "mine.m1.backup", "2099-01-01.m1.backup"];
-        others.iter().for_each(|name| fs::write(dir.path().join(name), "").unwrap());
+        for name in others {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
         let path = |day: u32| dir.path().join(format!("2026-01-{day:02}.m1.backup"));
-        (1..=10).for_each(|day| write(dir.path(), &path(day), ".m1.backup", b"state").unwrap());
+        for day in 1..=10 {
+            write(dir.path(), &path(day), ".m1.backup", b"state").unwrap();
+        }
         assert_eq!((1..=10).filter(|day| path(*day).exists()).collect::<Vec<_>>(), [4, 5, 6, 7, 8, 9, 10]);
         assert!(others.iter().all(|name| dir.path().join(name).exists()));
     }

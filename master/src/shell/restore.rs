@@ -8,18 +8,39 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use wire::NodeId;
+use node::IdentityError;
+use wire::{AccountId, NodeId};
 
-use super::data_dir::{FOUNDERS, LOG, MEMBERS, founders_of, write_new};
+use super::data_dir::{DataDirError, FOUNDERS, LOG, MEMBERS, founders_of, write_new};
+use super::load_error::LoadError;
 use super::{disk, mark, panics, snapshot};
 use crate::core::state::{State, UsedNumbers};
-use crate::core::{encode_snapshot, entry};
+use crate::core::{RecoverError, encode_snapshot, entry};
 
 const PARTIAL: &str = "replaced.partial";
 /// What a restore replaces. Without the first two, a master does not start.
 const DATA: [&str; 5] = [FOUNDERS, MEMBERS, LOG, mark::NAME, snapshot::DIR];
 /// Marks in `PARTIAL` that all old data is there.
 const MOVED: &str = "MOVED";
+
+/// Reports why the data of a master cannot be read for a restore.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    #[error(transparent)]
+    Locked(#[from] IdentityError),
+    #[error("cannot finish or undo the restore in {}: {source}", path.display())]
+    Interrupted { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Directory(#[from] DataDirError),
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    #[error(transparent)]
+    Recover(#[from] RecoverError),
+    #[error("entry {before} is not in the log, which has the entries from {first} up to {last}")]
+    NotInLog { before: u64, first: u64, last: u64 },
+    #[error("{}", panics::poisoned(*index, *account))]
+    Poisoned { index: u64, account: AccountId },
+}
 
 /// A locked data directory.
 pub struct StoppedMaster {
@@ -29,28 +50,27 @@ pub struct StoppedMaster {
 
 impl StoppedMaster {
     /// Fails if the master runs.
-    pub fn open(dir: &Path) -> Result<Self, String> {
-        let _lock = node::identity::lock(dir).map_err(|error| error.to_string())?;
+    pub fn open(dir: &Path) -> Result<Self, RestoreError> {
+        let _lock = node::identity::lock(dir)?;
         let master = Self { dir: dir.to_owned(), _lock };
-        master.settle().map_err(|error| format!("{}: {error}", dir.join(PARTIAL).display()))?;
+        master.settle().map_err(|source| RestoreError::Interrupted { path: dir.join(PARTIAL), source })?;
         Ok(master)
     }
 
     /// The state after all entries of the log, or those before an index, and the numbers that this master has used.
     ///
     /// Entries count even if this master does not know that they were committed: they may have been acknowledged.
-    pub fn read(&self, before: Option<u64>) -> Result<(State, UsedNumbers), String> {
-        let founders = founders_of(&self.dir).map_err(|error| error.to_string())?;
-        let recovered = disk::read(&self.dir).map_err(|error| error.to_string())?;
-        let (mut state, term, entries) = recovered.into_unapplied(&founders).map_err(|error| error.to_string())?;
+    pub fn read(&self, before: Option<u64>) -> Result<(State, UsedNumbers), RestoreError> {
+        let founders = founders_of(&self.dir)?;
+        let recovered = disk::read(&self.dir)?;
+        let (mut state, term, entries) = recovered.into_unapplied(&founders)?;
         let last = entries.last().map_or(state.index, |entry| entry.index);
         if let Some(before) = before.filter(|before| !(state.index + 1..=last).contains(before)) {
-            let first = state.index + 1;
-            return Err(format!("entry {before} is not in the log, which has the entries from {first} up to {last}"));
+            return Err(RestoreError::NotInLog { before, first: state.index + 1, last });
         }
         for entry in entries.iter().take_while(|entry| before.is_none_or(|before| entry.index < before)) {
             if panics::caught(|| drop(state.apply(entry.index, entry::payload(entry)))).is_err() {
-                return Err(panics::poisoned(entry.index, state.applying.unwrap_or_default()));
+                return Err(RestoreError::Poisoned { index: entry.index, account: state.applying.unwrap_or_default() });
             }
         }
         let used = UsedNumbers { index: last, ..UsedNumbers::of(&state, term) };
@@ -129,7 +149,8 @@ mod tests {
 
     fn of_generation(generation: u64) -> State {
         let mut state = State::founded(&[NODE]);
-        state.begin_generation(NODE, AdmittedKey::default(), Default::default(), WallTime(generation * 1_000_000));
+        let none = UsedNumbers::default();
+        state.begin_generation(NODE, AdmittedKey::default(), none, none, WallTime(generation * 1_000_000));
         state
     }
 
@@ -142,7 +163,9 @@ mod tests {
             assert_eq!(StoppedMaster::open(dir.path()).unwrap().replace(NODE, &old, 1).unwrap(), None);
             assert_eq!(start(dir.path()), Some(5));
             let master = StoppedMaster::open(dir.path()).unwrap();
-            master.steps(NODE, &new, 2)[..count].iter().for_each(|step| step().unwrap());
+            for step in &master.steps(NODE, &new, 2)[..count] {
+                step().unwrap();
+            }
             drop(master);
             let started = start(dir.path());
             let settled = StoppedMaster::open(dir.path()).unwrap().read(None).unwrap().0.generation();

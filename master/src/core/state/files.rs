@@ -386,7 +386,9 @@ impl FileTable {
         for id in pinned.map(|(id, _)| *id).collect::<Vec<FileId>>() {
             self.change(id, |file| {
                 let ends = file.holders.iter_mut().filter_map(|hold| hold.pinned_until.as_mut());
-                ends.filter(|end| **end > from).for_each(|end| end.0 = end.0.saturating_add(to.0 - from.0));
+                for end in ends.filter(|end| **end > from) {
+                    end.0 = end.0.saturating_add(to.0 - from.0);
+                }
             });
         }
     }

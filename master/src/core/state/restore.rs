@@ -55,7 +55,8 @@ impl State {
         &mut self,
         master: NodeId,
         operator: AdmittedKey,
-        [used, seen]: [UsedNumbers; 2],
+        used: UsedNumbers,
+        seen: UsedNumbers,
         now: WallTime,
     ) -> u64 {
         let lost_ms = now.0.saturating_sub(self.stamp.0) / 1_000;
