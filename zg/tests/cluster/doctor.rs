@@ -129,8 +129,8 @@ fn nodes_with_a_full_disk_start_serve_reads_and_are_named() {
         small = [start("c", "server"), start("w", "worker")];
         let words = ["c-master", "c-storage", "w"].map(|name| format!("the disk of {name} is full"));
         expect_named(|| me.command("doctor"), &[&words[0], &words[1], &words[2], "df -h"]);
-        let list = me.says("node list");
-        assert!(list.matches(" full ").count() == 3 && !list.contains("lost"), "{list}");
+        let is_shown = |list: &String| list.matches(" full ").count() == 3 && !list.contains("lost");
+        assert!(until(|| Some(me.says("node list")).filter(is_shown)).is_some(), "{}", me.says("node list"));
         assert_eq!(me.says("job logs 1"), "before\n");
         small.iter_mut().for_each(Process::stop);
     }

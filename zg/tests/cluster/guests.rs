@@ -108,7 +108,9 @@ fn an_allocator_reports_failures_and_refuses_our_own_sbatch(dev: &Dev) {
     as_ann(dev, "submit --name stuck --cpus 3 -- true").expect_success();
     dev.wait_until("it has failed twice", || allocator_log(dev).contains("without a worker; pausing for 10 s"));
     assert!(allocator_log(dev).contains("/nowhere/zg: not found"), "{}", allocator_log(dev));
-    assert!(as_ann(dev, "job explain stuck").text().contains("zg alloc local"));
+    dev.wait_until("the job names its allocator", || {
+        as_ann(dev, "job explain stuck").text().contains("zg alloc local")
+    });
     stop(allocator);
     let ann = dev.list(&["user", "list"], "users").into_iter().find(|user| user["name"] == "ann").expect("listed");
     assert_eq!((ann["open_invitations"].as_u64(), ann["keys"].as_array().map(Vec::len)), (Some(0), Some(1)));

@@ -89,7 +89,11 @@ class Person:
         return self.until(f"{role} '{name}'", named)[0]
 
     def press(self, role, name):
-        self.find(role, name).click()
+        self.until(f"{role} '{name}' that stays", lambda: self.find(role, name).click() or True)
+
+    def click(self, selector):
+        found = lambda: self.browser.find_elements("css selector", selector)
+        self.until(selector, lambda: any(it.click() or True for it in found()))
 
     def fill(self, **fields):
         for name, text in fields.items():
@@ -167,20 +171,20 @@ def looks_at_what_a_job_made(person):
     person.sees("finished", "picture.svg", "table.csv")
     width = "return document.querySelector('.gallery img')?.naturalWidth"
     person.until("picture", lambda: person.browser.execute_script(width) == 40)
-    person.browser.find_element("css selector", "details summary").click()
+    person.click("details summary")
     assert person.until("table", lambda: person.rows("table.csv")) == ["alice well, yes"]
 
 
 def reads_the_log_of_each_attempt(person):
     person.press("link", "Run")
-    person.browser.find_element("css selector", "details summary").click()
+    person.click("details summary")
     script = "printf '10%%\\r100%%\\n\\033[31mred\\033[0m\\n'; echo try $ZG_ATTEMPT; test $ZG_ATTEMPT = 2"
     person.fill(Command=f'sh -c "{script}"', Retries="1")
     person.press("button", "Submit")
     person.sees("finished", "\n100%\nred\ntry 2")
     red = lambda: [it.text for it in person.browser.find_elements("css selector", "pre .colour1")]
     assert person.until("coloured text", red) == ["red"]
-    person.browser.find_element("css selector", "select option[value='1']").click()
+    person.click("select option[value='1']")
     person.sees("\n100%\nred\ntry 1")
     person.fill(Search_the_log="TRY")
     log = person.browser.find_element("css selector", "pre")
@@ -209,7 +213,7 @@ def looks_at_a_graph(person):
     assert not any("join" in row for row in person.rows("Jobs, newest first"))
     person.find("field", "Search jobs").send_keys("join")
     person.until("job of the graph", lambda: any("join" in row for row in person.rows("Jobs, newest first")))
-    person.browser.find_element("css selector", "select option[value='failed']").click()
+    person.click("select option[value='failed']")
     person.sees("No matching jobs.")
     person.press("link", "Jobs")
     person.press("link", f"{number}")
