@@ -49,7 +49,7 @@ const HEADERS: [(&str, &str); 5] = [
     ("x-accel-buffering", "no"),
 ];
 
-/// Time between attempts to record the address of this gateway.
+/// Time between attempts to record the address of this gateway, and between checks that a master leads.
 const ANNOUNCE_PAUSE: Duration = Duration::from_secs(5);
 
 struct Gateway {
@@ -93,6 +93,8 @@ async fn serve(config: &Config, cluster: Cluster) -> Result<(), Error> {
     });
     let listener = LimitedListener::bind(config.listen).await.map_err(|error| format!("{}: {error}", config.listen))?;
     let address = listener.address()?;
+    let watched = cluster.clone();
+    std::thread::spawn(move || log_losses_of_leader(watched));
     if let Some(url) = config.url(address) {
         std::thread::spawn(move || announce(&cluster, &url));
     }
@@ -119,6 +121,21 @@ fn announce(cluster: &Cluster, url: &str) {
     while let Err(error) = Connection::open(cluster.clone()).and_then(|mut connection| connection.add_gateway(url)) {
         tracing::debug!(%error, "cannot record the address of this gateway");
         std::thread::sleep(ANNOUNCE_PAUSE);
+    }
+}
+
+/// Logs once when no master leads. Requests show that only to their senders.
+fn log_losses_of_leader(cluster: Cluster) {
+    let Ok(mut connection) = Connection::open(cluster) else { return };
+    let mut was_lost = false;
+    loop {
+        std::thread::sleep(ANNOUNCE_PAUSE);
+        let is_lost = connection.own_account().is_err();
+        match (std::mem::replace(&mut was_lost, is_lost), is_lost) {
+            (false, true) => tracing::warn!("no leading master answers: waiting for one. See: zg doctor"),
+            (true, false) => tracing::info!("a master leads again"),
+            (false, false) | (true, true) => {}
+        }
     }
 }
 
