@@ -20,7 +20,7 @@ use crate::table::registry::Registry;
 use crate::table::reservations::Reservations;
 use crate::table::tasks::Tasks;
 use crate::table::tokens::Tokens;
-use crate::{Digest, Genesis, Name, Reply, Result};
+use crate::{Digest, Genesis, Name, NodeUuid, Reply, Result};
 
 const BLOCK_HASHES_MAX: usize = 256;
 /// Number of past events kept for reading.
@@ -158,14 +158,17 @@ impl Ledger {
         self.block_us / 1_000_000
     }
 
-    /// True if nothing waits for a block until this time, in seconds since 1970. Blocks can then be rare.
-    pub fn is_idle_until(&self, epoch: u64) -> bool {
-        let is_market_idle =
-            self.market.offers.is_empty() && self.market.open.is_empty() && self.leases.open.is_empty();
+    /// True if nothing waits for a block until this time, in seconds since 1970. Blocks can then be rare. An offer
+    /// waits for blocks while the ledger and `is_up` disagree about its node.
+    pub fn is_idle_until(&self, epoch: u64, is_up: impl Fn(NodeUuid) -> bool) -> bool {
+        let are_offers_current = self.market.offers.iter().all(|(node, offer)| self.is_up(offer) == is_up(*node));
+        let is_market_idle = are_offers_current && self.market.open.is_empty() && self.leases.open.is_empty();
         let is_all_paid =
             (self.jobs.metered.is_empty() || !self.jobs.is_connected) && self.payable_debts().next().is_none();
         let is_due = self.reservations.due.first().is_some_and(|(at, _)| *at <= epoch);
-        is_market_idle && is_all_paid && !is_due && self.logged.is_empty()
+        // Blocks report the containers that still run after their leases.
+        let has_workloads = self.active_workloads().next().is_some();
+        is_market_idle && is_all_paid && !is_due && !has_workloads && self.logged.is_empty()
     }
 
     pub(crate) fn advance_time(&mut self, epoch_us: u64) {

@@ -516,24 +516,29 @@ fn the_journal_is_read_in_parts() {
 }
 
 #[test]
-fn the_uptime_of_market_workers_comes_from_their_heartbeats() {
+fn offers_follow_the_heartbeats_of_their_nodes_and_otherwise_need_few_blocks() {
     let mut master = a_master_with_money();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
 
     does(&mut master, 3, Kind::RegisterMarketWorker, json!({"max_length":9,"price":"0","name":"w"}));
+    // Returns the number of blocks in that time, and the uptime at its end.
     let mut work = |seconds, is_up: bool| {
+        let before = ledger_of(&master).height();
         for _ in 0..seconds {
             if is_up {
                 master.receives(W1_PEER, heartbeat(W1, boot(1)));
             }
             master.wait(Duration::from_secs(1));
         }
-        ledger_of(&master).uptime(ledger_of(&master).offer(W1.0).expect("it is offered"))
+        let ledger = ledger_of(&master);
+        (ledger.height() - before, ledger.uptime(ledger.offer(W1.0).expect("it is offered")))
     };
-    assert_eq!(work(200, true), 1000);
-    // The worker counts as up for a minute after its last heartbeat.
-    let uptime = work(200, false);
-    assert!((500..700).contains(&uptime), "{uptime}");
+    assert!(matches!(work(10_800, true), (89..=92, 1000)));
+    // The worker counts as up for at most a minute after its last heartbeat.
+    assert!(matches!(work(80, false), (30..=61, 990..1000)));
+    assert!(matches!(work(10_800, false), (89..=92, 550..700)));
+    // One block tells the ledger that it is back.
+    assert!(matches!(work(60, true), (1..=2, _)));
 }
 
 #[test]

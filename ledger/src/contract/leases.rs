@@ -52,11 +52,12 @@ impl Ledger {
         self.tokens.lock(self.market.rules.token.0, lease.buyer, self.market.money(escrow));
     }
 
-    /// The nodes of which the next block needs to know whether they are up: all in every block while leases are open,
-    /// and otherwise twice per heartbeat window.
+    /// The nodes of which the next block needs to know whether they are up: those that have a lease or are down,
+    /// and the other offered ones twice per heartbeat window.
     pub fn watched_nodes(&self) -> Vec<NodeUuid> {
         let is_due = self.height().is_multiple_of((self.market.rules.heartbeat_window / 2).max(1));
-        let offered = self.market.offers.keys().copied().filter(|_| is_due);
+        let offered =
+            self.market.offers.iter().filter(|(_, offer)| is_due || !self.is_up(offer)).map(|(node, _)| *node);
         let mut nodes: Vec<NodeUuid> = offered.chain(self.leases.open_ones().map(|lease| lease.node)).collect();
         nodes.sort();
         nodes.dedup();

@@ -83,7 +83,7 @@ impl Ledger {
         self.market.reputation.get(&name).copied().unwrap_or_default()
     }
 
-    /// The node's uptime since it was first offered, in thousandths.
+    /// The share of blocks in which the node was up since it was first offered, in thousandths.
     pub fn uptime(&self, offer: &Offer) -> u64 {
         let since = self.height() - offer.registered_at;
         let current = (self.height() - offer.last_heartbeat).min(self.market.rules.heartbeat_window);

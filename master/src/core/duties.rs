@@ -108,7 +108,7 @@ impl Core {
             (Some(_), _) if is_early(interval) => return,
             (Some(ledger), _)
                 if is_early(IDLE_BLOCK_INTERVAL)
-                    && ledger.is_idle_until(wall.0 / 1_000_000)
+                    && ledger.is_idle_until(wall.0 / 1_000_000, |node| self.is_worker_up(NodeId(node), now))
                     && !self.mailbox.has_letters(ledger.height()) =>
             {
                 return;
@@ -132,11 +132,12 @@ impl Core {
 
     /// Those of the nodes that the ledger watches that are up.
     fn live_workers(&self, ledger: &ledger::Ledger, now: Instant) -> Vec<NodeId> {
-        let is_up = |node: &NodeId| {
-            self.state.nodes.get(node).is_some_and(|record| !record.has_left)
-                && self.presence.is_alive(*node, now, self.config.timings.grace_ms)
-        };
-        ledger.watched_nodes().into_iter().map(NodeId).filter(is_up).collect()
+        ledger.watched_nodes().into_iter().map(NodeId).filter(|node| self.is_worker_up(*node, now)).collect()
+    }
+
+    fn is_worker_up(&self, node: NodeId, now: Instant) -> bool {
+        self.state.nodes.get(&node).is_some_and(|record| !record.has_left)
+            && self.presence.is_alive(node, now, self.config.timings.grace_ms)
     }
 
     /// True if results must wait until records are archived.
