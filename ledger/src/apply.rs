@@ -127,9 +127,11 @@ impl Ledger {
     /// Starts the next block, and performs all state transitions that are due.
     pub fn tick(&mut self, epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
+        let before_us = self.block_us;
         self.next_block();
         self.tick_reservations();
         self.tick_market();
+        self.tick_retention(before_us);
         if self.height().is_multiple_of(self.meter_flush_ticks) {
             self.flush_metered(|_| true);
             self.pay_debts();

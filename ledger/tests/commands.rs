@@ -150,7 +150,7 @@ fn journal_and_snapshot_formats_are_stable() {
     // If these hashes change, existing journals fail their audit and snapshots cannot be loaded after an upgrade. The
     // only harmless cause is a reworded rejection message: the snapshot contains its text.
     let hash = "a8a94b81d152a4437506489b81e3e505499b41a26ea818b16d86689b85bce5fa";
-    let snapshot = "74e9573bcd89b1344bb05d323220ebece2adb5c5c596fad847a2adb3d97cdb1f";
+    let snapshot = "ae0644bef3a2eb40c91aa5242dc8f1eb3be12b91c3d8821efa5d47c380b7eaae";
     let encoded = sha2::Sha256::digest(world.ledger.encode());
     assert_eq!([&world.ledger.hash()[..], &encoded].map(text::hex), [hash, snapshot]);
 }

@@ -36,6 +36,32 @@ fn with_six(world: &mut World) {
 }
 
 #[test]
+fn reservations_and_agreements_are_deleted_90_days_after_their_end() {
+    const DAY_US: u64 = 86_400_000_000;
+    let mut world = a_world();
+    with_six(&mut world);
+    let mut market = World::with_money();
+    market.give("bob", 1_000);
+    market.accept("bob", Kind::RegisterMarketWorker, Body::default().u64(100).u64(1).text("w").text("").raw(&[0, 0]));
+    market.accept("alice", Kind::BuyContract, Body::default().u32(1).u64(2).u64(100).raw(&[0]).text("").u32(0));
+    market.tick_with(&["bob"], 40);
+    let agreements =
+        |world: &World| world.ledger.view("market/agreements").expect("a list").body.as_array().map(Vec::len);
+    let (size, money) = (world.ledger.encode().len(), market.units("bob"));
+    // The first of these days is a leap of years.
+    for day in 1_000..1_091 {
+        assert_eq!((world.ledger.reservation(1).is_some(), agreements(&market)), (true, Some(1)), "day {day}");
+        for ledger in [&mut world.ledger, &mut market.ledger] {
+            ledger.tick(NOW + day * DAY_US);
+            ledger.check_invariants();
+        }
+    }
+    assert_eq!((world.ledger.reservation(1).is_some(), agreements(&market)), (false, Some(0)));
+    assert!(world.ledger.reservation(6).is_some() && world.ledger.encode().len() < size);
+    assert_eq!(market.units("bob"), money);
+}
+
+#[test]
 fn e45_a_reservation_passes_through_all_states() {
     let mut world = a_world();
     with_six(&mut world);

@@ -129,7 +129,7 @@ impl Ledger {
             self.settle(address);
             return true;
         }
-        let is_own = |lease: &LeaseId| self.leases.open.contains(lease) && self.leases.all[*lease].seller == account;
+        let is_own = |lease: &LeaseId| self.leases.open.contains(lease) && self.leases.all[lease].seller == account;
         let Some(lease) = agreement.leases().find(is_own) else { return false };
         self.close_lease(lease);
         emit!(self, "market.lease_ended", agreement = address, account);
@@ -184,7 +184,7 @@ impl Ledger {
         }
         for (worker, lease) in &missing {
             self.market.reputation.entry(*worker).or_default().no_show += 1;
-            let refunded = self.market.money(self.leases.all[*lease].escrow);
+            let refunded = self.market.money(self.leases.all[lease].escrow);
             emit!(self, "market.no_show", agreement = address, worker = *worker, refunded);
         }
         for (worker, _) in missing {
@@ -198,14 +198,14 @@ impl Ledger {
         let (mut paid, mut refunded) = (0, 0);
         for id in agreement.leases() {
             self.settle_lease(id);
-            paid += self.leases.all[id].paid;
-            refunded += self.leases.all[id].escrow;
+            paid += self.leases.all[&id].paid;
+            refunded += self.leases.all[&id].escrow;
             self.close_lease(id);
         }
         let has_expired = self.height() >= agreement.end;
         let mut verdicts = Vec::new();
         for worker in &mut agreement.workers {
-            let blocks = self.leases.all[worker.lease].held_us / BLOCK_US;
+            let blocks = self.leases.all[&worker.lease].held_us / BLOCK_US;
             // A client who ends an agreement at once must not cost the worker its reputation.
             let is_judged = !worker.is_no_show && (blocks > 0 || has_expired && !worker.has_left);
             worker.has_passed = if worker.has_failed_check { Some(false) } else { is_judged.then_some(blocks > 0) };

@@ -98,7 +98,7 @@ impl Ledger {
         let buyer = self.market.agreement(address).client;
         let lease = self
             .open_lease(offer, NewLease { buyer, usage: LeaseUse::Testing(address), price: offer.cpu_price(), escrow });
-        self.leases.all[lease].held_since = None;
+        self.leases.existing(lease).held_since = None;
         let (account, node, since) = (offer.seller, offer.machine.uuid, self.height());
         self.market.agreement(address).testers.push(Tester { account, node, lease, since, reports: 0, agreed: 0 });
     }
@@ -114,7 +114,7 @@ impl Ledger {
         let current: Vec<Tester> = self.current_testers(&self.market.agreements[&address]).copied().collect();
         for tester in current {
             self.settle_lease(tester.lease);
-            let (agreement, lease) = (&self.market.agreements[&address], &self.leases.all[tester.lease]);
+            let (agreement, lease) = (&self.market.agreements[&address], &self.leases.all[&tester.lease]);
             let escrow = lease.escrow;
             let testers = self.current_testers(agreement).map(|tester| tester.account);
             let parties =
@@ -133,7 +133,7 @@ impl Ledger {
         let mut has_tester = false;
         for tester in current {
             self.settle_lease(tester.lease);
-            let lease = &mut self.leases.all[tester.lease];
+            let lease = self.leases.existing(tester.lease);
             if cost_of_blocks(lease.price, 1).is_some_and(|cost| cost <= lease.escrow) {
                 lease.held_since = Some(self.epoch_us);
                 has_tester = true;
@@ -178,7 +178,7 @@ impl Ledger {
         let (is_first, workers) = (agreement.checks == 0, agreement.serving().map(|it| it.account).collect::<Vec<_>>());
         self.advance_time(epoch_us);
         for (tester, result) in testers.iter().zip(of_testers) {
-            self.leases.all[tester.lease].held_since = None;
+            self.leases.existing(tester.lease).held_since = None;
             let mut known = self.market.agreement(address).testers.iter_mut();
             let known = known.find(|known| known.lease == tester.lease).expect("it was listed above");
             known.reports += u64::from(result != CheckResult::Missing);

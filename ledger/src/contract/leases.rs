@@ -27,8 +27,9 @@ impl Ledger {
     /// Locks the buyer's money for a lease on the node of `offer`. The caller has checked the balance.
     pub(super) fn open_lease(&mut self, offer: &Offer, terms: NewLease) -> LeaseId {
         let NewLease { buyer, usage, price, escrow } = terms;
-        let id = self.leases.all.len();
-        self.leases.all.push(Lease {
+        let id = self.leases.next;
+        self.leases.next += 1;
+        let lease = Lease {
             buyer,
             seller: offer.seller,
             node: offer.machine.uuid,
@@ -39,7 +40,8 @@ impl Ledger {
             settled_us: 0,
             paid: 0,
             held_since: Some(self.epoch_us),
-        });
+        };
+        self.leases.all.insert(id, lease);
         self.leases.open.insert(id);
         self.extend_lease(id, escrow);
         id
@@ -47,7 +49,7 @@ impl Ledger {
 
     /// Locks more of the buyer's money. The caller has checked the balance.
     pub(super) fn extend_lease(&mut self, id: LeaseId, escrow: u64) {
-        let lease = &mut self.leases.all[id];
+        let lease = self.leases.existing(id);
         lease.escrow += escrow;
         self.tokens.lock(self.market.rules.token.0, lease.buyer, self.market.money(escrow));
     }
@@ -71,7 +73,7 @@ impl Ledger {
             self.count_uptime(*node);
         }
         for id in self.leases.open.clone() {
-            let lease = &mut self.leases.all[id];
+            let lease = self.leases.existing(id);
             let Some(since) = lease.held_since.filter(|_| nodes.contains(&lease.node)) else { continue };
             lease.held_us += match lease.usage {
                 LeaseUse::Agreement(_) | LeaseUse::Testing(_) => BLOCK_US,
@@ -87,7 +89,7 @@ impl Ledger {
     /// Pays the seller for the time that the lease has been held. A fraction of the smallest unit waits for the next
     /// time.
     pub(crate) fn settle_lease(&mut self, id: LeaseId) {
-        let lease = &mut self.leases.all[id];
+        let lease = self.leases.existing(id);
         let pay = (lease.price.earned(lease.held_us).units() as u64 - lease.paid).min(lease.escrow);
         if pay == 0 {
             return;
@@ -109,7 +111,7 @@ impl Ledger {
             return;
         }
         self.settle_lease(id);
-        let lease = &mut self.leases.all[id];
+        let lease = self.leases.existing(id);
         lease.held_since = None;
         let rest = std::mem::take(&mut lease.escrow);
         self.tokens.unlock(self.market.rules.token.0, lease.buyer, self.market.money(rest));

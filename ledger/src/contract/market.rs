@@ -169,7 +169,7 @@ impl Ledger {
         let end = require!(end, "length_invalid", "cannot extend an agreement by {length} blocks");
         let mut costs = Vec::new();
         for worker in agreement.serving() {
-            let (seller, price) = (worker.account, self.leases.all[worker.lease].price);
+            let (seller, price) = (worker.account, self.leases.all[&worker.lease].price);
             let offer = self.offer(worker.node).filter(|offer| offer.serves(sender));
             let offer = require!(offer, "not_offered", "'{seller}' no longer offers the node to '{sender}'");
             let is_same = offer.whole_price().hourly().amount <= price.hourly().amount;

@@ -16,6 +16,7 @@ mod metering;
 mod offers;
 mod registry;
 mod reservations;
+mod retention;
 mod shards;
 pub(crate) mod tasks;
 mod tokens;

@@ -90,6 +90,8 @@ pub struct Agreement {
     pub check: Option<AgreementCheck>,
     /// Number of checks that have ended.
     pub checks: u64,
+    /// Days since it was settled.
+    pub(crate) days_over: u32,
 }
 
 impl Agreement {

@@ -2,7 +2,7 @@
 //!
 //! Agreements, their testers and reservations all hold leases. No other money of theirs is locked.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -10,7 +10,7 @@ use super::agreement::Address;
 use super::market::NodeUuid;
 use crate::{Name, Rate};
 
-/// The position of a lease in `LeaseTable::all`.
+/// Leases are numbered from 0, in the order of their beginnings.
 pub(crate) type LeaseId = usize;
 
 /// What a lease was bought for.
@@ -45,13 +45,20 @@ pub(crate) struct Lease {
 
 #[derive(Clone, PartialEq, Debug, Default, BorshSerialize, BorshDeserialize)]
 pub(crate) struct LeaseTable {
-    pub(crate) all: Vec<Lease>,
+    /// Ended ones stay as long as their agreements and reservations.
+    pub(crate) all: BTreeMap<LeaseId, Lease>,
+    pub(crate) next: LeaseId,
     pub(crate) open: BTreeSet<LeaseId>,
 }
 
 impl LeaseTable {
+    /// A lease whose agreement or reservation exists.
+    pub(crate) fn existing(&mut self, id: LeaseId) -> &mut Lease {
+        self.all.get_mut(&id).expect("the lease exists")
+    }
+
     pub(crate) fn open_ones(&self) -> impl Iterator<Item = &Lease> {
-        self.open.iter().map(|id| &self.all[*id])
+        self.open.iter().map(|id| &self.all[id])
     }
 
     /// The agreement that holds the whole node, if any.
@@ -68,8 +75,8 @@ impl LeaseTable {
     }
 
     pub(crate) fn check_invariants(&self) {
-        for (id, lease) in self.all.iter().enumerate() {
-            assert!(self.open.contains(&id) || lease.escrow == 0, "lease {id} has ended, but holds money");
+        for (id, lease) in &self.all {
+            assert!(self.open.contains(id) || lease.escrow == 0, "lease {id} has ended, but holds money");
             assert!(lease.paid as i64 <= lease.price.earned(lease.held_us).units(), "lease {id} has paid too much");
         }
     }

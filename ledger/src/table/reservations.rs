@@ -78,6 +78,8 @@ pub struct Reservation {
     pub(crate) is_withdrawn: bool,
     /// Makes the uuids of its jobs unpredictable. It is set by the last signature.
     pub(crate) seed: Digest,
+    /// Days since its `end`.
+    pub(crate) days_over: u32,
 }
 
 /// A node of a reservation.
@@ -147,7 +149,7 @@ pub(crate) struct Reservations {
     pub(crate) by_id: BTreeMap<u32, Reservation>,
     /// Expirations that have not passed yet, two for each reservation: time and id.
     pub(crate) due: BTreeSet<(u64, u32)>,
-    /// Digests of all reservations so far, each over the customer and the JSON text.
+    /// Digests of the reservations in `by_id`, each over the customer and the JSON text.
     pub(crate) digests: BTreeSet<Digest>,
 }
 

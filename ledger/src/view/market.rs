@@ -129,7 +129,7 @@ impl Ledger {
     }
 
     fn deal_json(&self, at: Address, agreement: &Agreement) -> Value {
-        let lease = |id: usize| &self.leases.all[id];
+        let lease = |id: usize| &self.leases.all[&id];
         let money = |units: u64| Asset::money(units).to_string();
         let worker = |worker: &AgreementWorker| {
             json!({

@@ -75,7 +75,7 @@ impl Ledger {
                 "epoch": number_json(result.epoch),
             })
         });
-        let leases = || reservation.nodes.values().filter_map(|node| self.leases.all.get(node.lease?));
+        let leases = || reservation.nodes.values().filter_map(|node| self.leases.all.get(&node.lease?));
         let hourly = reservation.nodes.values().map(|node| node.price.hourly().amount as u64);
         json!({
             "id": id,
