@@ -19,6 +19,17 @@ impl Connection {
         self.change_node(node, if is_drained { NodeStep::Drain } else { NodeStep::Undrain })
     }
 
+    /// Lets this boot of a worker finish its running chunks, and then start the installed program.
+    pub fn restart_worker(&mut self, node: NodeId, boot: wire::BootNonce) -> Result<(), ClientError> {
+        self.change_node(node, NodeStep::Restart { boot }).map(drop)
+    }
+
+    /// Switches the masters to a build that all have installed. They restart after this returns.
+    pub fn switch_build(&mut self, build: &wire::BuildName) -> Result<(), ClientError> {
+        let (sender, body) = (self.cluster.node, build.as_str().as_bytes());
+        self.commit(|request| wire::SwitchBuild { request, ..wire::SwitchBuild::DEFAULT }.frame(sender, body)).map(drop)
+    }
+
     /// Permanently removes a node other than a master. `are_files_lost` permits the loss of files.
     pub fn forget_node(&mut self, node: NodeId, are_files_lost: bool) -> Result<(), ClientError> {
         self.change_node(node, NodeStep::Forget { are_lost: are_files_lost }).map(drop)

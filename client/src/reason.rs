@@ -48,6 +48,11 @@ impl WaitReason {
             let suspect = if *is_suspect { "; it is suspect, because other jobs fail there too" } else { "" };
             format!("worker {name} has failed {failures} chunks and finished none, so it gets one at a time{suspect}")
         }));
+        lines.extend(queue.unreadable_on.iter().map(|name| {
+            format!(
+                "worker {name} cannot decode the job: install the masters' release there, then zg node restart {name}"
+            )
+        }));
         lines
     }
 }
@@ -128,7 +133,7 @@ impl Connection {
         })?;
         match frame.as_deref().map(ToClient::decode).transpose()? {
             None => Ok(None),
-            Some(ToClient::JobExplained(_, body)) => Ok(Some(Explanation::from_record(body)?)),
+            Some(ToClient::JobExplained(_, body)) => Ok(Some(Explanation::from_record_lenient(body)?)),
             Some(_) => Err(ClientError::Protocol("unexpected message in answer to explain_job".into())),
         }
     }

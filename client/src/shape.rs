@@ -141,6 +141,7 @@ fn queue(queue: &Explanation) -> QueueJson {
         kept_worker: queue.kept_worker.clone(),
         room_in_s: queue.room_in_ms.map(whole),
         paused_workers: queue.paused_workers.iter().map(|worker| worker.name.clone()).collect(),
+        unreadable_on: queue.unreadable_on.clone(),
     }
 }
 
@@ -261,6 +262,8 @@ pub fn node(node: &NodeRecord) -> NodeJson {
         name: node.name.clone(),
         state: node.state.word(),
         endpoint: Some(node.endpoint.clone()).filter(|endpoint| !endpoint.is_empty()),
+        next_build: node.next_build.as_ref().map(ToString::to_string),
+        is_restarting: node.is_restarting,
         pid: Some(node.pid).filter(|pid| *pid != 0),
         is_leader: node.is_leader,
         is_primary: node.is_primary,
@@ -348,6 +351,7 @@ pub fn status(status: &StatusRecord, nodes: &[NodeRecord]) -> ClusterStatusJson 
         entries_behind_max: up.map(|node| node.health.entries_behind).max().unwrap_or(0),
         log_first_index: status.log_first_index,
         snapshot_index: status.snapshot_index,
+        build: status.build.as_ref().map(ToString::to_string),
     }
 }
 

@@ -249,6 +249,7 @@ fn membership_changes() -> Vec<Vec<u8>> {
         let fixed = ChangeMaster { request: 6, subject: OTHER_WORKER, ..ChangeMaster::DEFAULT };
         frames.push(fixed.frame(CLIENT, &step.to_record()));
     }
+    frames.push(wire::SwitchBuild { request: 6, ..wire::SwitchBuild::DEFAULT }.frame(CLIENT, b"9.0.0+0123"));
     let forget = NodeStep::Forget { are_lost: false };
     for (step, subject) in [(NodeStep::Drain, STORAGE), (NodeStep::Undrain, STORAGE), (forget, OTHER_WORKER)] {
         frames.push(ChangeNode { request: 7, subject, ..ChangeNode::DEFAULT }.frame(CLIENT, &step.to_record()));
@@ -304,7 +305,7 @@ fn with_credit(number: u64, holding: u32, rest: &[u8]) -> (Vec<u8>, u32) {
         failures: 3,
         has_succeeded: false,
     };
-    let credit = Credit { room, chunks: 5, jobs: Vec::from_iter((holding > 0).then_some(job)), ends_at: None };
+    let credit = Credit { room, chunks: 5, jobs: Vec::from_iter((holding > 0).then_some(job)), ..Credit::default() };
     CreditReport { number, clock: Instant(1_000), record: &credit.to_record() }.before(rest)
 }
 

@@ -2,9 +2,13 @@
 //!
 //! A ledger depends only on its inputs. A replay applies all records again, verifies their signatures, and compares the
 //! hash after each one. The hash differs if any record was changed, added or left out.
+//!
+//! Rules change between releases. So an `Audit` checks the hashes of all records, but insists on the replay only from the
+//! last change of the rules.
 
 pub use crate::record::{JournalRecord, LedgerInput};
 
+use crate::Digest;
 use crate::ledger::Ledger;
 
 /// The reason why a journal failed its audit.
@@ -16,9 +20,11 @@ pub enum JournalError {
     OutOfPlace { expected: u64, found: u64 },
     #[error("record {number} was changed: replaying it gives a different hash")]
     Different { number: u64 },
+    #[error("record {number} was changed: its hash does not match its content")]
+    Unchained { number: u64 },
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Replay {
     /// The ledger after the last record.
     pub ledger: Option<Ledger>,
@@ -32,7 +38,7 @@ impl Replay {
 
     /// Applies the next record.
     pub fn take(&mut self, record: JournalRecord<'_>) -> Result<(), JournalError> {
-        let JournalRecord { number, epoch_us, input, hash } = record;
+        let JournalRecord { number, epoch_us, input, hash, effects: _ } = record;
         let expected = self.number() + 1;
         if number != expected {
             return Err(JournalError::OutOfPlace { expected, found: number });
@@ -63,8 +69,61 @@ impl Replay {
             (Some(ledger), LedgerInput::WorkEnded(job)) => drop(ledger.settle_work(job, epoch_us)),
             (Some(ledger), LedgerInput::RunEnded(job, end)) => drop(ledger.end_run(job, end, epoch_us)),
             (Some(ledger), LedgerInput::ShardStored(stored)) => drop(ledger.push_stored(&stored, epoch_us)),
+            (Some(ledger), LedgerInput::RulesChanged(_)) => drop(ledger.change_rules()),
         }
         let is_same = self.ledger.as_ref().is_some_and(|ledger| (ledger.number(), ledger.hash()) == (number, hash));
         if is_same { Ok(()) } else { Err(JournalError::Different { number }) }
+    }
+}
+
+/// Verifies a journal whose older parts may have been written under other rules.
+#[derive(Debug, Default)]
+pub struct Audit {
+    /// Number and hash of the last record.
+    number: u64,
+    hash: Digest,
+    replay: Replay,
+    /// Set if the replay has failed. A later change of the rules excuses that.
+    failure: Option<JournalError>,
+    /// The last change of the rules before which only hashes could be checked.
+    pub replayed_from: Option<u64>,
+}
+
+impl Audit {
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub fn hash(&self) -> Digest {
+        self.hash
+    }
+
+    /// Checks the next record. Errors of the replay are reported by `ledger`.
+    pub fn take(&mut self, record: JournalRecord<'_>) -> Result<(), JournalError> {
+        let (number, expected) = (record.number, self.number + 1);
+        if number != expected {
+            return Err(JournalError::OutOfPlace { expected, found: number });
+        }
+        if record.chained(&self.hash) != record.hash {
+            return Err(JournalError::Unchained { number });
+        }
+        (self.number, self.hash) = (number, record.hash);
+        let change = matches!(record.input, LedgerInput::RulesChanged(_)).then(|| record.clone());
+        if self.failure.is_none() {
+            self.failure = self.replay.take(record).err();
+        }
+        if let Some(change @ JournalRecord { input: LedgerInput::RulesChanged(state), .. }) = &change
+            && self.failure.is_some()
+        {
+            self.replay.ledger = Ledger::decode(state);
+            self.failure = self.replay.take(change.clone()).err();
+            self.replayed_from = Some(number);
+        }
+        Ok(())
+    }
+
+    /// The ledger after the last record, if the records since the last change of the rules follow these rules.
+    pub fn ledger(self) -> Result<Option<Ledger>, JournalError> {
+        self.failure.map_or(Ok(self.replay.ledger), Err)
     }
 }

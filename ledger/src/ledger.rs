@@ -133,6 +133,16 @@ impl Ledger {
         borsh::from_slice(bytes).ok()
     }
 
+    /// Records the state in the journal, so that an audit can replay other rules from here on.
+    pub fn change_rules(&mut self) -> Applied {
+        let mut public = self.clone();
+        for run in public.tasks.runs.values_mut() {
+            run.command.clear();
+            run.parameters.clear();
+        }
+        self.finish(LedgerInput::RulesChanged(public.encode().into()))
+    }
+
     /// Number of inputs that changed this ledger; also the number of its last record.
     pub fn number(&self) -> u64 {
         self.number
@@ -235,8 +245,10 @@ impl Ledger {
     /// Adds an input, its reply and its events to the hash, and returns its record.
     fn record(&mut self, input: LedgerInput<'_>, reply: &[u8]) -> Vec<u8> {
         self.number += 1;
-        self.hash = sha256(&[&self.hash, &pack(&(self.number, self.epoch_us, &input, reply, &self.events))]);
-        JournalRecord { number: self.number, epoch_us: self.epoch_us, input, hash: self.hash }.encode()
+        let effects = sha256(&[&pack(&(reply, &self.events))]);
+        let record = JournalRecord { number: self.number, epoch_us: self.epoch_us, input, effects, hash: self.hash };
+        self.hash = record.chained(&self.hash);
+        JournalRecord { hash: self.hash, ..record }.encode()
     }
 
     /// Completes an input other than a command.

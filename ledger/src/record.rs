@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
+use crate::crypto::sha256;
 use crate::packed::pack;
 use crate::{
     Address, CheckResult, Digest, Genesis, Login, MeteredWork, Name, NodeUuid, OwnedWorker, PublicKey, ResultState,
@@ -14,6 +15,8 @@ use crate::{
 pub type WorkloadId = (u32, u32);
 
 /// Anything that changes a ledger. All inputs come from the masters' log.
+///
+/// Journals are kept for ever, so variants are only appended, and their encodings never change.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub enum LedgerInput<'a> {
     /// Always the first input, and never a later one.
@@ -50,6 +53,8 @@ pub enum LedgerInput<'a> {
     /// A project of this name was created.
     ProjectOpened(Name),
     TaskRun(RedactedRun),
+    /// The masters switch to other rules. Has the encoded ledger before this input, without its private parts.
+    RulesChanged(Cow<'a, [u8]>),
 }
 
 /// A command that runs a task, as the journal has it. The journal is public, and the command line and the parameters of
@@ -74,10 +79,17 @@ pub struct JournalRecord<'a> {
     /// Time at which the input was applied, in microseconds since 1970.
     pub epoch_us: u64,
     pub input: LedgerInput<'a>,
+    /// Hash of the reply and the events. With it, the chain can be checked without the rules that caused them.
+    pub effects: Digest,
     pub hash: Digest,
 }
 
 impl JournalRecord<'_> {
+    /// The value that `hash` must have, given that of the record before.
+    pub(crate) fn chained(&self, before: &Digest) -> Digest {
+        sha256(&[before, &pack(&(self.number, self.epoch_us, &self.input, self.effects))])
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         pack(self)
     }

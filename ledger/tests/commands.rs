@@ -149,8 +149,8 @@ fn journal_and_snapshot_formats_are_stable() {
     assert_eq!(world.submit("alice", Kind::Transfer, pay("12.345 ZIG")), Err("symbol_mismatch"));
     // If these hashes change, existing journals fail their audit and snapshots cannot be loaded after an upgrade. The
     // only harmless cause is a reworded rejection message: the snapshot contains its text.
-    let hash = "a8a94b81d152a4437506489b81e3e505499b41a26ea818b16d86689b85bce5fa";
-    let snapshot = "ae0644bef3a2eb40c91aa5242dc8f1eb3be12b91c3d8821efa5d47c380b7eaae";
+    let hash = "b690865a6dd1644e7ee0bf9cd8965191757a701ee6c264f81b0bc2236dc74e74";
+    let snapshot = "6c2079465ebf32d5feecd4b0a42983a7e32c961ecf1c0c6fb42015345cd669cb";
     let encoded = sha2::Sha256::digest(world.ledger.encode());
     assert_eq!([&world.ledger.hash()[..], &encoded].map(text::hex), [hash, snapshot]);
 }

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod action;
+mod audit;
 mod chance;
 mod cheating;
 mod cold;

@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use wire::limit::{COPIES_DEFAULT, COPIES_MAX, MIB, SEGMENT_CHUNKS_MAX};
 use wire::record::AdmittedKey;
-use wire::{BootNonce, ClientKey, Duration, NodeId};
+use wire::{BootNonce, BuildName, ClientKey, Duration, NodeId};
 
 /// The settings file.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -297,11 +297,22 @@ fn segment_chunks<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u32, D::E
     Err(serde::de::Error::custom(format!("segment_chunks is {chunks}, but must be between 1 and {SEGMENT_CHUNKS_MAX}")))
 }
 
+/// The name that `build.rs` has computed.
+pub fn compiled_build() -> BuildName {
+    env!("BUILD_NAME").parse().expect("the version is a valid part of a name")
+}
+
 /// The configuration of a core.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
     pub node: NodeId,
     pub boot: BootNonce,
+    /// The build of this program.
+    pub build: BuildName,
+    /// The installed build, if it is another one.
+    pub next_build: Option<BuildName>,
+    /// See `NodeRecord::program_trouble`.
+    pub program_trouble: Option<String>,
     /// The founders of the group, including this master. Empty if it joins an existing group.
     pub members: Vec<NodeId>,
     /// Seed for election timeouts, so that simulations are reproducible.
@@ -336,6 +347,9 @@ impl CoreConfig {
         Self {
             node,
             boot,
+            build: compiled_build(),
+            next_build: None,
+            program_trouble: None,
             members: vec![node],
             seed: boot.0,
             name: String::from("master"),

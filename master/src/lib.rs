@@ -14,5 +14,21 @@ pub use config::{Config, CoreConfig, Limits, Retention, Timings};
 
 /// Runs `zg-master` or `zg master` with the arguments that follow the name.
 pub fn main(arguments: Vec<std::ffi::OsString>) -> std::process::ExitCode {
-    node::program::main(wire::Role::Master, arguments, |path| shell::run(&Config::load(path)?))
+    use shell::programs::{CHECK_SNAPSHOT, PRINT_BUILD, own_build};
+    use std::io::Read;
+    use std::process::ExitCode;
+
+    match &arguments[..] {
+        [word] if word == PRINT_BUILD => println!("{}", own_build()),
+        [word] if word == CHECK_SNAPSHOT => {
+            let mut bytes = Vec::new();
+            let read = std::io::stdin().read_to_end(&mut bytes).map_err(|error| error.to_string());
+            if let Err(why) = read.and_then(|_| core::check_snapshot(&bytes, own_build())) {
+                eprintln!("{why}");
+                return ExitCode::FAILURE;
+            }
+        }
+        _ => return node::program::main(wire::Role::Master, arguments, shell::run),
+    }
+    ExitCode::SUCCESS
 }

@@ -1,5 +1,6 @@
 //! Runs a master: passes events to the core and performs its actions.
 
+mod builds;
 mod daily_backups;
 mod data_dir;
 mod disk;
@@ -7,6 +8,7 @@ mod load_error;
 mod mark;
 mod metrics;
 mod panics;
+pub mod programs;
 mod restore;
 mod segment;
 mod snapshot;
@@ -14,18 +16,21 @@ mod snapshot;
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt::Display;
+use std::path::{Path, PathBuf};
 
 use node::metrics::{About, Exporter};
 use node::{
     Announcer, Bind, Certificate, Clock, Endpoint, EndpointConfig, Frame, Identity, PeerClass, Removed, SendError,
-    signal,
+    StartAfresh, signal,
 };
 use wire::record::AdmittedKey;
-use wire::{ClientKey, Duration, Instant, NodeId, PeerId, Role};
+use wire::{BuildName, ClientKey, Duration, Instant, NodeId, PeerId, Role};
 
 use crate::config::{Config, CoreConfig, Limits};
+use crate::core::entry::EntryError;
 use crate::core::{Action, Core, Event, LogLevel, RecoverError};
 
+use builds::{BuildChecks, Duty, ProgramReport};
 use daily_backups::{BackupNews, DailyBackups};
 use data_dir::DataDir;
 use disk::{DiskEvent, DiskThreads};
@@ -41,7 +46,18 @@ const LINGER: Duration = Duration::from_millis(200);
 const HAND_OVER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a master until SIGTERM or SIGINT. Once it leads or follows, it prints `ready: ADDRESS` to standard output.
-pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
+pub fn run(settings: &Path) -> Result<(), Box<dyn Error>> {
+    let config = Config::load(settings)?;
+    match builds::choose(&config, settings)? {
+        Duty::Run(report) => serve(&config, report),
+        Duty::Wait => {
+            signal::Stop::wait();
+            Ok(())
+        }
+    }
+}
+
+fn serve(config: &Config, report: ProgramReport) -> Result<(), Box<dyn Error>> {
     let dir = DataDir::open(&config.dir, config.node)?;
     let certificate = Certificate::load(&config.certificate)?;
     let receipt_key = content::load_receipt_key(&config.receipt_key)
@@ -84,13 +100,17 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     // Mark the directory as initialized only after its log exists.
     dir.mark_initialized()?;
     let (entries, snapshot_bytes) = (recovered.entries.len(), recovered.snapshot.as_ref().map_or(0, Vec::len));
-    tracing::info!(node = %dir.identity.node, entries, snapshot_bytes, dir = %config.dir.display(), "starting");
+    let build = programs::own_build().clone();
+    tracing::info!(node = %dir.identity.node, %build, entries, snapshot_bytes, dir = %config.dir.display(), "starting");
 
     let own = AdmittedKey { key: public_key, node, role: Role::Master as u8, ..AdmittedKey::default() };
     let seeds = endpoint.certified().into_iter().chain([own]).collect();
     let core_config = CoreConfig {
         node: dir.identity.node,
         boot: dir.identity.boot,
+        build,
+        next_build: report.next_build,
+        program_trouble: report.trouble,
         members: dir.founders.clone(),
         seed: dir.identity.boot.0,
         name: config.name.clone(),
@@ -121,9 +141,11 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
     let now = clock.now();
     let core = Core::new(core_config, recovered, now).map_err(|source| match source {
         RecoverError::Snapshot(_) | RecoverError::Log(_) => damaged(&format!("{}: {source}", config.dir.display())),
-        RecoverError::NoMember { .. } => format!("{}: {source}", config.dir.display()),
+        RecoverError::NoMember { .. } | RecoverError::OtherBuild(_) => format!("{}: {source}", config.dir.display()),
     })?;
     let mut shell = Shell {
+        dir: config.dir.clone(),
+        checks: BuildChecks::new(&config.dir, &endpoint.bell()),
         endpoint,
         disk,
         segments,
@@ -134,7 +156,7 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
         masters,
         incoming: BTreeMap::new(),
         unreachable: BTreeSet::new(),
-        halted: None,
+        ending: None,
         actions: Vec::new(),
     };
     let mut is_announced = false;
@@ -147,10 +169,8 @@ pub fn run(config: &Config) -> Result<(), Box<dyn Error>> {
             metrics::write(&shell.core, shell.now, &shell.disk.log_writes, to);
             shell.endpoint.traffic().write_metrics(to);
         });
-        if let Some(why) = shell.halted.take() {
-            let dir = config.dir.display();
-            let advice = format!("move its directory {dir} away. To replace it: zg invite master");
-            return Err(Removed(format!("{why}. This master cannot run again: {advice}")).into());
+        if let Some(ending) = shell.ending.take() {
+            return Err(shell.end(ending));
         }
         if !is_announced && (shell.core.is_ready() || shell.core.follows()) {
             println!("ready: {control}");
@@ -172,7 +192,16 @@ struct MemberConnection {
     key: ClientKey,
 }
 
+/// Why a core has ended.
+enum CoreEnd {
+    Halted(String),
+    NeedsBuild(BuildName),
+    RefusedEntry(EntryError),
+}
+
 struct Shell {
+    dir: PathBuf,
+    checks: BuildChecks,
     endpoint: Endpoint,
     disk: DiskThreads,
     segments: SegmentStore,
@@ -189,7 +218,7 @@ struct Shell {
     /// Masters that could not be reached in this turn.
     unreachable: BTreeSet<NodeId>,
     /// Set if this master must stop.
-    halted: Option<String>,
+    ending: Option<CoreEnd>,
     actions: Vec<Action>,
 }
 
@@ -218,6 +247,9 @@ impl Shell {
                 None => self.step(Event::SegmentNotStored { ticket }),
             }
         }
+        while let Ok((ticket, refusal)) = self.checks.done.try_recv() {
+            self.step(Event::BuildChecked { ticket, refusal: refusal.as_deref() });
+        }
         self.step(Event::Tick);
         while let Some(peer) = self.gone.pop() {
             self.step(Event::PeerGone { peer });
@@ -226,6 +258,35 @@ impl Shell {
             self.step(Event::MasterUnreachable { node });
         }
         self.disk.forward();
+    }
+
+    /// Returns the error that tells `node::program` what to do next.
+    fn end(self, ending: CoreEnd) -> Box<dyn Error> {
+        let dir = self.dir.display();
+        match ending {
+            CoreEnd::Halted(why) => {
+                let advice = format!("move its directory {dir} away. To replace it: zg invite master");
+                Removed(format!("{why}. This master cannot run again: {advice}")).into()
+            }
+            CoreEnd::RefusedEntry(error) => {
+                let (EntryError::OtherBuild { index, .. } | EntryError::Unreadable { index }) = error;
+                let advice = format!(
+                    "If other masters run, replace this one: zg node remove-master. If all stop here, drop the log from \
+                     this entry on: zg restore {dir} --before {index}"
+                );
+                format!("{error}, so this master stops. {advice}").into()
+            }
+            CoreEnd::NeedsBuild(build) => {
+                self.endpoint.close(LINGER);
+                self.disk.close();
+                if snapshot::header(&self.dir).is_none()
+                    && let Err(source) = programs::set_first_build(&self.dir, &build)
+                {
+                    return LoadError::Io { path: self.dir, source }.into();
+                }
+                StartAfresh("the log continues with another build").into()
+            }
+        }
     }
 
     fn serve_backups(&mut self, daily: &DailyBackups) {
@@ -330,7 +391,16 @@ impl Shell {
                 }
             }
             Action::Admit { keys } => self.endpoint.admit_listed(&keys),
-            Action::Halt { why } => self.halted = Some(why),
+            Action::Halt { why } => self.ending = Some(CoreEnd::Halted(why)),
+            Action::RunBuild { build } => self.ending = Some(CoreEnd::NeedsBuild(build)),
+            Action::RefuseEntry { error } => self.ending = Some(CoreEnd::RefusedEntry(error)),
+            Action::CheckBuild { ticket, build, snapshot } => self.checks.start(ticket, build, snapshot),
+            // The core has ended, so this write delays nothing but the next build.
+            Action::KeepBackup { index, bytes } => {
+                if let Err(error) = builds::keep_backup(&self.dir, index, &bytes) {
+                    tracing::error!(%error, "cannot keep a backup of the switch");
+                }
+            }
             Action::Persist(persist) => self.disk.persist(persist),
             Action::SaveSnapshot { ticket, index, bytes, .. } => self.disk.save_snapshot(ticket, index, bytes),
             Action::StoreSegment { ticket, bytes, nodes } => self.segments.store(ticket, bytes, nodes),

@@ -4,6 +4,7 @@ mod access;
 mod adoption;
 mod apply;
 mod archive;
+mod builds;
 mod copies;
 mod files;
 mod graphs;

@@ -59,6 +59,10 @@ fn a_job_with_an_unknown_field_is_refused() {
     in_fixed_part.insert(size, 1);
     let at = in_fixed_part.windows(8).position(|bytes| bytes == (size as u64).to_le_bytes()).expect("the length");
     in_fixed_part[at] += 1;
+    // A newer sender that does not use its field.
+    let mut unused = in_fixed_part.clone();
+    unused[size] = 0;
+    assert!(matches!(Replica::default().one(unused).0, RequestOutcome::Accepted { .. }));
     for request in [in_spec, in_fixed_part] {
         let (outcome, _) = Replica::default().one(request);
         assert!(

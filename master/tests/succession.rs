@@ -57,6 +57,18 @@ fn if_the_primary_restarts_another_load_balancer_takes_over() {
 }
 
 #[test]
+fn a_load_balancer_of_another_release_does_not_become_primary() {
+    let mut master = a_master().build();
+    assert_eq!(master.makes_primary(1), 1);
+    let other = wire::record::NodeRecord { version: "99.0.0".into(), ..a_node(AUXILIARY, Role::LoadBalancer, 1) };
+    master.registers(W2_PEER, &other);
+    assert_eq!(speak(&mut master, None, Some(2), 10 * SECOND), []);
+    master.registers(W2_PEER, &a_node(AUXILIARY, Role::LoadBalancer, 2));
+    master.wait(BEAT);
+    assert_eq!(master.core.state().epoch.load_balancer, AUXILIARY);
+}
+
+#[test]
 fn an_epoch_survives_a_restart_of_the_master() {
     let mut master = a_master().build();
     master.makes_primary(1);

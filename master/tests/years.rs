@@ -66,7 +66,7 @@ fn the_state_stops_growing() {
     let mut master = add_ann(master);
     master.checks_invariants = false;
     master.registers(PeerId(9), &a_node(STORAGE, Role::Storage, 1));
-    let mut sizes = Vec::new();
+    let (mut sizes, mut work) = (Vec::new(), Vec::new());
     for day in 0..DAYS {
         for number in day * 20..(day + 1) * 20 {
             let guest = add_guest(&mut master, number as u16);
@@ -76,7 +76,9 @@ fn the_state_stops_growing() {
         let jobs = || (day * 200..(day + 1) * 200).map(|number| (number, job(number)));
         master.receives_all(&jobs().map(|(n, job)| (CLIENT_PEER, submit(n, job, &a_spec(1)))).collect::<Vec<_>>());
         master.receives_all(&jobs().map(|(n, job)| (CLIENT_PEER, cancel(n, job, 0, 1))).collect::<Vec<_>>());
+        let before = (master.core.state().index, master.action_count);
         pass_hours(&mut master, 24);
+        work.push(master.core.state().index - before.0 + master.action_count - before.1);
         if [DAYS / 2, DAYS].contains(&(day + 1)) {
             let state = master.core.state();
             state.check_invariants();
@@ -85,6 +87,9 @@ fn the_state_stops_growing() {
             assert!(state.journal.tail.len() < 21_000);
         }
     }
+    // Entries and actions of the ticks in the second and in the last quarter.
+    let [_, early, _, late] = [0, 1, 2, 3].map(|quarter| work[quarter * 62..][..62].iter().sum::<u64>());
+    assert!(late <= early + early / 50, "{early}, {late}");
     // The uuids of deleted jobs take 17 bytes each, until there are 200,000. The rest is for the events that every account
     // keeps, for larger numbers, and for the list of the journal's files.
     let allowed = 25_000 * 17 + 70_000;

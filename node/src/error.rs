@@ -44,6 +44,11 @@ pub struct Removed(pub String);
 #[error("{0}")]
 pub struct StartAfresh(pub &'static str);
 
+/// A worker must start the installed program, which may have replaced the one that runs. `program::execute` does this.
+#[derive(Debug, thiserror::Error)]
+#[error("an operator has asked for a restart")]
+pub struct StartInstalled;
+
 /// A message was not sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SendError {

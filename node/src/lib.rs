@@ -37,6 +37,7 @@ pub mod settings;
 pub mod signal;
 mod socket;
 mod traffic;
+pub mod trial;
 mod unread;
 mod zap;
 
@@ -53,7 +54,7 @@ pub use clock::Clock;
 pub use contacts::move_master;
 pub use context::AbortOnPanic;
 pub use endpoint::{Bind, Endpoint, EndpointConfig};
-pub use error::{EndpointError, Removed, SendError, StartAfresh};
+pub use error::{EndpointError, Removed, SendError, StartAfresh, StartInstalled};
 pub use frame::{Frame, Frames};
 pub use identity::{IdentityError, NodeIdentity};
 pub use invitation::Invitation;

@@ -1,7 +1,8 @@
 //! The `main` function that all roles share: it finds the settings, joins a cluster if asked to, and prints errors.
 
 use std::error::Error;
-use std::ffi::{CString, OsString};
+use std::ffi::{CString, OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -13,7 +14,7 @@ use wire::Role;
 use crate::directory::{ProcessDir, default_dir};
 use crate::invitation::{InvitationFile, JOIN_VARIABLE};
 use crate::join::JoinOptions;
-use crate::{JoinError, Removed, StartAfresh, log, signal};
+use crate::{JoinError, Removed, StartAfresh, StartInstalled, log, signal, trial};
 
 /// The exit code of a node that was removed from its cluster. Supervisors do not restart it.
 pub const EXIT_CODE_REMOVED: u8 = 78;
@@ -135,16 +136,64 @@ pub fn execute(role: Role, run: impl FnOnce() -> Result<(), Box<dyn Error>>) -> 
     let _ = rustix::thread::set_name(&CString::new(name.as_str()).expect("it has no NUL"));
     log::init(&name);
     signal::ignore_hangup();
+    let installed = installed_path();
     let Err(mut error) = run() else { return 0 };
-    if error.is::<StartAfresh>() {
+    if error.is::<StartAfresh>() || error.is::<StartInstalled>() {
+        if signal::release() {
+            return 0;
+        }
+        let mut failure = restart_failure();
+        if error.is::<StartInstalled>() {
+            log::print(Level::INFO, &format!("{name}: {error}: starting {}", installed.display()));
+            let tried = trial::try_program(again(&installed, &installed, None).arg(CHECK_ONLY), &[], CHECK_PASSED);
+            let why = tried.map_or_else(|why| why, |()| again(&installed, &installed, None).exec().to_string());
+            error = format!("cannot start {}: {why}", installed.display()).into();
+            failure = Some(format!("it runs its old program, because the installed one does not start: {why}"));
+        }
         log::print(Level::WARN, &format!("{name}: {error}: starting afresh"));
-        let mut words = std::env::args_os();
-        let mut again = std::process::Command::new("/proc/self/exe");
-        error =
-            format!("cannot start again: {}", again.arg0(words.next().unwrap_or_default()).args(words).exec()).into();
+        error = format!("cannot start again: {}", again(Path::new(RUNNING), &installed, failure).exec()).into();
     }
     log::print(Level::ERROR, &format!("{name}: {error}"));
     if error.is::<Removed>() { EXIT_CODE_REMOVED } else { 1 }
+}
+
+/// The program of this process, even if its file was replaced or deleted.
+pub const RUNNING: &str = "/proc/self/exe";
+
+/// Makes a worker read its options and settings, print `CHECK_PASSED`, and exit. Other releases use both, so they never
+/// change.
+pub const CHECK_ONLY: &str = "--check-only";
+pub const CHECK_PASSED: &str = "ok";
+
+const INSTALLED_VARIABLE: &str = "ZG_INSTALLED";
+const FAILURE_VARIABLE: &str = "ZG_RESTART_FAILED";
+
+/// Why this process still runs its old program after a restart, if it does.
+pub fn restart_failure() -> Option<String> {
+    std::env::var(FAILURE_VARIABLE).ok()
+}
+
+/// The path by which this program was started. Another program may be installed there by now.
+pub fn installed_path() -> PathBuf {
+    if let Some(path) = std::env::var_os(INSTALLED_VARIABLE) {
+        return path.into();
+    }
+    // Unlike `RUNNING`, this does not follow links, which an installation may redirect.
+    let given = Path::new(OsStr::from_bytes(rustix::param::linux_execfn().to_bytes()));
+    if let Some(path) = std::path::absolute(given).ok().filter(|path| !path.starts_with("/proc")) {
+        return path;
+    }
+    let real = std::fs::read_link(RUNNING).unwrap_or_else(|_| RUNNING.into());
+    let real = real.as_os_str().as_bytes();
+    OsStr::from_bytes(real.strip_suffix(b" (deleted)").unwrap_or(real)).into()
+}
+
+/// The command that runs `program` with the arguments of this process.
+fn again(program: &Path, installed: &Path, failure: Option<String>) -> std::process::Command {
+    let (mut command, mut words) = (std::process::Command::new(program), std::env::args_os());
+    command.arg0(words.next().unwrap_or_default()).args(words).env(INSTALLED_VARIABLE, installed);
+    command.env_remove(FAILURE_VARIABLE).envs(failure.map(|why| (FAILURE_VARIABLE, why)));
+    command
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 pub mod file;
 
 use std::fmt::Display;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
+use toml::de::{DeTable, DeValue};
 
 /// Settings that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -29,11 +31,51 @@ pub enum SettingsError {
 /// Environment variable that overrides the masters in the settings: `ENDPOINT KEY,ENDPOINT KEY`.
 pub const MASTERS_VARIABLE: &str = "ZG_MASTERS";
 
+/// Environment variable of a program that runs in place of the installed one, whose build it names. It ignores the
+/// settings that only the installed program knows.
+pub const KEPT_FOR_VARIABLE: &str = "ZG_KEPT_FOR";
+
 /// Reads the settings at `path`. Use `deny_unknown_fields` on `T`, so that misspelt keys are reported.
 pub fn load<T: DeserializeOwned>(path: impl AsRef<Path>) -> Result<T, SettingsError> {
     let path = path.as_ref();
     let text = std::fs::read_to_string(path).map_err(|source| SettingsError::Read { path: path.to_owned(), source })?;
-    parse(&text).map_err(|detail| SettingsError::Parse { path: path.to_owned(), detail })
+    let warn =
+        |key: &str| tracing::warn!("{}: this build does not know the setting {key}, and ignores it", path.display());
+    let parsed = if std::env::var_os(KEPT_FOR_VARIABLE).is_some() { parse_known(&text, warn) } else { parse(&text) };
+    parsed.map_err(|detail| SettingsError::Parse { path: path.to_owned(), detail })
+}
+
+/// Like `parse`, but leaves out unknown keys, and reports each.
+fn parse_known<T: DeserializeOwned>(text: &str, mut on_unknown: impl FnMut(&str)) -> Result<T, String> {
+    let mut table = DeTable::parse(text).map_err(|error| error.to_string())?;
+    loop {
+        let mut error = match T::deserialize(toml::de::Deserializer::from(table.clone())) {
+            Ok(settings) => return Ok(settings),
+            Err(error) => error,
+        };
+        match error.span().filter(|_| error.message().starts_with("unknown field")) {
+            Some(span) if remove_key(table.get_mut(), &span) => on_unknown(&text[span]),
+            Some(_) | None => {
+                error.set_input(Some(text));
+                return Err(error.to_string());
+            }
+        }
+    }
+}
+
+/// Removes the key at this place in the text. Returns false if there is none.
+fn remove_key(table: &mut DeTable<'_>, span: &Range<usize>) -> bool {
+    fn remove_in(value: &mut DeValue<'_>, span: &Range<usize>) -> bool {
+        match value {
+            DeValue::Table(table) => remove_key(table, span),
+            DeValue::Array(items) => items.iter_mut().any(|item| remove_in(item.get_mut(), span)),
+            _ => false,
+        }
+    }
+    match table.keys().find(|key| key.span() == *span).cloned() {
+        Some(key) => table.remove(&key).is_some(),
+        None => table.iter_mut().any(|(_, value)| remove_in(value.get_mut(), span)),
+    }
 }
 
 /// Parses TOML. The error shows the invalid line.
@@ -114,6 +156,24 @@ fn parse_masters(text: &str) -> Result<Vec<Server>, SettingsError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_kept_program_ignores_unknown_keys_but_no_wrong_values() {
+        #[derive(Deserialize, Debug, PartialEq)]
+        #[serde(deny_unknown_fields)]
+        struct Nested {
+            n: u8,
+            #[serde(default)]
+            more: Vec<Nested>,
+        }
+        let mut unknown = Vec::new();
+        let text = "a = 1\nn = 1\n[[more]]\nn = 2\nb.x = 2\n[c]\nd = 3";
+        let parsed = parse_known(text, |key| unknown.push(key.to_owned()));
+        assert_eq!(parsed, Ok(Nested { n: 1, more: vec![Nested { n: 2, more: Vec::new() }] }));
+        unknown.sort();
+        assert_eq!(unknown, ["a", "b", "c"]);
+        assert!(parse_known::<Nested>("a = 1\nn = 300", |_| {}).unwrap_err().contains("n = 300"));
+    }
 
     #[derive(Deserialize, PartialEq, Debug)]
     #[serde(deny_unknown_fields)]

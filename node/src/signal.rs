@@ -24,9 +24,25 @@ impl Stop {
         Stop(())
     }
 
+    /// Does nothing until SIGTERM or SIGINT.
+    pub fn wait() {
+        set_action(libc::SIGTERM, on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t);
+        set_action(libc::SIGINT, on_signal as extern "C" fn(libc::c_int) as libc::sighandler_t);
+        while !REQUESTED.load(Ordering::SeqCst) {
+            std::thread::park_timeout(std::time::Duration::from_millis(100));
+        }
+    }
+
     pub fn requested(&self) -> bool {
         REQUESTED.load(Ordering::SeqCst)
     }
+}
+
+/// Lets SIGTERM and SIGINT end the process again. Returns true if one has arrived, which `exec` would forget.
+pub(crate) fn release() -> bool {
+    set_action(libc::SIGTERM, libc::SIG_DFL);
+    set_action(libc::SIGINT, libc::SIG_DFL);
+    REQUESTED.load(Ordering::SeqCst)
 }
 
 /// Makes SIGHUP have no effect. Unlike an ignored signal, a handler is not inherited by programs that this process starts.

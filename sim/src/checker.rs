@@ -28,12 +28,12 @@ use crate::role::Process;
 
 use acknowledgements::AcknowledgementChecker;
 use epochs::EpochChecker;
-use history::History;
 use rerun::Reruns;
 use reserved::ReservedRoom;
 use waiting::Waits;
 
 pub use epochs::StaleCommandCheck;
+pub use history::History;
 
 /// A worker that is silent for this long may be declared lost.
 pub const GRACE: Duration = Duration::from_secs(5);
@@ -71,7 +71,8 @@ pub struct Checker {
 
 impl Checker {
     pub fn on_start(&mut self, machines: &[Machine], host: Host) {
-        if let Some(Process::Master(shell)) = machines[host.0].process.as_ref() {
+        if let Some(Process::Master(shell)) = machines[host.0].process.as_ref().filter(|_| !machines[host.0].is_former)
+        {
             self.history.on_master_start(host, shell);
         }
     }
@@ -104,7 +105,10 @@ impl Checker {
 
     pub fn on_sent(&mut self, machines: &[Machine], from: Host, to: Host, frame: &[u8], now: Instant) {
         let role = machines[from.0].role;
-        if !matches!(role, Role::LoadBalancer | Role::Master) || !is_one_of(frame, &CHECKED_WHEN_SENT) {
+        if !matches!(role, Role::LoadBalancer | Role::Master)
+            || !is_one_of(frame, &CHECKED_WHEN_SENT)
+            || machines[from.0].is_former
+        {
             return;
         }
         let message = Message::decode(frame).expect("cores send valid messages");
@@ -159,7 +163,7 @@ impl Checker {
 
     /// Checks that the cluster has recovered from the faults: all jobs have ended and all state is consistent.
     pub fn check_end(&mut self, machines: &[Machine], journal: &RunJournal) {
-        for machine in machines {
+        for machine in machines.iter().filter(|machine| !machine.is_former) {
             if let Some(Process::Master(shell)) = machine.process.as_ref() {
                 self.history.check_equal(shell, &machine.name);
             }

@@ -84,6 +84,7 @@ pub enum ClientRequest {
         file: StoredFile,
     },
     Command,
+    Switch,
     /// A request of the access control test; see `guests`.
     Access,
     /// The first of `Client::setup`.
@@ -310,6 +311,13 @@ impl Client {
         self.send_request(ClientRequest::Drain { node }, fixed.frame(self.node, &step.to_record()), context);
     }
 
+    /// Asks for a switch to another build. This replaces an earlier request.
+    pub fn switch(&mut self, build: &wire::BuildName, context: &mut TurnContext<'_>) {
+        self.open.retain(|_, pending| pending.request != ClientRequest::Switch);
+        let fixed = wire::SwitchBuild { request: self.next_request(), ..wire::SwitchBuild::DEFAULT };
+        self.send_request(ClientRequest::Switch, fixed.frame(self.node, build.as_str().as_bytes()), context);
+    }
+
     fn pin(&mut self, file: StoredFile, context: &mut TurnContext<'_>) {
         let step = PinStep::Pin { seconds: u32::MAX.into(), name: None };
         let fixed = PinFile { request: self.next_request(), file_uuid: file.file, ..PinFile::DEFAULT };
@@ -425,6 +433,7 @@ impl Client {
             ClientRequest::Cancel { .. }
             | ClientRequest::Forget { .. }
             | ClientRequest::Remove { .. }
+            | ClientRequest::Switch
             | ClientRequest::Drain { .. } => {}
             ClientRequest::Setup => {
                 self.setup.pop_front();
@@ -522,6 +531,7 @@ impl Client {
                     ClientRequest::Cancel { job } | ClientRequest::Query { job } => {
                         code == Some(ErrorCode::UnknownJob) && (pending.is_early || self.jobs[job].is_forgotten)
                     }
+                    ClientRequest::Switch => detail.contains("is not ready on") || detail.contains("it is broken"),
                     // The node has not registered yet.
                     ClientRequest::Drain { .. } => code == Some(ErrorCode::InvalidRequest),
                     ClientRequest::Access => code == Some(ErrorCode::NotAllowed) && self.guests.on_answer(false),

@@ -1,6 +1,6 @@
 //! The environment of a simulated process: its settings, its disk, and its effects during one turn.
 
-use wire::{BootNonce, ClientKey, Duration, Instant, MasterAddress, NodeId, PeerId, Role, WallTime};
+use wire::{BootNonce, BuildName, ClientKey, Duration, Instant, MasterAddress, NodeId, PeerId, Role, WallTime};
 
 use crate::disk::{MasterDisk, StorageDisk};
 use crate::hardware::Hardware;
@@ -34,7 +34,18 @@ pub struct SimSettings {
     /// The roles of all machines, by host.
     pub roles: Vec<Role>,
     pub key: ClientKey,
+    /// Masters: the build that is installed. They have kept all others.
+    pub installed: BuildName,
+    /// The highest generation that an earlier boot has seen.
+    pub generation: u64,
 }
+
+/// The build with this number. All have the same rules, but `BROKEN_BUILD` loads no snapshot.
+pub fn build(number: u8) -> BuildName {
+    format!("{}+{number}", wire::health::VERSION).parse().expect("it is a valid name")
+}
+
+pub const BROKEN_BUILD: u8 = 9;
 
 /// The public key of a host.
 pub fn key(host: Host) -> ClientKey {
@@ -85,6 +96,10 @@ pub struct TurnContext<'a> {
     pub crashes_machine: bool,
     /// The reason why the process halts.
     pub halted: Option<String>,
+    /// The process replaces itself by another program.
+    pub starts_afresh: bool,
+    /// A generation to save for the next boots.
+    pub generation: Option<u64>,
     /// True if notes are printed.
     pub is_traced: bool,
 }

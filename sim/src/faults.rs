@@ -2,7 +2,7 @@
 
 use wire::{Duration, Instant};
 
-use crate::context::DiskPace;
+use crate::context::{BROKEN_BUILD, DiskPace};
 use crate::network::{Host, LinkQuality};
 use crate::random::Random;
 use crate::schedule::FaultStep;
@@ -15,6 +15,9 @@ pub const FAULTS_UNTIL: Instant = Instant(42_000_000);
 const FAULTS_MIN: u64 = 12;
 const FAULTS_MAX: u64 = 32;
 
+/// From this seed on, every third also switches builds. The smaller ones are those that known bugs refer to.
+const SWITCHES_FROM_SEED: u64 = 1_000_000;
+
 /// Plans the faults of a seed, and returns their number.
 pub fn plan(world: &mut World) -> u64 {
     let mut random = Random::new(world.random().draw());
@@ -23,7 +26,24 @@ pub fn plan(world: &mut World) -> u64 {
         let at = Instant(random.between(FAULTS_FROM.0, FAULTS_UNTIL.0));
         plan_one(world, at, &mut random);
     }
+    if world.settings.seed >= SWITCHES_FROM_SEED && world.settings.seed.is_multiple_of(3) {
+        plan_switches(world, &mut random);
+    }
     count
+}
+
+/// Plans upgrades and downgrades, which meet the other faults. Some are asked for too early.
+fn plan_switches(world: &mut World, random: &mut Random) {
+    const ROUND_US: u64 = 8_000_000;
+    for start in (FAULTS_FROM.0..=FAULTS_UNTIL.0 - ROUND_US).step_by(ROUND_US as usize) {
+        let build = *random.pick(&[0, 1, 1, 2, 2, BROKEN_BUILD]);
+        for host in world.masters() {
+            world.plan(Instant(start + random.between(0, ROUND_US / 3)), FaultStep::Install { host, build });
+        }
+        for _ in 0..3 {
+            world.plan(Instant(start + random.between(ROUND_US / 4, ROUND_US)), FaultStep::Switch { build });
+        }
+    }
 }
 
 /// Draws the duration of a fault: from 10 ms to 12 s, more than twice the grace period for silent workers.

@@ -35,6 +35,14 @@ pub struct Machine {
     pub crashes_on_write: bool,
     /// Its disk was corrupted on purpose, so its core is not checked.
     pub is_corrupted: bool,
+    /// It is a master that a restore has left behind. It is not checked.
+    pub is_former: bool,
+    /// It is a worker that does not know an option of the jobs named `NEWER_JOB`.
+    pub is_older_release: bool,
+    /// The number of the installed build.
+    pub installed: u8,
+    /// The highest generation that its process has saved.
+    pub generation: u64,
     /// Paused, as by SIGSTOP: its events wait.
     pub is_paused: bool,
     pub(crate) waiting: Vec<Scheduled>,
@@ -63,6 +71,10 @@ impl Machine {
             is_disk_full: false,
             crashes_on_write: false,
             is_corrupted: false,
+            is_former: false,
+            is_older_release: false,
+            installed: 0,
+            generation: 0,
             is_paused: false,
             waiting: Vec::new(),
             deadline: None,
@@ -88,6 +100,8 @@ impl Machine {
             due: Vec::new(),
             crashes_machine: false,
             halted: None,
+            starts_afresh: false,
+            generation: None,
             is_traced: self.is_traced,
         }
     }

@@ -75,6 +75,16 @@ impl Process {
         }
     }
 
+    /// True for a node that has seen a newer generation, and must start afresh.
+    pub fn is_outdated(&self) -> bool {
+        match self {
+            Self::LoadBalancer(shell) => shell.core.master_link().is_outdated(),
+            Self::Storage(shell) => shell.core.master_link().is_outdated(),
+            Self::Worker(shell) => shell.core.master_link().is_outdated(),
+            Self::Master(_) | Self::Client(_) => false,
+        }
+    }
+
     pub fn check_invariants(&mut self) {
         match self {
             Self::Master(shell) => shell.check_invariants(),

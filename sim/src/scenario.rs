@@ -91,7 +91,7 @@ impl Scenario {
         self.set_up(vec![AccessChange::SetQuotas { changes: vec![change] }]);
     }
 
-    fn set_up(&mut self, changes: Vec<AccessChange>) {
+    pub fn set_up(&mut self, changes: Vec<AccessChange>) {
         self.client("set up", |client, context| client.set_up(changes, context));
         self.run(Duration::from_millis(100));
     }

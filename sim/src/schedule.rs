@@ -60,6 +60,15 @@ pub enum FaultStep {
         host: Host,
         by_us: i64,
     },
+    /// Installs a build on a master, and restarts it if it runs.
+    Install {
+        host: Host,
+        build: u8,
+    },
+    /// An operator asks for a switch to a build.
+    Switch {
+        build: u8,
+    },
 }
 
 /// A future event. An event for a process is dropped if the process has crashed or restarted since.

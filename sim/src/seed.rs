@@ -187,7 +187,7 @@ pub fn is_settled(world: &World) -> bool {
     };
     world.leader().is_some()
         && world.checker.history.state.jobs_live.is_empty()
-        && world.machines.iter().all(|machine| machine.process.as_ref().is_some_and(is_quiet))
+        && world.machines.iter().all(|machine| machine.is_former || machine.process.as_ref().is_some_and(is_quiet))
         // Last, because these visit every file.
         && world.checker.history.short_of_copies(&world.machines).next().is_none()
         && world.checker.history.untidy(&world.machines).is_empty()

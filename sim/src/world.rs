@@ -6,6 +6,7 @@
 
 mod change;
 mod filter;
+mod restore;
 
 use std::collections::BTreeMap;
 
@@ -27,9 +28,13 @@ use crate::trace::Trace;
 use filter::Filter;
 
 pub use filter::FilterId;
+pub use restore::SimBackup;
 
 /// Maximum number of events at one instant. More mean that a core keeps returning a deadline in the past.
 const STEPS_AT_ONCE_MAX: u64 = 100_000;
+
+/// Time until a process that replaces itself runs again.
+const EXEC_TIME: wire::Duration = wire::Duration::from_millis(20);
 
 /// The size of the cluster, and how it is run.
 #[derive(Clone, Debug)]
@@ -114,6 +119,9 @@ pub struct SentMessage {
 pub const MASTER: Host = Host(0);
 pub const LOAD_BALANCER: Host = Host(1);
 pub const STORAGE: Host = Host(2);
+/// The name of jobs that older workers receive with `UNKNOWN_FIELD`.
+pub const NEWER_JOB: &[u8] = b"with a newer option";
+const UNKNOWN_FIELD: [u8; 2] = [30 << 2, 1];
 const FIRST_WORKER: usize = 3;
 
 impl World {
@@ -188,7 +196,7 @@ impl World {
     /// The master that leads.
     pub fn leader(&self) -> Option<Host> {
         let leads = |host: &Host| match &self.machines[host.0].process {
-            Some(Process::Master(shell)) => shell.core.is_ready(),
+            Some(Process::Master(shell)) => shell.core.is_ready() && !self.machines[host.0].is_former,
             _ => false,
         };
         self.masters().into_iter().find(leads)
@@ -308,7 +316,10 @@ impl World {
     }
 
     fn arrive(&mut self, envelope: Envelope) {
-        let Envelope { from, to, sender, mark, frames, .. } = envelope;
+        let Envelope { from, to, sender, mark, mut frames, .. } = envelope;
+        if self.machines[to.0].is_older_release && frames[0].windows(NEWER_JOB.len()).any(|bytes| bytes == NEWER_JOB) {
+            frames[0].extend(UNKNOWN_FIELD);
+        }
         self.trace.arrival(self.now, &self.machines[to.0].name, &self.machines[from.0].name, &frames[0], mark);
         let before = self.checker.before_arrival(&self.machines, from, to, &frames[0], self.now);
         self.turn(to, "message", |process, context| {
@@ -337,7 +348,9 @@ impl World {
             process.check_invariants();
         }
         self.trace.notes(self.now, &machine.name, process);
-        let TurnContext { sent, due, crashes_machine, halted, .. } = context;
+        let TurnContext { sent, due, crashes_machine, halted, starts_afresh, generation, .. } = context;
+        let starts_afresh = starts_afresh || process.is_outdated();
+        machine.generation = generation.unwrap_or(machine.generation);
         self.post(host, sent);
         let boots = self.machines[host.0].boots;
         for (at, number) in due {
@@ -350,6 +363,10 @@ impl World {
         if let Some(why) = halted {
             assert!(self.machines[host.0].is_corrupted, "a master without corrupt data halted: {why}");
             self.change(FaultStep::Crash { host });
+        }
+        if starts_afresh && self.machines[host.0].is_up() {
+            self.change(FaultStep::Crash { host });
+            self.plan(self.now + EXEC_TIME, FaultStep::Restart { host });
         }
         self.crash_if_writing(host);
         result

@@ -96,9 +96,12 @@ pub enum NodeStep {
     /// This boot of a worker has shut down and holds no chunks. The worker may come back.
     #[bilrost(tag(4), message)]
     Leave { boot: BootNonce },
+    /// This boot of a worker finishes its running chunks, and then starts the installed program. `Undrain` undoes it.
+    #[bilrost(tag(5), message)]
+    Restart { boot: BootNonce },
 }
 
-choice_record!(NodeStep, 1 - 4);
+choice_record!(NodeStep, 1 - 5);
 
 /// The body of `change_master`.
 #[derive(Clone, PartialEq, Eq, Debug, bilrost::Oneof)]

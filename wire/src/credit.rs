@@ -30,7 +30,13 @@ pub struct Credit {
     /// The end of the worker; `None` = it has none.
     #[bilrost(4)]
     pub ends_at: Option<Instant>,
+    /// The last `UNREADABLE_MAX` jobs that the worker could not decode. It holds none of their chunks.
+    #[bilrost(5)]
+    pub unreadable: Vec<JobId>,
 }
+
+/// No more commands than this are unacknowledged, so the credit that acknowledges an assignment lists its job.
+pub const UNREADABLE_MAX: usize = 64;
 
 /// The resources of a worker that no chunk holds.
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Message)]

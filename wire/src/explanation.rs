@@ -31,6 +31,9 @@ pub struct Explanation {
     /// Workers on which the job has only failed, and which get one chunk at a time.
     #[bilrost(9)]
     pub paused_workers: Vec<PausedWorker>,
+    /// Workers that cannot decode the job, and get none of its chunks.
+    #[bilrost(10)]
+    pub unreadable_on: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, bilrost::Oneof, bilrost::Message)]

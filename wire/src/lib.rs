@@ -13,6 +13,7 @@ mod account;
 pub mod allocator;
 pub mod array_results;
 mod bits;
+mod build;
 pub mod change;
 mod chunk;
 pub mod compress;
@@ -58,6 +59,7 @@ mod z85;
 
 pub use account::{AccountId, Audience, UserName, UserNameError};
 pub use bits::{bit, bits};
+pub use build::{BuildName, BuildNameError};
 pub use chunk::{ArraySpec, ArraySpecError, ChunkRange, ChunkSet};
 pub use doc::{FieldRow, KindRow};
 pub use error_code::ErrorCode;

@@ -1,6 +1,7 @@
-//! Layout of a log entry: the leader's time stamp, then the accepted requests as received.
+//! Layout of a log entry: the name of the build that wrote it, then a record with the leader's time stamp and the accepted
+//! requests as received. The place of the name never changes; the record belongs to that build.
 
-use crate::{DecodeError, Record, WallTime};
+use crate::{BuildName, DecodeError, Reader, Record, WallTime, Writer};
 
 #[derive(Debug, bilrost::Message)]
 struct LogEntry<'a> {
@@ -8,6 +9,19 @@ struct LogEntry<'a> {
     stamp: WallTime,
     #[bilrost(tag(2), encoding(unpacked<plainbytes>))]
     requests: Vec<&'a [u8]>,
+}
+
+/// Puts the name of a build before the record from `encode_entry`.
+pub fn with_build(build: &BuildName, record: &[u8]) -> Vec<u8> {
+    let mut to = Writer::new();
+    to.string(build.as_str().as_bytes()).raw(record);
+    to.bytes
+}
+
+/// Reverses `with_build`.
+pub fn split_build(data: &[u8]) -> Option<(BuildName, &[u8])> {
+    let mut from = Reader::new(data);
+    Some((BuildName::from_bytes(from.string().ok()?)?, from.rest()))
 }
 
 pub fn encode_entry<'a>(stamp: WallTime, frames: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {

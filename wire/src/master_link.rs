@@ -42,6 +42,12 @@ pub struct NodeNames {
     /// The version of the program. `MasterLink` sets it.
     #[bilrost(6)]
     pub version: String,
+    /// See `NodeRecord::next_build`.
+    #[bilrost(7)]
+    pub next_build: Option<crate::BuildName>,
+    /// See `NodeRecord::program_trouble`.
+    #[bilrost(8)]
+    pub program_trouble: Option<String>,
 }
 
 /// See the module documentation. Each method appends its actions to `actions`.

@@ -286,6 +286,8 @@ messages! {
         is_leader: bool;
         /// The generation of the cluster: see `RestoreRecord`.
         generation: u64;
+        /// The receiver is a worker that must finish its running chunks, and then start the installed program.
+        must_restart: bool;
     } body "None."
 
     /// Submits a job. Its uuid makes retries safe: a repeated submit is the same job.
@@ -699,6 +701,11 @@ messages! {
         /// A write of the sender has been pending for seconds.
         is_stalled: bool;
     } body "None."
+
+    /// Switches all masters to another build. Answered by `committed`; the masters then restart.
+    67 SwitchBuild "switch_build" from [Client] min 33 {
+        request: u64;
+    } body "The name of the build, in ASCII."
 }
 
 inbound! {
@@ -707,7 +714,7 @@ inbound! {
         WorkerStatus FileRequest Error NodeHello Lost LoadBalancerHeartbeat SubmitJob CancelJob RecordFile Query Watch
         ChangeMaster DropFiles PinFile ForgetJob ChangeNode LedgerCommand ReadOutput OutputRead ChangeAccess ShareJob
         ChangeJob SubmitGraph RequeueChunk ChunkRequeued SessionRequest SessionReply AdoptResults ExplainJob
-        JobExplained SignalChunk ChunkSignaled
+        JobExplained SignalChunk ChunkSignaled SwitchBuild
     }
 }
 

@@ -45,6 +45,10 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ("Read by nodes", &[
         ("ZG_JOIN", "The text of an invitation, instead of its file."),
         ("ZG_MASTERS", "Overrides the masters in the settings: `ENDPOINT KEY,ENDPOINT KEY`."),
+        ("ZG_LINK_PROGRAM", "If set, a master keeps a hard link to its program instead of a copy. Never overwrite that file in place."),
+        ("ZG_KEPT_FOR", "Set by `zg` for a kept program: the build that is installed."),
+        ("ZG_INSTALLED", "Set by `zg` when a node restarts itself: the path of the installed program."),
+        ("ZG_RESTART_FAILED", "Set by `zg` when a worker goes on with its old program: the reason."),
         ("ZG_LOG", "The log level, such as `debug` or `info,node=trace`."),
         ("CUDA_VISIBLE_DEVICES", "The GPUs that a worker offers."),
         ("TMPDIR", "Where a guest worker and `zg dev` keep their files."),

@@ -119,7 +119,7 @@ pub fn command() -> Command {
 }
 
 /// Runs a worker or one of its helper processes, with the arguments that follow the name of the program.
-pub fn main(arguments: Vec<OsString>) -> ExitCode {
+pub fn main(mut arguments: Vec<OsString>) -> ExitCode {
     match &arguments[..] {
         [word] if word == "slot" => slot::process::run(),
         #[cfg(feature = "remote")]
@@ -138,11 +138,20 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
             contain(what, Path::new(socket), &name.to_string_lossy())
         }
         _ => {
+            let is_check = arguments.pop_if(|last| last == program::CHECK_ONLY).is_some();
             let (common, matches) = program::parse(command(), arguments);
             let options = WorkerOptions::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-            program::execute(Role::Worker, || run(&common, &options)).into()
+            program::execute(Role::Worker, || if is_check { check(&common, &options) } else { run(&common, &options) })
+                .into()
         }
     }
+}
+
+fn check(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {
+    slot::check_kernel()?;
+    options.load(&common.settings(Role::Worker)?)?;
+    println!("{}", program::CHECK_PASSED);
+    Ok(())
 }
 
 fn run(common: &RoleArguments, options: &WorkerOptions) -> Result<(), ShellError> {

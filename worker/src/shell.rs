@@ -178,6 +178,9 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
             shell.step(Event::DiskStalled { is_stalled })?;
         }
         membership = shell.endpoint.check_membership(shell.core.master_link());
+        if membership.is_ok() && shell.core.may_restart() {
+            membership = Err(node::StartInstalled.into());
+        }
         exporter.publish(|to| {
             shell.report_metrics(to);
             shell.endpoint.traffic().write_metrics(to);
@@ -187,7 +190,9 @@ pub fn run(config: &Config) -> Result<(), ShellError> {
     shell.wind_down()?;
     let Shell { core, mut endpoint, runs, inputs, directory, .. } = shell;
     drop(runs);
-    for (to, frame) in core.farewell() {
+    // A worker that restarts stays registered, so that it is shown as lost if it does not come back.
+    let is_restarting = membership.as_ref().is_err_and(|why| why.is::<node::StartInstalled>()) && !stop.requested();
+    for (to, frame) in if is_restarting { core.stopped_notices() } else { core.farewell() } {
         // If this message is lost, the peers detect the missing heartbeats.
         let _ = endpoint.send(to, frame);
     }
@@ -222,6 +227,7 @@ fn settings(config: &Config, identity: &NodeIdentity, certificate: &Certificate,
         memory: config.memory.unwrap_or_else(machine_memory),
         load_balancers: servers(&config.loadbalancers),
         grace_max: config.grace_max,
+        program_trouble: node::program::restart_failure(),
         idle_max: config.guest.as_ref().and_then(|guest| guest.idle_max),
         leaderless_max: config.guest.as_ref().map(|_| GUEST_LEADERLESS_MAX),
         ..CoreConfig::new(identity.node, identity.boot, config.slots.unwrap_or(cpus).max(1))

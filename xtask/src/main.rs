@@ -6,6 +6,7 @@ mod dist;
 mod manual;
 mod mutants;
 mod nemesis;
+mod release;
 mod screenshot;
 mod setup;
 mod test;
@@ -21,6 +22,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   tools       run the Python packages, tools for Slurm and generated API clients against a cluster (as root), as CI does
   release-check
               run the checks that take more than a minute each (as root); with names, only those of zg/tests/deploy
+  release     record this commit as a release, in releases/VERSION
   tidy        check what the compiler does not: dependencies between crates, pure cores, names, documents, format
   mutants     check that the simulator finds known bugs; with a bug's number, trace the seed that finds it
   nemesis     kill, pause and disconnect the processes of a real cluster under load, and check its guarantees (as root):
@@ -29,6 +31,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
               --seed N        seed for the choice of faults [default: random]
               --out DIR       where to write the report
               --programs DIR  use the binaries in DIR instead of building them
+              --from COMMIT   begin with that commit, upgrade and downgrade under load, and restore a backup
   setup       install what the tests need: Debian packages, schemathesis, cargo-nextest, clippy, rustfmt
   dist        build the released program, and in target/dist: tarball, deb, wheel, image (as root) [default: all]
   manual      build the manual in target/manual
@@ -46,6 +49,7 @@ fn main() -> ExitCode {
         ["test"] => test::test(),
         ["tools"] => test::tools(),
         ["release-check", ref parts @ ..] => test::release_check(parts),
+        ["release"] => release::release(),
         ["tidy"] => tidy::tidy(),
         ["mutants", ref options @ ..] => mutants::mutants(options),
         ["nemesis", ref options @ ..] => nemesis::nemesis(options),

@@ -13,6 +13,7 @@ mod network;
 mod plot;
 mod process;
 mod report;
+mod years;
 
 use crate::{Result, cluster, is_root, output, read, write};
 use fastrand::Rng;
@@ -24,6 +25,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use years::{Acknowledged, Builds};
 
 /// The longest time between the recovery of the cluster and the next fault.
 const PAUSE_MAX_MS: u64 = 3_000;
@@ -33,6 +35,9 @@ const FAULT_MS: std::ops::Range<u64> = 1_000..10_000;
 /// How long the load runs before the first fault and after the last one.
 const QUIET: Duration = Duration::from_secs(3);
 
+/// The default faults with `--from`. None of them excuses a second run of a chunk.
+const FAULTS_OF_SWITCHES: &str = "switch,switch,switch,kill-leader,kill-masters,pause-leader";
+
 struct Options {
     length: Duration,
     faults: Vec<Fault>,
@@ -40,13 +45,17 @@ struct Options {
     out: PathBuf,
     /// Directory with prebuilt binaries; `None` = build them.
     programs: Option<PathBuf>,
+    /// The commit with which the cluster begins.
+    from: Option<String>,
 }
 
 impl Options {
     fn parse(words: &[&str]) -> Result<Options> {
         let out = crate::target()?.join("nemesis");
-        let (length, faults) = (Duration::from_secs(120), Fault::all().collect());
-        let mut options = Options { length, faults, seed: None, out, programs: None };
+        let (length, faults) = (Duration::from_secs(120), Vec::new());
+        let mut options = Options { length, faults, seed: None, out, programs: None, from: None };
+        let parse_faults =
+            |list: &str| list.split(',').map(Fault::parse).collect::<Result<Vec<_>>>().map(|it| it.concat());
         for pair in words.chunks(2) {
             let &[flag, value] = pair else { return Err(format!("{} needs a value", pair[0])) };
             let number = || value.parse::<u64>().map_err(|_| format!("{flag} needs a number, not `{value}`"));
@@ -54,12 +63,20 @@ impl Options {
             let path = || std::path::absolute(value).map_err(|error| format!("{flag} {value}: {error}"));
             match flag {
                 "--seconds" => options.length = Duration::from_secs(number()?),
-                "--faults" => options.faults = value.split(',').map(Fault::parse).collect::<Result<Vec<_>>>()?.concat(),
+                "--faults" => options.faults = parse_faults(value)?,
+                "--from" => options.from = Some(value.to_owned()),
                 "--seed" => options.seed = Some(number()?),
                 "--out" => options.out = path()?,
                 "--programs" => options.programs = Some(path()?),
                 _ => return Err(format!("unknown option {flag}")),
             }
+        }
+        let is_switch = |fault: &Fault| fault.kind == Kind::Switch;
+        match (&options.from, options.faults.is_empty()) {
+            (Some(_), true) => options.faults = parse_faults(FAULTS_OF_SWITCHES)?,
+            (None, true) => options.faults = Fault::all().filter(|fault| !is_switch(fault)).collect(),
+            (None, false) if options.faults.iter().any(is_switch) => return Err("a switch needs --from COMMIT".into()),
+            (_, false) => {}
         }
         Ok(options)
     }
@@ -113,24 +130,43 @@ pub(crate) fn run_inside(words: &[&str]) -> Result {
 }
 
 /// Runs a cluster under load, injects faults, and copies its logs to the report. Returns a message for each process that ended
-/// unexpectedly.
+/// unexpectedly, and for each fault of the restore.
 fn run_cluster(options: &Options, seed: u64, programs: &Path) -> Result<Vec<String>> {
-    let mut machines = Machines::start(programs)?;
+    let mut builds = options.from.as_ref().map(|commit| Builds::prepare(commit, programs)).transpose()?;
+    let first = builds.as_ref().map_or(programs.join("zg"), |builds| builds.0[0].clone());
+    let mut machines = Machines::start(programs, &first)?;
+    let (journal, mut starts_before_restore) = (options.out.join("journal.txt"), None);
     let result = Load::start(programs, &options.out).and_then(|mut load| {
-        inject_faults(options, seed, &mut machines, &mut load)?;
-        load.finish()
+        let backup = inject_faults(options, seed, &mut machines, &mut load, builds.as_mut())?;
+        load.finish()?;
+        let Some((backup, builds)) = backup.zip(builds) else { return Ok(Vec::new()) };
+        starts_before_restore = Some(read(&journal)?);
+        backup.restore(&mut machines, &builds.0[0])
     });
     machines.copy_logs(&options.out);
-    result.and_then(|()| machines.stop())
+    let errors = [result?, machines.stop()?].concat();
+    // The chunks that had not ended at the backup have run again after the restore, as they must.
+    starts_before_restore.map_or(Ok(()), |starts| write(&journal, starts))?;
+    Ok(errors)
 }
 
+/// With two builds, also writes a backup after the first switch, and returns it.
 #[expect(clippy::disallowed_methods, reason = "only cores must not read the clock")]
-fn inject_faults(options: &Options, seed: u64, machines: &mut Machines, load: &mut Load) -> Result {
+fn inject_faults(
+    options: &Options,
+    seed: u64,
+    machines: &mut Machines,
+    load: &mut Load,
+    mut builds: Option<&mut Builds>,
+) -> Result<Option<Acknowledged>> {
+    let mut backup = None;
     let mut random = Rng::with_seed(seed);
     let begun = Instant::now();
     std::thread::sleep(QUIET);
     let mut plan = Vec::new();
-    while begun.elapsed() < options.length {
+    // There is at least one upgrade and one downgrade.
+    let mut switches_due = if options.faults.iter().any(|fault| fault.kind == Kind::Switch) { 2_u32 } else { 0 };
+    while begun.elapsed() < options.length || switches_due > 0 {
         if plan.is_empty() {
             // No fault is repeated before all have been injected.
             plan.clone_from(&options.faults);
@@ -139,16 +175,28 @@ fn inject_faults(options: &Options, seed: u64, machines: &mut Machines, load: &m
         let fault = plan.pop().expect("there is at least one fault");
         machines.wait_until_complete()?;
         std::thread::sleep(Duration::from_millis(random.u64(..PAUSE_MAX_MS)));
-        let targets = inject(fault, machines, load, &mut random)?;
+        let targets = inject(fault, machines, load, builds.as_deref_mut(), &mut random)?;
+        if fault.kind == Kind::Switch {
+            switches_due = switches_due.saturating_sub(1);
+            if backup.is_none() {
+                backup = Some(Acknowledged::back_up(machines)?);
+            }
+        }
         println!("{:>4} s  {} ({targets})", begun.elapsed().as_secs(), fault.name());
     }
     machines.wait_until_complete()?;
     std::thread::sleep(QUIET);
-    machines.wait_until_complete()
+    machines.wait_until_complete().map(|()| backup)
 }
 
 /// Injects a fault, waits for its end, and returns the names of the affected processes.
-fn inject(fault: Fault, machines: &mut Machines, load: &mut Load, random: &mut Rng) -> Result<String> {
+fn inject(
+    fault: Fault,
+    machines: &mut Machines,
+    load: &mut Load,
+    builds: Option<&mut Builds>,
+    random: &mut Rng,
+) -> Result<String> {
     let (leader, primary) = (machines.find("is_leader")?, machines.find("is_primary")?);
     let followers: Vec<&str> = MASTERS.into_iter().filter(|name| *name != leader).collect();
     let mut one_of = |names: &[&'static str]| names[random.usize(..names.len())];
@@ -176,12 +224,13 @@ fn inject(fault: Fault, machines: &mut Machines, load: &mut Load, random: &mut R
         Kind::OneWay if random.bool() => network::cut(&others, &targets)?,
         Kind::OneWay => network::cut(&targets, &others)?,
         Kind::DiskFull => disks().try_for_each(|disk| disk::fill(&disk))?,
+        Kind::Switch => builds.expect("the options were checked").switch(machines, random)?,
     }
-    if fault.kind != Kind::Kill {
+    if ![Kind::Kill, Kind::Switch].contains(&fault.kind) {
         std::thread::sleep(Duration::from_millis(random.u64(FAULT_MS)));
     }
     match fault.kind {
-        Kind::Kill => {}
+        Kind::Kill | Kind::Switch => {}
         Kind::Pause => machines.signal(&targets, "CONT")?,
         Kind::Partition | Kind::OneWay => network::heal()?,
         Kind::DiskFull => disks().try_for_each(|disk| disk::free(&disk))?,

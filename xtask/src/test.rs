@@ -26,7 +26,7 @@ pub(crate) fn test() -> Result {
 }
 
 /// Runs the checks that take more than a minute each: the released packages in other systems, the recorded
-/// answers of Slurm, the tests in `zg/tests/cluster/release.rs`, and longer fuzzing. `parts` selects among the first.
+/// answers of Slurm, upgrades from the last release, the tests in `zg/tests/cluster/release.rs`, and longer fuzzing. `parts` selects among the first.
 pub(crate) fn release_check(parts: &[&str]) -> Result {
     if !is_root()? {
         return Err("`cargo xtask release-check` needs root, because it mounts small disks".into());
@@ -42,6 +42,8 @@ pub(crate) fn release_check(parts: &[&str]) -> Result {
     setup::install(setup::MPI)?;
     run("/usr/bin/python3", &[SLURM_CASES, "slurm"])?;
     build()?;
+    let programs = target()?.join("debug").to_string_lossy().into_owned();
+    nemesis::nemesis(&["--from", &crate::release::newest_commit()?, "--programs", &programs])?;
     let nextest = "nextest run --locked --workspace --filterset";
     execute(cargo(nextest).args(["test(/^release::/)", "--ignore-default-filter"]))?;
     execute(cargo(nextest).arg("package(fuzz) and test(survives)").env("BOLERO_RANDOM_TEST_TIME_MS", "60000"))

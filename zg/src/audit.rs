@@ -6,7 +6,7 @@ use std::path::Path;
 
 use clap::Subcommand;
 use ledger::action::text::hex;
-use ledger::journal::{JournalError, JournalRecord, LedgerInput, Replay};
+use ledger::journal::{Audit, JournalError, JournalRecord, LedgerInput};
 use serde_json::json;
 use wire::ErrorCode;
 use wire::record::RestoreRecord;
@@ -35,7 +35,8 @@ pub enum AuditCommand {
     /// Verify the ledger's history
     ///
     /// Replays the ledger's whole journal on this machine, and checks every signature, sum and hash. The last hash must
-    /// match the masters' hash, and the history must contain the last record that this machine has verified before.
+    /// match the masters' hash, and the history must contain the last record that this machine has verified before. If an
+    /// upgrade has changed the rules, only the hashes of the records before it are checked.
     Audit {
         /// Go on although a restore has dropped records
         #[arg(long)]
@@ -99,35 +100,41 @@ fn audit(context: &Context, at: Option<u64>, accepts_restore: bool) -> CommandRe
     if verified.number > present {
         return Err(rewritten(verified.number));
     }
-    let (mut replay, mut commands, mut position, mut rest) = (Replay::default(), 0, 0, Vec::new());
-    while replay.number() < last {
+    let (mut audit, mut commands, mut position, mut rest) = (Audit::default(), 0, 0, Vec::new());
+    while audit.number() < last {
         let bytes = connection.journal(position)?;
         if bytes.is_empty() {
-            let message = format!("the masters' journal ends at record {}", replay.number());
+            let message = format!("the masters' journal ends at record {}", audit.number());
             return Err(Failure::new(ErrorCode::JournalIncomplete, message));
         }
         position += bytes.len() as u64;
         rest.extend(bytes);
         let mut unread = &rest[..];
-        let damaged =
-            |error| Failure::new(ErrorCode::JournalDamaged, format!("the masters' journal is damaged: {error}"));
-        if replay.number() < verified.number {
-            commands += take_records(&mut replay, &mut unread, verified.number.min(last)).map_err(damaged)?;
-            if replay.number() == verified.number && VerifiedRecord::of(&replay, verified.generation) != verified {
+        if audit.number() < verified.number {
+            commands += take_records(&mut audit, &mut unread, verified.number.min(last)).map_err(damaged)?;
+            if audit.number() == verified.number && VerifiedRecord::of(&audit, verified.generation) != verified {
                 return Err(rewritten(verified.number));
             }
         }
-        commands += take_records(&mut replay, &mut unread, last).map_err(damaged)?;
+        commands += take_records(&mut audit, &mut unread, last).map_err(damaged)?;
         rest = unread.to_vec();
     }
-    let found = replay.ledger.as_ref().map(|ledger| hex(&ledger.hash()));
-    if last == present && found.as_deref() != ledger["hash"].as_str() {
+    if last == present && ledger["hash"] != hex(&audit.hash()) {
         let message = format!("the journal does not match the ledger: the hashes differ at record {last}");
         return Err(Failure::new(ErrorCode::JournalDifferent, message));
     }
-    let newest = if last > verified.number { VerifiedRecord::of(&replay, generation) } else { verified };
+    let newest = if last > verified.number { VerifiedRecord::of(&audit, generation) } else { verified };
+    let replayed_from = audit.replayed_from;
+    let hint = "Audit with the zg of the masters' release. Before an upgrade, --at needs the release of that time";
+    let ledger = audit.ledger().map_err(|error| damaged(error).hint(hint))?;
+    let ledger = ledger.ok_or_else(|| Failure::new(ErrorCode::JournalUnknown, "there is no record to verify"))?;
+    ledger.check_invariants();
     VerifiedRecord { generation, ..newest }.write(&memory)?;
-    report(context, replay, commands)
+    report(context, &ledger, commands, replayed_from)
+}
+
+fn damaged(error: JournalError) -> Failure {
+    Failure::new(ErrorCode::JournalDamaged, format!("the masters' journal is damaged: {error}"))
 }
 
 /// Says which records a restore has dropped. `verified` is the last one that this machine has seen.
@@ -135,7 +142,7 @@ fn loss_text(restore: &RestoreRecord, verified: u64) -> String {
     let (first, until) = (restore.journal_record + 1, local_time(restore.kept_until));
     let seen =
         if verified >= first { format!(". This machine had verified them up to {verified}") } else { String::new() };
-    format!("the cluster was restored to its state of {until}, and the records from {first} on were lost{seen}")
+    format!("the cluster was restored to its state of {until}, and any records from {first} on were lost{seen}")
 }
 
 /// The newest record that an audit has verified. Masters that change an earlier one cannot get the same hash.
@@ -150,12 +157,8 @@ struct VerifiedRecord {
 }
 
 impl VerifiedRecord {
-    fn of(replay: &Replay, generation: u64) -> Self {
-        Self {
-            number: replay.number(),
-            hash: replay.ledger.iter().map(|ledger| hex(&ledger.hash())).collect(),
-            generation,
-        }
+    fn of(audit: &Audit, generation: u64) -> Self {
+        Self { number: audit.number(), hash: hex(&audit.hash()), generation }
     }
 
     fn read(path: &Path) -> Result<Self, Failure> {
@@ -184,27 +187,27 @@ impl VerifiedRecord {
     }
 }
 
-fn report(context: &Context, replay: Replay, commands: u64) -> CommandResult {
-    let unknown = || Failure::new(ErrorCode::JournalUnknown, "there is no record to verify");
-    let ledger = replay.ledger.ok_or_else(unknown)?;
-    ledger.check_invariants();
+fn report(context: &Context, ledger: &ledger::Ledger, commands: u64, replayed_from: Option<u64>) -> CommandResult {
     let (number, hash, height) = (ledger.number(), hex(&ledger.hash()), ledger.height());
-    let value = json!({"number": number, "hash": hash, "height": height, "commands": commands});
+    let value = json!({"number": number, "hash": hash, "height": height, "commands": commands, "replayed_from": replayed_from.unwrap_or(1)});
     context.output.value("audit", value, || {
-        format!("{number} records verified: {commands} signed commands, {height} blocks\nhash {hash}\n")
+        let note =
+            |first| format!("The masters changed the rules at record {first}. Before it, only hashes were checked\n");
+        let note = replayed_from.map(note).unwrap_or_default();
+        format!("{number} records verified: {commands} signed commands, {height} blocks\nhash {hash}\n{note}")
     });
     Ok(0)
 }
 
 /// Replays the complete records up to record `last`, skipping those already replayed. Returns the number of commands.
-fn take_records(replay: &mut Replay, from: &mut &[u8], last: u64) -> Result<u64, JournalError> {
+fn take_records(audit: &mut Audit, from: &mut &[u8], last: u64) -> Result<u64, JournalError> {
     let mut commands = 0;
-    while replay.number() < last
+    while audit.number() < last
         && let Some(record) = JournalRecord::decode(from)
     {
-        if record.number > replay.number() {
+        if record.number > audit.number() {
             commands += u64::from(matches!(record.input, LedgerInput::Command(_)));
-            replay.take(record)?;
+            audit.take(record)?;
         }
     }
     Ok(commands)

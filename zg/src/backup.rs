@@ -11,7 +11,7 @@ use clap::Args;
 use client::quantity::size_text;
 use client::{Connection, ReadError};
 use master::core::state::State;
-use master::core::{Backup, decode_snapshot};
+use master::core::{Backup, SnapshotHeader, decode_snapshot};
 use serde_json::json;
 use wire::{ErrorCode, FileAddress, FileId, Hash};
 
@@ -45,21 +45,25 @@ impl BackupCommand {
         let mut connection = context.connect()?;
         connection.catch_signals();
         let bytes = connection.read_backup()?;
-        let (_, state, _) = read(&bytes[..], &self.file)?;
+        let backup = Backup::read(&bytes[..]).map_err(|error| Failure::unreadable(&self.file, &error))?;
+        let index = SnapshotHeader::decode(&backup.snapshot).map_err(client::ClientError::from)?.index;
+        // The masters may be newer than this program, which then cannot list the jobs and files.
+        let state = state_of(&backup, &self.file).map(|(state, _)| state);
+        let jobs = state.as_ref().ok().map(|state| state.jobs.len());
         file.write_all(&bytes).map_err(failed)?;
         let (copied, missing) = match self.files {
-            true => copy_files(&mut connection, &state, file.as_file_mut(), &self.file)?,
+            true => copy_files(&mut connection, &state?, file.as_file_mut(), &self.file)?,
             false => (0, Vec::new()),
         };
         let size = file.as_file().sync_all().and_then(|()| file.stream_position()).map_err(failed)?;
         file.persist(&path).map_err(|error| failed(error.error))?;
         File::open(dir).and_then(|dir| dir.sync_all()).map_err(failed)?;
         connection.note_backup()?;
-        let (jobs, index) = (state.jobs.len(), state.index);
         let value = json!({ "file": path, "bytes": size, "index": index, "jobs": jobs, "files": copied });
         context.output.value("backup", value, || {
             let files = if self.files { format!("{copied} stored files") } else { "no stored files".into() };
             let (file, size) = (quoted(&self.file), size_text(size));
+            let jobs = jobs.map_or("all".into(), |count| count.to_string());
             format!("wrote {file} ({size}): {jobs} jobs, {files}. It has the keys of the cluster: keep it secret\n")
         });
         let Some(first) = missing.first() else { return Ok(0) };
@@ -68,12 +72,20 @@ impl BackupCommand {
     }
 }
 
-/// Reads the beginning of a backup. Also returns its state, and the term of that state.
-pub fn read(from: impl Read, path: &Path) -> Result<(Backup, State, u64), Failure> {
+/// Reads the beginning of a backup. Also returns its state, and the header of that state.
+pub fn read(from: impl Read, path: &Path) -> Result<(Backup, State, SnapshotHeader), Failure> {
     let backup = Backup::read(from).map_err(|error| Failure::unreadable(path, &error))?;
-    let unreadable = |error| Failure::unreadable(path, &io::Error::other(format!("its state is unreadable: {error}")));
-    let (state, term) = decode_snapshot(&backup.snapshot).map_err(unreadable)?;
-    Ok((backup, state, term))
+    let (state, header) = state_of(&backup, path)?;
+    Ok((backup, state, header))
+}
+
+fn state_of(backup: &Backup, path: &Path) -> Result<(State, SnapshotHeader), Failure> {
+    decode_snapshot(&backup.snapshot).map_err(|error| {
+        let hint =
+            SnapshotHeader::decode(&backup.snapshot).map(|header| format!("Use the zg of build {}", header.writer));
+        let error = io::Error::other(format!("its state is unreadable: {error}"));
+        Failure::unreadable(path, &error).hint(hint.unwrap_or_default())
+    })
 }
 
 /// Appends the files of a state. Returns their number, and the reason for each that still exists but cannot be read.

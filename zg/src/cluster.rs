@@ -67,6 +67,11 @@ pub enum ClusterCommand {
     ///
     /// Storage nodes then also delete the files that were stored after the backup.
     ResumeDeletion,
+    /// Switch all masters to the build that is installed on them, whether it is newer or older
+    ///
+    /// First install zg on each master and restart it; it goes on with the build that it had. `zg status` shows when all
+    /// are ready. If the installed build cannot load the cluster's state, nothing changes. Running chunks go on.
+    Upgrade,
 }
 
 /// The names and addresses of the nodes other than masters.
@@ -105,6 +110,7 @@ impl ClusterCommand {
             Self::Move { endpoint, key, dirs } => {
                 restore::move_master(context, &wire::MasterAddress { endpoint, key }, dirs)
             }
+            Self::Upgrade => super::upgrade::upgrade(context),
             Self::ResumeDeletion => {
                 let was_paused = context.connect()?.resume_deletion()?;
                 let text = if was_paused { "deletion is resumed" } else { "deletion was not paused" };

@@ -22,6 +22,7 @@ use super::layout::{self, Layout, Pretence, WorkerChoices};
 use super::ledger;
 use super::output::{eprint, print, quoted};
 use super::supervisor::{Processes, Signals};
+use super::upgrade::{self, NextBuild};
 
 #[derive(Args)]
 pub struct DevCommand {
@@ -169,7 +170,7 @@ fn run(
     let expected = |processes: &Processes| -> Vec<NodeId> {
         members().filter(|node| !processes.is_removed(&node.name)).map(|node| node.node).collect()
     };
-    while !can_run(&mut connection, &expected(processes))? {
+    while !(runs_own_build(&mut connection)? && can_run(&mut connection, &expected(processes))?) {
         if signals.wait(Some(PROBE_INTERVAL)) {
             return Ok(());
         }
@@ -228,6 +229,19 @@ fn run(
         }
         was_low = free < needed;
     }
+}
+
+/// Switches the masters of a cluster from another build to this one, as soon as all have it. Returns false until then.
+fn runs_own_build(connection: &mut Connection) -> Result<bool, Failure> {
+    let (Ok(status), Ok(nodes)) = (connection.status(), connection.nodes()) else { return Ok(false) };
+    let own = master::shell::programs::own_build();
+    let is_ready = |next: &NextBuild| next.build == *own && next.lacking.is_empty();
+    if NextBuild::of(&nodes, status.build.as_ref()).iter().any(is_ready) {
+        eprint(&format!("switching the cluster to build {own}\n"));
+        upgrade::switch(connection, own)
+            .map_err(|failure| failure.hint("Use the zg that ran it before, or a new --dir"))?;
+    }
+    Ok(status.build.as_ref() == Some(own))
 }
 
 /// What stopping the cluster now would cost; `None` = nothing.

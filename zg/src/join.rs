@@ -68,7 +68,7 @@ impl JoinCommand {
     /// Replaces this process by the program of the role. Returns only if that fails.
     fn become_role(&self, invitation: Invitation) -> Failure {
         let PlaceArguments { dir, address, name } = &self.place;
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = Command::new(node::program::installed_path());
         command.arg0(format!("zg-{}", invitation.role)).args(self.worker.to_arguments());
         let given = [
             ("--dir", dir.as_deref()),

@@ -57,6 +57,7 @@ mod token;
 mod top;
 mod transfer;
 mod unread;
+mod upgrade;
 mod usage;
 mod user;
 mod wait;

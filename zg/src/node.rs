@@ -39,6 +39,20 @@ pub enum NodeCommand {
         /// Name of the node, or the beginning of its ID
         node: String,
     },
+    /// Let workers finish their running chunks, and then start the installed program
+    ///
+    /// They take no new chunks meanwhile. `zg node undrain` cancels the restart.
+    Restart {
+        /// Name of the worker, or the beginning of its ID
+        #[arg(required_unless_present = "all")]
+        node: Option<String>,
+        /// Restart all workers except guests
+        #[arg(long, conflicts_with = "node")]
+        all: bool,
+        /// Wait until they have restarted
+        #[arg(long)]
+        wait: bool,
+    },
     /// Remove a node that will never come back
     ///
     /// Its key is refused from now on. Files that a storage node had are copied again from other nodes.
@@ -68,6 +82,7 @@ impl NodeCommand {
             Self::Info { node } => info(context, &node),
             Self::Drain { node, wait } => drain(context, &node, wait),
             Self::Undrain { node } => undrain(context, &node),
+            Self::Restart { node, wait, all: _ } => super::upgrade::restart(context, node.as_deref(), wait),
             Self::Forget { node, force } => forget(context, &node, force),
             Self::RemoveMaster { node } => remove_master(context, &node),
         }
@@ -111,6 +126,7 @@ fn list(context: &Context) -> CommandResult {
 
 pub fn state_word(node: &NodeRecord) -> &'static str {
     match node.state {
+        NodeState::Up if node.is_restarting => "restarting",
         NodeState::Up if node.health.disk != DiskState::Ok => node.health.disk.word(),
         NodeState::Up if node.health.is_suspect => "suspect",
         state => state.word(),

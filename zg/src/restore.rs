@@ -9,6 +9,7 @@ use clap::Args;
 use client::{Cluster, Connection};
 use master::core::Backup;
 use master::core::state::{State, UsedNumbers};
+use master::shell::programs::own_build;
 use master::shell::{RestoreError, StoppedMaster};
 use node::directory::{ProcessDir, SETTINGS, default_dir, host_name, state_dir};
 use node::settings::Server;
@@ -51,6 +52,24 @@ pub struct RestoreCommand {
     /// Only store the files of the backup; do this when the restored cluster runs
     #[arg(long, conflicts_with_all = ["before", "dir", "address"])]
     files: bool,
+}
+
+/// The state that a restore continues from.
+struct SavedState {
+    state: State,
+    used: UsedNumbers,
+    is_of_other_build: bool,
+}
+
+impl SavedState {
+    /// Returns the first state of the next generation, and its term. See `State::begin_generation`.
+    fn revive(mut self, master: NodeId, operator: AdmittedKey, seen: UsedNumbers) -> (State, u64) {
+        let term = self.state.begin_generation(master, operator, self.used, seen, Clock::new().wall());
+        if self.is_of_other_build {
+            self.state.change_rules();
+        }
+        (self.state, term)
+    }
 }
 
 /// The result of a restore.
@@ -124,24 +143,25 @@ impl RestoreCommand {
             self.in_place(&master_in(&self.source).ok_or_else(|| no_master(&self.source))?, None)?
         } else {
             let file = File::open(&self.source).map_err(|error| Failure::unreadable(&self.source, &error))?;
-            let (backup, mut state, term) = backup::read(BufReader::new(file), &self.source)?;
+            let (backup, mut state, header) = backup::read(BufReader::new(file), &self.source)?;
             state.recovery.backed_up_at = Some(state.stamp);
             if let Some(before) = self.before.filter(|before| *before <= state.index) {
                 let message = format!("the backup includes entry {before}: it ends at entry {}", state.index);
                 return Err(Failure::usage(message).hint("Use an older backup, or the data directory of a master"));
             }
-            let (dir, used) =
-                (self.dir.clone().unwrap_or_else(|| default_dir("server")), UsedNumbers::of(&state, term));
+            let dir = self.dir.clone().unwrap_or_else(|| default_dir("server"));
+            let used = UsedNumbers::of(&state, header.term);
+            let saved = SavedState { state, used, is_of_other_build: header.writer != *own_build() };
             match master_in(&dir) {
-                Some(settings) => self.in_place(&settings, Some((state, used)))?,
-                None => self.as_new_server(&dir, &backup, state, used)?,
+                Some(settings) => self.in_place(&settings, Some(saved))?,
+                None => self.as_new_server(&dir, &backup, saved)?,
             }
         };
         report(context, &restored)
     }
 
     /// Gives an existing master the state of a backup, or its own.
-    fn in_place(&self, settings: &Path, backup: Option<(State, UsedNumbers)>) -> Result<Restored, Failure> {
+    fn in_place(&self, settings: &Path, backup: Option<SavedState>) -> Result<Restored, Failure> {
         let (config, certificate, node) = load_master(settings)?;
         let owner = fs::metadata(&config.dir).map_err(|error| Failure::io(&config.dir, &error))?.uid();
         if owner != rustix::process::geteuid().as_raw() {
@@ -149,12 +169,14 @@ impl RestoreCommand {
             return Err(Failure::usage(message).hint("Run this command as that user"));
         }
         let master = StoppedMaster::open(&config.dir)?;
-        let (mut state, used, seen) = match backup {
+        let (seen, saved) = match backup {
             // Its own data may be what is broken.
-            Some((state, used)) => (state, used, master.read(None).map_or(used, |(_, own)| own)),
-            None => master.read(self.before).map(|(state, used)| (state, used, used))?,
+            Some(saved) => (master.read(None).map_or(saved.used, |(_, own)| own), saved),
+            None => master
+                .read(self.before)
+                .map(|(state, used)| (used, SavedState { state, used, is_of_other_build: false }))?,
         };
-        if !state.members.contains_key(&node) {
+        if !saved.state.members.contains_key(&node) {
             let message =
                 format!("{} is of another cluster than {}, or has joined later", config.name, quoted(&self.source));
             return Err(
@@ -167,7 +189,7 @@ impl RestoreCommand {
         }
         let now = Clock::new().wall();
         let operator = dir.0.join(format!("operator-{}", now.0 / 1_000_000));
-        let term = state.begin_generation(node, new_operator(&operator)?, used, seen, now);
+        let (state, term) = saved.revive(node, new_operator(&operator)?, seen);
         let [endpoint, _] = endpoints_of(&config);
         let masters = masters_line(&[Server { endpoint, key: certificate.public }]);
         layout::write(&operator.join("cluster.toml"), &masters, 0o600)?;
@@ -176,13 +198,7 @@ impl RestoreCommand {
     }
 
     /// Creates a server whose master is that of the backup. Its other processes are new.
-    fn as_new_server(
-        &self,
-        dir: &Path,
-        backup: &Backup,
-        mut state: State,
-        used: UsedNumbers,
-    ) -> Result<Restored, Failure> {
+    fn as_new_server(&self, dir: &Path, backup: &Backup, saved: SavedState) -> Result<Restored, Failure> {
         let dir = layout::open_kept(dir)?;
         if dir.join("cluster.toml").exists() {
             return Err(
@@ -196,7 +212,8 @@ impl RestoreCommand {
             &certificate.with("role", Role::Master).with("node", backup.node).with("name", &backup.name),
         )?;
         // The state is written before the settings: without it, the master would found an empty cluster.
-        let term = state.begin_generation(backup.node, new_operator(&dir)?, used, used, Clock::new().wall());
+        let seen = saved.used;
+        let (state, term) = saved.revive(backup.node, new_operator(&dir)?, seen);
         let master = StoppedMaster::open(&own.0)?;
         master.replace(backup.node, &state, term).map_err(|error| Failure::io(&own.0, &error))?;
         drop(lock);

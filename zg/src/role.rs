@@ -42,6 +42,17 @@ fn find(word: &str) -> Option<&'static BuiltInRole> {
     ROLES.iter().find(|known| known.role.word() == word)
 }
 
+/// Fails if this program would refuse the settings of a role that a server runs.
+pub fn check_settings(role: Role, path: &Path) -> Result<(), String> {
+    match role {
+        Role::LoadBalancer => loadbalancer::config::Config::load(path).map(drop).map_err(|error| error.to_string()),
+        Role::Storage => storage::Config::load(path).map(drop).map_err(|error| error.to_string()),
+        #[cfg(feature = "gateway")]
+        Role::Gateway => gateway::Config::load(path).map(drop).map_err(|error| error.to_string()),
+        _ => Ok(()),
+    }
+}
+
 /// True if this program contains the role.
 pub fn is_built_in(role: Role) -> bool {
     find(role.word()).is_some()

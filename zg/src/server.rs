@@ -1,7 +1,7 @@
 //! `zg server`: a master, a load balancer, a storage node and a gateway under one supervisor.
 //!
 //! The directory of a server has one subdirectory for each role. That of the first server is also the operator's cluster
-//! directory.
+//! directory. All roles run the build that the master runs, which differs from the installed one until an upgrade.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use client::{Cluster, Connection};
+use master::shell::programs::{self, KeptProgram};
 use node::directory::{ProcessDir, default_dir, host_name};
 use node::join::JoinOptions;
 use node::program::{EXIT_CODE_REMOVED, PlaceArguments};
 use node::settings::Server;
 use node::{Announcer, Clock, Invitation};
-use wire::{ErrorCode, NodeId, Role};
+use wire::{BuildName, ErrorCode, NodeId, Role};
 
 use super::cluster::use_new_cluster;
 use super::context::{CommandResult, Context};
@@ -31,6 +32,9 @@ pub const SERVER_ROLES: [Role; 4] = [Role::Master, Role::LoadBalancer, Role::Sto
 
 /// Pause between two checks of a server that is not ready after `READY_TIMEOUT`.
 const LATE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Pause between two checks whether the master has switched to another build.
+const BUILD_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 const LATE: &str = "zg server: not ready yet. A majority of the servers must run, and reach this one at the addresses \
                     in `zg node list`. If its master has joined with a wrong address, remove it with \
@@ -204,6 +208,14 @@ impl ServerStart {
     }
 
     fn supervise(&self, processes: &mut Processes, is_new: bool) -> CommandResult {
+        let master = master::Config::load(&self.dir_of(Role::Master).settings()).ok().map(|config| config.dir);
+        let mut build = programs::own_build().clone();
+        self.follow_master(master.as_deref(), &mut build, processes);
+        if build != *programs::own_build() {
+            // The kept program only warns, so a mistake would otherwise stop a role at the switch.
+            let check = |role: Role| role::check_settings(role, &self.dir_of(role).settings());
+            self.roles().try_for_each(check).map_err(|why| Failure::new(ErrorCode::ClusterInvalid, why))?;
+        }
         processes.start_all()?;
         let (clock, mut connection) = (Clock::new(), self.connect()?);
         let late_at = clock.now() + READY_TIMEOUT;
@@ -218,15 +230,30 @@ impl ServerStart {
                 node::log::print(tracing::Level::WARN, LATE);
             }
             let probe = (!is_ready).then_some(if is_late { LATE_PROBE_INTERVAL } else { PROBE_INTERVAL });
-            if self.signals.wait(probe.into_iter().chain(processes.next_start()).min()) {
+            if self.signals.wait(probe.into_iter().chain(processes.next_start()).chain([BUILD_CHECK_INTERVAL]).min()) {
                 return Ok(0);
             }
+            self.follow_master(master.as_deref(), &mut build, processes);
             processes.restart_ended(is_new && !is_ready)?;
             let mut nodes = self.roles().filter(|role| *role != Role::Gateway).peekable();
             if nodes.peek().is_some() && nodes.all(|role| processes.is_removed(role.word())) {
                 return Ok(EXIT_CODE_REMOVED);
             }
         }
+    }
+
+    /// Moves the other roles to the build of the master with this data directory, unless that is `build` already.
+    fn follow_master(&self, master: Option<&Path>, build: &mut BuildName, processes: &mut Processes) {
+        let Some((dir, needed)) = master.and_then(|dir| Some((dir, programs::build_of(dir)?))) else { return };
+        if needed == *build {
+            return;
+        }
+        // If the program is missing, the master says so.
+        let kept = (needed != *programs::own_build()).then(|| KeptProgram::open(dir, &needed).ok()).flatten();
+        let running = if kept.is_some() { &needed } else { programs::own_build() };
+        node::log::print(tracing::Level::INFO, &format!("zg server: the other roles run build {running}"));
+        processes.use_program(kept, &self.signals);
+        *build = needed;
     }
 
     /// A connection with the gateway's key, which every server has, unless its gateway was deleted.

@@ -10,6 +10,7 @@ use wire::{ErrorCode, NodeId, NodeState};
 use super::context::{CommandResult, Context};
 use super::doctor;
 use super::output::{fields, printable};
+use super::upgrade::{self, NextBuild};
 
 pub fn execute(context: &Context) -> CommandResult {
     let mut connection = context.connect()?;
@@ -46,8 +47,14 @@ pub fn execute(context: &Context) -> CommandResult {
         let draining = nodes.iter().filter(|node| node.state == NodeState::Draining);
         let full = nodes.iter().filter(|node| status.full.contains(&node.node));
         let behind = nodes.iter().filter(|node| !is_lost(node) && node.health.entries_behind > 0);
+        let mut build = status.build.as_ref().map(ToString::to_string).unwrap_or_default();
+        if let Some(next) = NextBuild::of(&nodes, status.build.as_ref()) {
+            build += &format!("; {}: {}", next.text(), next.next_step());
+        }
+        build.extend(upgrade::troubles(&nodes).take(1).map(|trouble| format!("; {trouble}")));
         fields(&[
             ("cluster", connection.cluster().dir.display().to_string()),
+            ("build", build),
             ("leader", format!("{} (term {}, log index {})", name_of(status.leader), status.term, status.commit_index)),
             (
                 "primary",

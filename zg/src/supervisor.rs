@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use master::shell::programs::KeptProgram;
 use node::Clock;
 use node::directory::ProcessDir;
 use node::program::EXIT_CODE_REMOVED;
@@ -31,6 +32,8 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 const FAILED_STARTS_MAX: u32 = 3;
 /// Time between SIGTERM and SIGKILL. A worker gives its programs up to 20 s, and then stores their remains.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_ORDER: [&[Role]; 4] =
+    [&[Role::Gateway, Role::Worker], &[Role::LoadBalancer], &[Role::Storage], &[Role::Master]];
 /// Number of log lines shown when a process exits.
 const LAST_LINES: usize = 5;
 
@@ -50,6 +53,8 @@ pub struct Processes {
     /// The command that supervises them, for messages.
     command: &'static str,
     processes: Vec<NodeProcess>,
+    /// The program of all roles except masters, which choose theirs; `None` = this one.
+    program: Option<KeptProgram>,
 }
 
 struct NodeProcess {
@@ -77,12 +82,12 @@ impl Processes {
             pause: RESTART_PAUSE,
             failed_starts: 0,
         };
-        Processes { clock: Clock::new(), command, processes: plans.into_iter().map(process).collect() }
+        Processes { clock: Clock::new(), command, processes: plans.into_iter().map(process).collect(), program: None }
     }
 
     pub fn start_all(&mut self) -> Result<(), Failure> {
         let now = self.clock.now();
-        self.processes.iter_mut().try_for_each(|process| process.start(now))
+        self.processes.iter_mut().try_for_each(|process| process.start(self.program.as_ref(), now))
     }
 
     /// Reports processes that have ended, and restarts them after a pause. With `is_starting`, fails if a process keeps
@@ -97,7 +102,7 @@ impl Processes {
                     status.map(|status| (status, now.since(*since)))
                 }
                 ProcessState::Ended { start_at } if *start_at <= now => {
-                    process.start(now)?;
+                    process.start(self.program.as_ref(), now)?;
                     None
                 }
                 ProcessState::Ended { .. } | ProcessState::Removed => None,
@@ -137,7 +142,22 @@ impl Processes {
     /// Stops all processes. Workers are first, so that they can still return their chunks; storage nodes and masters
     /// are last.
     pub fn stop(&mut self, signals: &Signals) {
-        for wave in [&[Role::Gateway, Role::Worker][..], &[Role::LoadBalancer], &[Role::Storage], &[Role::Master]] {
+        self.stop_waves(&STOP_ORDER, signals);
+    }
+
+    /// Runs all roles except masters from another program. Those that run are stopped, and `restart_ended` starts them.
+    pub fn use_program(&mut self, program: Option<KeptProgram>, signals: &Signals) {
+        self.program = program;
+        self.stop_waves(&STOP_ORDER[..STOP_ORDER.len() - 1], signals);
+        for process in self.processes.iter_mut().filter(|process| process.plan.role != Role::Master) {
+            if !matches!(process.state, ProcessState::Removed) {
+                process.state = ProcessState::Ended { start_at: Instant(0) };
+            }
+        }
+    }
+
+    fn stop_waves(&mut self, waves: &[&[Role]], signals: &Signals) {
+        for wave in waves {
             let mut children: Vec<&mut Child> = Vec::new();
             for process in self.processes.iter_mut().filter(|process| wave.contains(&process.plan.role)) {
                 if let ProcessState::Running { child, .. } = &mut process.state {
@@ -150,12 +170,13 @@ impl Processes {
 }
 
 impl NodeProcess {
-    fn start(&mut self, now: Instant) -> Result<(), Failure> {
+    fn start(&mut self, kept: Option<&KeptProgram>, now: Instant) -> Result<(), Failure> {
         let failed = |what: &str, error: io::Error| {
             Failure::new(ErrorCode::System, format!("cannot start {}: {what}: {error}", self.plan.name))
         };
-        // This path stays valid when the file of the running program is replaced, so all processes have one version.
-        let mut command = Command::new("/proc/self/exe");
+        let kept = kept.filter(|_| self.plan.role != Role::Master);
+        let mut command =
+            kept.map_or_else(|| Command::new(node::program::RUNNING), |kept| kept.command(self.plan.role));
         command.arg0(format!("zg-{}", self.plan.role));
         command.arg(self.plan.dir.settings()).current_dir(self.plan.dir.0.parent().unwrap_or(Path::new("/")));
         // Give the process its own group. Ctrl-C then reaches only the supervisor, which stops the processes in the right

@@ -170,6 +170,8 @@ pub struct QueueJson {
     pub room_in_s: Option<f64>,
     /// Workers on which the job has only failed, and which get one chunk at a time
     pub paused_workers: Vec<String>,
+    /// Workers that cannot decode the job, because they run another release
+    pub unreadable_on: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -410,6 +412,10 @@ pub struct NodeJson {
     pub disk: &'static str,
     /// Version of its program
     pub version: Option<String>,
+    /// The installed build of a master, if another one runs
+    pub next_build: Option<String>,
+    /// Whether a worker finishes its chunks in order to restart
+    pub is_restarting: bool,
     /// What a worker cannot enforce, in words
     pub not_enforced: Vec<&'static str>,
 }
@@ -466,6 +472,8 @@ pub struct ClusterStatusJson {
     pub log_first_index: u64,
     /// Index of the last snapshot
     pub snapshot_index: u64,
+    /// The build that the masters run
+    pub build: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]

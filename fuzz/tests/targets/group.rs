@@ -97,7 +97,7 @@ impl Group {
                 }
                 Action::Persist(persist) => self.step(n, Event::Persisted { ticket: persist.ticket }),
                 Action::SaveSnapshot { ticket, .. } => self.step(n, Event::SnapshotSaved { ticket }),
-                Action::Halt { .. } => self.is_halted = true,
+                Action::Halt { .. } | Action::RunBuild { .. } | Action::RefuseEntry { .. } => self.is_halted = true,
                 _ => {}
             }
         }

@@ -10,6 +10,7 @@ mod files;
 mod group;
 mod ledger;
 mod master;
+mod releases;
 mod snapshot;
 mod storage;
 mod wire;

@@ -63,9 +63,10 @@ fn a_damaged_state_is_refused_or_usable() {
 #[test]
 fn a_damaged_snapshot_is_refused_or_usable() {
     let states = states();
-    let encoded: Vec<Vec<u8>> = states.iter().map(|state| encode_snapshot(3, state)).collect();
+    let build = master::config::compiled_build();
+    let encoded: Vec<Vec<u8>> = states.iter().map(|state| encode_snapshot(3, state, &build, &build)).collect();
     for (bytes, state) in encoded.iter().zip(&states) {
-        assert_eq!(decode_snapshot(bytes).as_ref(), Ok(&(state.clone(), 3)));
+        assert_eq!(decode_snapshot(bytes).map(|(state, header)| (state, header.term)), Ok((state.clone(), 3)));
     }
     let samples = requests();
     for_each_plan!(|plan: &mut Plan<'_>| {

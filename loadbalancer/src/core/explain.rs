@@ -12,7 +12,7 @@ use super::log_view::JobView;
 use super::worker_view::WorkerView;
 use super::{Action, LoadBalancer};
 
-/// Maximum number of paused workers in an answer.
+/// Maximum number of workers in each list of an answer.
 const PAUSED_MAX: usize = 16;
 /// Number of workers of each kind that an answer is based on. Every waiting `zg run` asks, so it must not cost more in
 /// a large cluster.
@@ -46,6 +46,8 @@ impl LoadBalancer {
             let name = self.workers.get(&node)?.name.clone();
             Some(PausedWorker { name, failures: view.trials.failures(node), is_suspect: self.blames.is_suspect(node) })
         });
+        let unable =
+            view.unreadable_on.keys().filter_map(|node| self.workers.get(node)).filter(|it| !it.can_read(view));
         let mut explanation = Explanation {
             obstacle: self.obstacle(job, view),
             accounts_ahead: ahead.count() as u64,
@@ -56,6 +58,7 @@ impl LoadBalancer {
             kept_worker: None,
             room_in_ms: None,
             paused_workers: paused.take(PAUSED_MAX).collect(),
+            unreadable_on: unable.take(PAUSED_MAX).map(|worker| worker.name.clone()).collect(),
         };
         if matches!(explanation.obstacle, Obstacle::Scarce { .. }) {
             let kept = self.indexes.reservations.workers_of(job).filter_map(|node| self.workers.get(&node));
@@ -88,6 +91,12 @@ impl LoadBalancer {
             let why = demand.refusal(usable().map(|worker| worker.facts(self.now)));
             let none = || format!("no worker that may run jobs of {} takes chunks", view.owner.account);
             return Obstacle::NoWorker { why: why.unwrap_or_else(none) };
+        }
+        let fitting: Vec<&WorkerView> = fitting.into_iter().filter(|worker| worker.can_read(view)).collect();
+        if fitting.is_empty() {
+            return Obstacle::NoWorker {
+                why: "the workers that fit cannot decode the job: they run another release".into(),
+            };
         }
         self.exceeded_quota(view, &fitting).unwrap_or_else(|| self.lack_of_room(job, view, &fitting))
     }

@@ -264,7 +264,7 @@ impl LoadBalancer {
         let worker = self.worker(record.node);
         worker.name = record.name.clone();
         worker.kind = Rc::new(record.kind());
-        worker.is_draining = record.state == NodeState::Draining;
+        worker.is_draining = record.state == NodeState::Draining || record.is_restarting;
         // A snapshot repeats registrations that the view already had.
         let is_new = record.boot > std::mem::replace(&mut worker.registered, record.boot);
         // No earlier epoch can have assigned chunks to this boot. A primary assigns chunks to a boot only after reading

@@ -110,6 +110,8 @@ pub struct JobView {
     pub holding: u64,
     pub prefetched: u64,
     pub trials: Trials,
+    /// The workers that cannot decode it, each with the boot that has said so.
+    pub unreadable_on: BTreeMap<NodeId, wire::BootNonce>,
     pub shortlist: Shortlist,
     /// Its entry in the order, while it waits.
     pub listed: Option<WaitingJob>,
@@ -153,6 +155,7 @@ impl JobView {
             holding: 0,
             prefetched: 0,
             trials: Trials::default(),
+            unreadable_on: BTreeMap::new(),
             shortlist: Shortlist::default(),
             listed: None,
         };

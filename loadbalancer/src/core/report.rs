@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use wire::credit::CreditReport;
+use wire::credit::{CreditReport, UNREADABLE_MAX};
 use wire::range_map::{RangeMap, complement};
 use wire::record::{ChunkItem, holding, records, records_of};
 use wire::{
@@ -98,7 +98,27 @@ impl LoadBalancer {
             worker.resend_at = None;
         }
         if is_news {
+            self.take_back_unreadable(node);
             self.touch_worker(node);
+        }
+    }
+
+    /// Releases the chunks of the jobs that the worker cannot decode, without using an attempt.
+    fn take_back_unreadable(&mut self, node: NodeId) {
+        let listed = self.workers[&node].credit.iter().flat_map(|credit| &credit.unreadable).take(UNREADABLE_MAX);
+        for job in listed.copied().collect::<Vec<JobId>>() {
+            let worker = self.workers.get_mut(&node).expect("the worker is registered");
+            let Some(view) = self.log.jobs.get_mut(&job) else { continue };
+            let held = worker.held.remove(job, ChunkRange::new(0, view.chunk_count));
+            let ranges: Vec<ChunkRange> = held.into_iter().map(|(range, _)| range).collect();
+            if view.unreadable_on.insert(node, worker.boot) != Some(worker.boot) {
+                let line =
+                    format!("worker {} cannot decode job {}, and gets none of its chunks", worker.name, view.number);
+                self.note(line);
+            } else if ranges.is_empty() {
+                continue;
+            }
+            self.release(job, &ranges);
         }
     }
 

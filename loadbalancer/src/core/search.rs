@@ -89,7 +89,9 @@ impl LoadBalancer {
 
     /// True if the worker may run chunks of the job whenever it has room.
     pub(super) fn may_run(&self, worker: &WorkerView, view: &JobView) -> bool {
-        self.demand(view).fits(worker.facts(self.now)) && self.log.admits(worker.node, &view.shape)
+        self.demand(view).fits(worker.facts(self.now))
+            && self.log.admits(worker.node, &view.shape)
+            && worker.can_read(view)
     }
 
     /// Number of the job's chunks that may be sent to this worker now, if it has so many.

@@ -19,6 +19,7 @@ use super::rooms::ListedRoom;
 
 /// A worker with this many unanswered commands gets no new ones.
 pub const UNANSWERED_MAX: usize = 64;
+const _: () = assert!(UNANSWERED_MAX <= wire::credit::UNREADABLE_MAX);
 /// Maximum number of unanswered kills per worker. Further ones are dropped; the next inventory shows which chunks still
 /// have to be killed.
 pub const KILLS_MAX: usize = 4096;
@@ -213,7 +214,7 @@ pub struct WorkerView {
     /// As it has registered.
     pub name: String,
     pub kind: Rc<WorkerKind>,
-    /// True if an operator is draining the worker.
+    /// True if an operator is draining or restarting the worker.
     pub is_draining: bool,
     /// True if the worker starts no chunks because its disk is almost full.
     pub is_full: bool,
@@ -305,6 +306,11 @@ impl WorkerView {
             None => self.kind.account.is_none_or(|only| only == job.owner.account),
         };
         self.registered != BootNonce::NONE && is_allowed
+    }
+
+    /// False if this boot has said that it cannot decode the job.
+    pub fn can_read(&self, job: &JobView) -> bool {
+        job.unreadable_on.get(&self.node) != Some(&self.boot)
     }
 
     /// Records a command as unanswered, and returns its sequence number.

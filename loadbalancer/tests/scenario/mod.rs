@@ -111,7 +111,7 @@ impl Worker {
     fn with_credit(&self, items: &[ChunkItem]) -> (Vec<u8>, u32) {
         let free = Resources { cpus_milli: u64::from(self.credit) * 1_000, memory: 1 << 30, ..Resources::default() };
         let room = WorkerRoom::unused(&free, u32::MAX);
-        let record = Credit { room, chunks: u32::MAX, jobs: self.jobs.clone(), ends_at: None }.to_record();
+        let record = Credit { room, chunks: u32::MAX, jobs: self.jobs.clone(), ..Credit::default() }.to_record();
         self.credit_number.set(self.credit_number.get() + 1);
         let report = CreditReport { number: self.credit_number.get(), clock: Instant(0), record: &record };
         report.before(records_bytes(items))

@@ -102,6 +102,9 @@ impl Core {
                 reply.key = RequestKey::MasterChange;
                 self.check_master_change(change)
             }
+            LogRequest::SwitchBuild(build) if *build == self.config.build => UNCHANGED,
+            LogRequest::SwitchBuild(_) if self.switch.is_some() => refuse(ErrorCode::Busy, "a switch is in progress"),
+            LogRequest::SwitchBuild(build) => self.check_voters_have(build).and(PROPOSE),
             LogRequest::DropFiles(..) => PROPOSE,
             LogRequest::Pin(file, _) if self.state.files.get(*file).is_none() => {
                 Ok(Some(RequestOutcome::UnknownFile { file: *file }))
@@ -172,6 +175,9 @@ impl Core {
                 let mut frame = extended.unwrap_or_else(|| frame.to_vec());
                 if sender != ClientKey::default() {
                     frame = from_account(sender, &frame);
+                }
+                if let LogRequest::SwitchBuild(build) = parsed {
+                    return self.begin_switch(build, reply, frame);
                 }
                 reply.size = frame.len();
                 self.queue(reply, frame, turn);

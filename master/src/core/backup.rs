@@ -78,13 +78,17 @@ impl Core {
     /// A backup of all entries that this master has applied.
     pub fn backup(&self) -> Backup {
         let term = self.raft.log().term_of(self.state.index).expect("the log contains the last applied entry");
+        self.backup_of(encode_snapshot(term, &self.state, &self.config.build, &self.config.build))
+    }
+
+    pub(super) fn backup_of(&self, snapshot: Vec<u8>) -> Backup {
         Backup {
             node: self.config.node,
             name: self.config.name.clone(),
             secret_key: Hash(self.config.secret_key),
             receipt_key: Hash(self.config.receipt_key),
             settings: self.config.settings.clone(),
-            snapshot: encode_snapshot(term, &self.state),
+            snapshot,
         }
     }
 

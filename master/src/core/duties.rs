@@ -54,8 +54,7 @@ impl Core {
         if self.backlog.contains(RequestKey::Epoch) || self.is_disk_full {
             return;
         }
-        let timings = &self.config.timings;
-        let grant = self.succession.next_epoch(&self.state, &self.presence, timings, leading_since, now);
+        let grant = self.succession.next_epoch(&self.state, &self.presence, &self.config, leading_since, now);
         if let Some(grant) = grant {
             self.propose_own(RequestKey::Epoch, Kind::LoadBalancerHeartbeat, grant.frame());
         }

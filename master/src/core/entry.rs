@@ -15,9 +15,9 @@ use wire::quota::QuotaChange;
 use wire::record::{AdmittedKey, ChunkItem, NodeRecord, Placement, StoredFile, records, records_bytes, records_of};
 use wire::run::{ResultBody, decode_batch};
 use wire::{
-    AccountId, ChangeMaster, ChunkRange, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeHello, NodeId,
-    NodeNames, Reader, Record, Role, SandboxLevel, StatusState, SubmitJob, ToMaster, WorkerStatus, Writer,
-    choice_record,
+    AccountId, BuildName, ChangeMaster, ChunkRange, ClientKey, DecodeError, FileId, FixedPart, Hash, JobId, NodeHello,
+    NodeId, NodeNames, Reader, Record, Role, SandboxLevel, StatusState, SubmitJob, ToMaster, WorkerStatus, Writer,
+    choice_record, log,
 };
 
 pub use request::*;
@@ -84,12 +84,28 @@ impl LeaderRequest<'_> {
 /// Maximum number of running ranges in a `Cancel`. Further chunks are recorded as if they had been waiting.
 pub const CANCEL_RUNNING_MAX: usize = 1024;
 
-/// Returns the encoded requests of an entry. A membership change keeps them in `context`, because its `data` is
-/// protobuf from raft-rs, which this code never parses.
-pub fn payload(entry: &Entry) -> &[u8] {
-    match entry.entry_type {
+/// Reports an entry that this build must neither apply nor skip.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum EntryError {
+    #[error("log entry {index} belongs to build {build}, and this is build {own}")]
+    OtherBuild { index: u64, build: BuildName, own: BuildName },
+    #[error("log entry {index} is unreadable")]
+    Unreadable { index: u64 },
+}
+
+/// Returns the bytes of an entry for `State::apply`. The empty entries of Raft belong to every build.
+pub fn payload<'a>(entry: &'a Entry, own: &BuildName) -> Result<&'a [u8], EntryError> {
+    // A membership change has them in `context`, because its `data` is protobuf from raft-rs, which is never parsed.
+    let data = match entry.entry_type {
+        EntryType::EntryNormal if entry.data.is_empty() => return Ok(&[]),
         EntryType::EntryNormal => &entry.data,
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => &entry.context,
+    };
+    let index = entry.index;
+    match log::split_build(data) {
+        Some((build, _)) if build != *own => Err(EntryError::OtherBuild { index, build, own: own.clone() }),
+        Some((_, record)) if log::decode_entry(record).is_ok() => Ok(record),
+        Some(_) | None => Err(EntryError::Unreadable { index }),
     }
 }
 
@@ -303,6 +319,10 @@ impl<'a> LogRequest<'a> {
             ToMaster::NodeHello(fixed, body) => Ok(Self::Register(Box::new(record_of_hello(&fixed, body)?))),
             ToMaster::Lost(fixed, body) => Ok(Self::Lost(fixed, records_of(body, fixed.num_items)?)),
             ToMaster::ChangeMaster(fixed, body) => Ok(Self::ChangeMaster(MasterChange::parse(&fixed, body)?)),
+            ToMaster::SwitchBuild(_, body) => {
+                let invalid = DecodeError::Body { what: "the name of the build is invalid" };
+                Ok(Self::SwitchBuild(BuildName::from_bytes(body).ok_or(invalid)?))
+            }
             ToMaster::Error(..)
             | ToMaster::FileRequest(..)
             | ToMaster::LoadBalancerHeartbeat(..)
@@ -324,10 +344,11 @@ impl<'a> LogRequest<'a> {
     }
 }
 
-/// Decodes a message whose fixed part has no unknown fields.
+/// Decodes a message whose fixed part uses no unknown fields. A newer sender leaves them zero until it needs them.
 fn decode_known(frame: &[u8]) -> Result<ToMaster<'_>, DecodeError> {
     let message = ToMaster::decode(frame)?;
-    if message.header().length > message.kind().fixed_size() as u64 {
+    let unknown = frame.get(message.kind().fixed_size()..message.header().length as usize).unwrap_or_default();
+    if unknown.iter().any(|byte| *byte != 0) {
         return Err(DecodeError::UnknownField);
     }
     Ok(message)
@@ -590,9 +611,12 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
     let Some(sandbox) = SandboxLevel::from_number(fixed.sandbox) else {
         return Err(RequestError::Rule(format!("unknown sandbox level {}", fixed.sandbox)));
     };
-    let NodeNames { name, endpoint, bulk_endpoint, failure_domain, offer, version } = Record::from_record(body)?;
+    let NodeNames { name, endpoint, bulk_endpoint, failure_domain, offer, version, next_build, program_trouble } =
+        Record::from_record(body)?;
     offer.check().map_err(RequestError::Rule)?;
-    for text in [&name, &endpoint, &bulk_endpoint, &failure_domain, &offer.host, &version] {
+    for text in
+        [&name, &endpoint, &bulk_endpoint, &failure_domain, &offer.host, &version].into_iter().chain(&program_trouble)
+    {
         check_length("a name, endpoint or failure domain", text.as_bytes())?;
     }
     Ok(NodeRecord {
@@ -609,6 +633,8 @@ fn record_of_hello(fixed: &NodeHello, body: &[u8]) -> Result<NodeRecord, Request
         bulk_endpoint,
         offer,
         version,
+        next_build,
+        program_trouble,
         ..NodeRecord::new(fixed.subject, role)
     })
 }
@@ -636,6 +662,8 @@ pub(super) fn hello_frame(record: &NodeRecord) -> Vec<u8> {
         endpoint: record.endpoint.clone(),
         bulk_endpoint: record.bulk_endpoint.clone(),
         version: record.version.clone(),
+        next_build: record.next_build.clone(),
+        program_trouble: record.program_trouble.clone(),
         ..NodeNames::default()
     };
     fixed.frame(record.node, &names.to_record())

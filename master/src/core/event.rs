@@ -2,9 +2,11 @@
 
 use wire::event::LogEvent;
 use wire::record::{AdmittedKey, NodeRecord, StoredFile};
-use wire::{AccountId, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role, ToMaster, WallTime};
+use wire::{
+    AccountId, BuildName, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, PeerId, Role, ToMaster, WallTime,
+};
 
-use super::entry::RequestError;
+use super::entry::{EntryError, RequestError};
 use super::state::access::MessageSender;
 use super::state::{Caller, State};
 use raft::eraftpb::{Entry, HardState};
@@ -27,6 +29,8 @@ pub enum Event<'a> {
     SegmentStored { ticket: Ticket, file: &'a StoredFile },
     /// No storage node accepted the segment with this ticket.
     SegmentNotStored { ticket: Ticket },
+    /// Ends the `CheckBuild` with this ticket. `refusal` says why that build cannot continue.
+    BuildChecked { ticket: Ticket, refusal: Option<&'a str> },
     /// The disk has no space for a `Persist`. The shell keeps retrying the write. The disk counts as full until the
     /// next `Persisted`.
     DiskFull,
@@ -55,7 +59,7 @@ pub struct Persist {
     pub snapshot: Option<(u64, u64)>,
 }
 
-/// Identifies a `Persist`, `SaveSnapshot` or `StoreSegment` until it is done.
+/// Identifies a `Persist`, `SaveSnapshot`, `StoreSegment` or `CheckBuild` until it is done.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Ticket(pub u64);
 
@@ -83,6 +87,14 @@ pub enum Action {
     Compact { index: u64 },
     /// Ends the process: this master was removed, or its state may be wrong.
     Halt { why: String },
+    /// Lets the program of this build load a snapshot, then reports the result.
+    CheckBuild { ticket: Ticket, build: BuildName, snapshot: Vec<u8> },
+    /// Keeps an encoded `Backup` of the state at a switch.
+    KeepBackup { index: u64, bytes: Vec<u8> },
+    /// Replaces the process by the program of this build. The core does nothing more.
+    RunBuild { build: BuildName },
+    /// Ends the process, because it cannot apply an entry. The core does nothing more.
+    RefuseEntry { error: EntryError },
     /// Writes a line to the log of the process.
     Log { level: LogLevel, line: String },
 }

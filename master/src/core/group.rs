@@ -295,6 +295,7 @@ impl Core {
         for reply in self.backlog.take_all() {
             self.refuse(&reply, not_leader.clone(), turn);
         }
+        self.abandon_switch(not_leader.clone(), turn);
         for read in self.reads.take_all() {
             self.redirect(read.received(), turn);
         }

@@ -119,6 +119,8 @@ impl Core {
             nodes_version: self.state.welcome_version(node),
             is_leader: true,
             generation: self.state.generation(),
+            // The next boot gets no heartbeat before it has registered.
+            must_restart: self.state.nodes.get(&node).is_some_and(|record| record.is_restarting),
             ..LeaderHeartbeat::DEFAULT
         };
         turn.send(to, fixed.frame(turn.node, b""));

@@ -21,7 +21,7 @@ impl Core {
     pub(super) fn flush_deadline(&self, now: Instant) -> Option<Instant> {
         let (entry_bytes_max, interval) = (self.config.limits.entry_bytes_max, self.config.timings.results_interval_ms);
         let deadline = self.backlog.next_deadline(now, self.raft.is_persisting(), entry_bytes_max, interval);
-        deadline.filter(|_| self.raft.is_leader())
+        deadline.filter(|_| self.raft.is_leader() && self.switch.is_none())
     }
 
     /// Proposes the queued requests, if their deadline is reached.
@@ -36,7 +36,8 @@ impl Core {
         if replies.is_empty() {
             return;
         }
-        match self.raft.propose(log::encode_entry(turn.wall, frames.iter().map(|frame| &frame[..]))) {
+        let entry = log::encode_entry(turn.wall, frames.iter().map(|frame| &frame[..]));
+        match self.raft.propose(log::with_build(&self.config.build, &entry)) {
             Some(index) => self.backlog.on_proposed(index, replies),
             None => {
                 for reply in replies {
@@ -48,7 +49,7 @@ impl Core {
     }
 
     fn propose_change(&mut self, reply: PendingReply, change: &MasterChange, frame: &[u8], turn: &mut Turn<'_>) {
-        let entry = log::encode_entry(turn.wall, [frame]);
+        let entry = log::with_build(&self.config.build, &log::encode_entry(turn.wall, [frame]));
         let kind = match change.step {
             MasterStep::Add(_) => ConfChangeType::AddLearnerNode,
             MasterStep::Promote => ConfChangeType::AddNode,

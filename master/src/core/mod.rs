@@ -40,6 +40,7 @@ mod snapshots;
 pub mod state;
 mod state_hash;
 mod succession;
+mod switch;
 mod task;
 mod watch;
 
@@ -62,7 +63,7 @@ pub use ::raft::eraftpb::{Entry, HardState};
 pub use backup::Backup;
 pub use event::{Action, Event, LogLevel, Persist, Ticket};
 pub use raft::{LogError, raft_id};
-pub use recovery::{RecoverError, Recovered, decode_snapshot, encode_snapshot};
+pub use recovery::{RecoverError, Recovered, SnapshotHeader, check_snapshot, decode_snapshot, encode_snapshot};
 
 use archive::Archiver;
 use backlog::{Backlog, ReplyKind, RequestKey};
@@ -80,6 +81,7 @@ use snapshots::Snapshots;
 use state::{AdminEvents, Caller, State, access};
 use state_hash::StateHashes;
 use succession::Succession;
+use switch::{Departure, PendingSwitch};
 use watch::{Topic, WatchSource, Watchers};
 
 /// Number of ticks after a restart during which a master takes no part in elections. If there is a leader, it contacts
@@ -126,6 +128,7 @@ pub struct Core {
     leading_since: Option<Instant>,
     /// The term in which it became leader.
     leading_term: u64,
+    departure: Option<Departure>,
     // The following fields are only used while this master leads.
     backlog: Backlog,
     reads: PendingReads,
@@ -145,6 +148,7 @@ pub struct Core {
     /// Version of the account directory whose keys were last passed to the shell.
     admitted: u64,
     offered_backup: Option<backup::OfferedBackup>,
+    switch: Option<PendingSwitch>,
 }
 
 impl Core {
@@ -152,6 +156,9 @@ impl Core {
     pub fn new(config: CoreConfig, recovered: Recovered, now: Instant) -> Result<Self, RecoverError> {
         if !config.members.is_empty() && !config.members.contains(&config.node) {
             return Err(RecoverError::NoMember { members: config.members.len() });
+        }
+        if let Some(other) = recovered.successor().filter(|build| *build != config.build) {
+            return Err(RecoverError::OtherBuild(other));
         }
         let snapshot = recovered.snapshot.clone();
         let (mut state, log) = recovered.restore(&config.members)?;
@@ -168,7 +175,7 @@ impl Core {
         let mut core = Self {
             index_at_start: log.last(),
             raft: Raft::new(config.node, log, config.seed),
-            snapshots: Snapshots::new(index),
+            snapshots: Snapshots::new(index, &config, state.members.is_empty()),
             peers,
             clocks: MasterClocks::default(),
             hashes: StateHashes::default(),
@@ -198,6 +205,8 @@ impl Core {
             refused: AdminEvents::default(),
             admitted: 0,
             offered_backup: None,
+            switch: None,
+            departure: None,
             state,
             config,
         };
@@ -213,6 +222,12 @@ impl Core {
         self.clocks.read(node, wall, now);
         let (own_wall, wall) = (wall, self.clocks.agreed(&self.state, wall, now));
         let turn = &mut Turn { now, wall, own_wall, node, last_ticket: self.last_ticket, actions };
+        if let Event::SnapshotSaved { ticket } = event {
+            self.depart_after(ticket, turn);
+        }
+        if self.departure.is_some() {
+            return;
+        }
         match event {
             Event::Received { from, role, key, frame } => {
                 self.on_received(from, (role, key), frame, turn);
@@ -233,6 +248,7 @@ impl Core {
             }
             Event::SegmentStored { ticket, file } => self.on_segment_stored(ticket, file, now),
             Event::SegmentNotStored { ticket } => self.archiver.on_not_stored(ticket, now),
+            Event::BuildChecked { ticket, refusal } => self.on_build_checked(ticket, refusal, turn),
             Event::DiskFull => {
                 self.is_disk_full = true;
                 self.step_down_if_sick(now);
@@ -271,7 +287,12 @@ impl Core {
 
     /// The time at which `step` needs a `Tick`, unless another event occurs before.
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.timers.next_deadline()
+        self.timers.next_deadline().filter(|_| self.departure.is_none())
+    }
+
+    /// The build of this program.
+    pub fn build(&self) -> &wire::BuildName {
+        &self.config.build
     }
 
     /// The replicated state.
@@ -324,6 +345,9 @@ impl Core {
                 Timer::Campaign => {
                     // Apply committed entries first.
                     self.advance(turn);
+                    if self.departure.is_some() {
+                        return;
+                    }
                     self.raft.campaign();
                 }
                 Timer::Tick => {
@@ -362,7 +386,7 @@ impl Core {
     /// Performs the work that raft-rs requests: persists data, sends messages and applies committed entries.
     fn advance(&mut self, turn: &mut Turn<'_>) {
         let mut topics = BTreeSet::new();
-        loop {
+        while self.departure.is_none() {
             // Resign before applying a new leader's entries. They may have the same indexes as this master's proposals,
             // whose clients would then get the wrong replies.
             if self.is_ready() && !(self.raft.is_leader() && self.raft.term() == self.leading_term) {
@@ -384,10 +408,16 @@ impl Core {
                 break;
             }
             for entry in output.committed {
-                self.apply(&entry, &mut topics, turn);
+                if self.departure.is_none() {
+                    self.apply(&entry, &mut topics, turn);
+                }
             }
             self.consider_epoch(turn.now);
         }
+        if self.departure.is_some() {
+            return;
+        }
+        self.consider_switch(turn);
         if self.raft.is_current() && !self.is_ready() {
             self.lead(turn);
         }
@@ -410,7 +440,10 @@ impl Core {
     }
 
     fn apply(&mut self, entry: &Entry, topics: &mut BTreeSet<Topic>, turn: &mut Turn<'_>) {
-        let (data, index) = (entry::payload(entry), entry.index);
+        let (data, index) = match entry::payload(entry, &self.config.build) {
+            Ok(data) => (data, entry.index),
+            Err(error) => return self.on_entry_error(error, turn),
+        };
         let members = (entry.entry_type != EntryType::EntryNormal).then(|| self.state.members.clone());
         let (nodes_version, keys_version) = (self.state.nodes_version, self.state.keys_version);
         let applied = self.state.apply(index, data);
@@ -446,6 +479,9 @@ impl Core {
             let outcome = applied.outcomes.get(position).expect("this leader's entry has an outcome per request");
             self.answer(&reply, outcome, index, turn);
         }
+        if let Some(build) = applied.switch {
+            self.on_switched(build, entry.term, turn);
+        }
     }
 
     fn on_received(&mut self, from: PeerId, (role, key): (Option<Role>, ClientKey), frame: &[u8], turn: &mut Turn<'_>) {
@@ -479,6 +515,7 @@ impl Core {
             | ToMaster::RecordFile(..)
             | ToMaster::NodeHello(..)
             | ToMaster::ChangeMaster(..)
+            | ToMaster::SwitchBuild(..)
             | ToMaster::DropFiles(..)
             | ToMaster::PinFile(..)
             | ToMaster::ForgetJob(..)
@@ -596,7 +633,9 @@ impl Core {
             pid,
             public_key,
             name: self.config.name.clone(),
-            version: wire::health::VERSION.into(),
+            version: self.config.build.release().into(),
+            next_build: self.config.next_build.clone(),
+            program_trouble: self.config.program_trouble.clone(),
             endpoint: self.config.endpoint.clone(),
             bulk_endpoint: self.config.raft_endpoint.clone(),
             ..NodeRecord::new(node, Role::Master)

@@ -125,6 +125,11 @@ impl Raft {
         self.node.raft.raft_log.committed
     }
 
+    /// Index of the last entry, including those that were just proposed.
+    pub fn proposed_index(&self) -> u64 {
+        self.node.raft.raft_log.last_index()
+    }
+
     /// Starts an election at once. A single voter wins it with its own vote.
     pub fn campaign(&mut self) {
         self.node.campaign().expect("campaigning is a local step");

@@ -2,7 +2,7 @@
 
 use raft::eraftpb::{Entry, HardState};
 use wire::compress::{compress, decompress};
-use wire::{DecodeError, NodeId, Reader, Writer};
+use wire::{BuildName, DecodeError, NodeId, Reader, Writer};
 
 use super::event::Persist;
 use super::raft::{Log, LogError};
@@ -27,6 +27,8 @@ pub enum RecoverError {
     Log(#[from] LogError),
     #[error("this master is not one of the {members} members of its group")]
     NoMember { members: usize },
+    #[error("the log continues with build {0}")]
+    OtherBuild(BuildName),
 }
 
 impl Recovered {
@@ -41,6 +43,11 @@ impl Recovered {
             self.entries.extend(persist.entries.iter().cloned());
         }
         self.hard_state = persist.hard_state.clone();
+    }
+
+    /// The build that continues from the snapshot, if there is one.
+    pub fn successor(&self) -> Option<BuildName> {
+        SnapshotHeader::decode(self.snapshot.as_ref()?).ok().map(|header| header.successor)
     }
 
     /// Deletes the entries up to `index`.
@@ -59,7 +66,9 @@ impl Recovered {
 
     pub(super) fn restore(self, members: &[NodeId]) -> Result<(State, Log), RecoverError> {
         let (state, term) = match &self.snapshot {
-            Some(bytes) => decode_snapshot(bytes).map_err(RecoverError::Snapshot)?,
+            Some(bytes) => {
+                decode_snapshot(bytes).map(|(state, header)| (state, header.term)).map_err(RecoverError::Snapshot)?
+            }
             None => (State::founded(members), 0),
         };
         let log = Log::recover(state.conf_state(), (state.index, term), self.entries, self.hard_state)?;
@@ -67,26 +76,80 @@ impl Recovered {
     }
 }
 
-/// Version of the layout: the first byte.
-const VERSION: u8 = 2;
+/// The first byte of a snapshot.
+const VERSION: u8 = 3;
 
-/// Encodes a snapshot: the term of its last entry, and the compressed state.
-pub fn encode_snapshot(term: u64, state: &State) -> Vec<u8> {
-    let state = state.encode();
+/// The beginning of a snapshot. Every build reads it, so its layout never changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotHeader {
+    /// Index and term of the last entry.
+    pub index: u64,
+    pub term: u64,
+    /// The build that wrote the snapshot.
+    pub writer: BuildName,
+    /// The build that applies the entries after it. It differs from `writer` only at a switch.
+    pub successor: BuildName,
+}
+
+impl SnapshotHeader {
+    /// In bytes.
+    pub const SIZE_MAX: usize = 256;
+
+    /// Reads the header from the first bytes of a snapshot.
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Self::read(&mut Reader::new(bytes))
+    }
+
+    fn read(from: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        if from.raw(1)?[0] != VERSION {
+            return Err(DecodeError::Body { what: "unsupported snapshot version" });
+        }
+        let (index, term) = (from.varint()?, from.varint()?);
+        let mut name =
+            || BuildName::from_bytes(from.string()?).ok_or(DecodeError::Body { what: "invalid name of a build" });
+        Ok(Self { index, term, writer: name()?, successor: name()? })
+    }
+}
+
+/// Encodes a snapshot: its header, and the compressed state. `term` is that of the last entry.
+pub fn encode_snapshot(term: u64, state: &State, writer: &BuildName, successor: &BuildName) -> Vec<u8> {
     let mut to = Writer::new();
-    compress(&state, to.raw(&[VERSION]).varint(term));
+    to.raw(&[VERSION]).varint(state.index).varint(term);
+    to.string(writer.as_str().as_bytes()).string(successor.as_str().as_bytes());
+    let state = state.encode();
+    compress(&state, &mut to);
     to.bytes
 }
 
-/// Decodes a snapshot. Returns the state and the term of its last entry.
-pub fn decode_snapshot(bytes: &[u8]) -> Result<(State, u64), DecodeError> {
-    let mut from = Reader::new(bytes);
-    if from.raw(1)?[0] != VERSION {
-        return Err(DecodeError::Body { what: "unsupported snapshot version" });
+/// Decodes a snapshot of any build, unless it has something that this one does not know.
+pub fn decode_snapshot(bytes: &[u8]) -> Result<(State, SnapshotHeader), DecodeError> {
+    let (header, state) = unpack(bytes)?;
+    let state = State::decode(&state)?;
+    if state.index != header.index {
+        return Err(DecodeError::Body { what: "the header has another index than the state" });
     }
-    let (term, state) = (from.varint()?, decompress(&mut from, u64::MAX)?);
+    Ok((state, header))
+}
+
+fn unpack(bytes: &[u8]) -> Result<(SnapshotHeader, Vec<u8>), DecodeError> {
+    let mut from = Reader::new(bytes);
+    let (header, state) = (SnapshotHeader::read(&mut from)?, decompress(&mut from, u64::MAX)?);
     from.end()?;
-    Ok((State::decode(&state)?, term))
+    Ok((header, state))
+}
+
+/// Checks that the build `own` can continue from the snapshot of a switch. The error names the record that it cannot read.
+pub fn check_snapshot(bytes: &[u8], own: &BuildName) -> Result<(), String> {
+    let (header, state) = unpack(bytes).map_err(|error| format!("it cannot read the snapshot: {error}"))?;
+    if header.successor != *own {
+        return Err(format!("its program is build {own}"));
+    }
+    let loaded = State::decode(&state).map_err(|error| match State::unreadable_record(&state) {
+        Some(record) => format!("it does not know a part of {record}"),
+        None => format!("it cannot read the state: {error}"),
+    })?;
+    loaded.check_invariants();
+    Ok(())
 }
 
 #[cfg(test)]
@@ -119,9 +182,11 @@ mod tests {
     fn a_snapshot_is_compressed_and_decodes_to_the_same_state() {
         for jobs in [0, 1, 20_000] {
             let state = with_jobs(jobs);
-            let bytes = encode_snapshot(3, &state);
+            let build = crate::config::compiled_build();
+            let bytes = encode_snapshot(3, &state, &build, &build);
             assert!(jobs < 2 || bytes.len() * 3 < state.encode().len(), "{} bytes", bytes.len());
-            assert_eq!(decode_snapshot(&bytes), Ok((state, 3)));
+            let header = SnapshotHeader { index: jobs.into(), term: 3, writer: build.clone(), successor: build };
+            assert_eq!(decode_snapshot(&bytes), Ok((state, header)));
         }
     }
 

@@ -1,18 +1,21 @@
 //! Saves this master's snapshots, offers them to followers, and fetches snapshots from the leader.
 //!
 //! A follower that needs deleted log entries is offered a snapshot, and fetches it from the leader in parts. raft-rs
-//! learns of the snapshot only when it is durable on the follower.
+//! learns of the snapshot only when it is durable on the follower. If another build continues from it, only its header
+//! is read, and that build is run.
 
 use std::collections::BTreeMap;
 
 use content::{Ask, Download, Outline, ServeRefusal};
 use raft::eraftpb::{ConfState, Message};
-use wire::{Duration, ErrorCode, FileId, FileRequest, FileResponse, Hash, Instant, NodeId, PeerId, ToClient};
+use wire::{
+    BuildName, Duration, ErrorCode, FileId, FileRequest, FileResponse, Hash, Instant, NodeId, PeerId, ToClient,
+};
 
 use super::event::{Action, LogLevel, Ticket, Turn};
 use super::raft::frame::SnapshotFile;
 use super::raft::{Raft, raft_id};
-use super::recovery::{decode_snapshot, encode_snapshot};
+use super::recovery::{SnapshotHeader, decode_snapshot, encode_snapshot};
 use super::state::State;
 use crate::config::{CoreConfig, Limits};
 
@@ -24,8 +27,13 @@ const LENGTH_MAX: u64 = 1 << 38;
 const OFFER_TICKS: u32 = 100;
 
 /// The newest snapshot of this master, and the one that it fetches.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Snapshots {
+    /// The build of this program.
+    build: BuildName,
+    /// While this master waits to join: the other builds that it has. It takes no snapshot that needs another one, so that
+    /// it can still join after the group has switched to its build.
+    joins_with: Option<Vec<BuildName>>,
     /// Index of the newest snapshot. It may not be durable yet.
     pub index: u64,
     /// Bytes of the entries applied since the newest snapshot.
@@ -88,8 +96,19 @@ struct SnapshotFetch {
 
 impl Snapshots {
     /// Creates the state for a master that starts from a snapshot at `index`.
-    pub(super) fn new(index: u64) -> Self {
-        Self { index, durable_index: index, ..Self::default() }
+    pub(super) fn new(index: u64, config: &CoreConfig, is_joining: bool) -> Self {
+        Self {
+            build: config.build.clone(),
+            joins_with: is_joining.then(|| config.next_build.iter().cloned().collect()),
+            index,
+            log_bytes: 0,
+            has_new_members: false,
+            durable_index: index,
+            saving: None,
+            fetch: None,
+            offered: None,
+            requested_at: BTreeMap::new(),
+        }
     }
 
     /// Saves the state if enough entries were applied since the newest snapshot, or if the members have changed. A
@@ -105,12 +124,18 @@ impl Snapshots {
         let index = state.index;
         let term = raft.log().term_of(index).expect("the log contains the last applied entry");
         let ticket = turn.next_ticket();
-        let bytes = encode_snapshot(term, state);
+        let bytes = encode_snapshot(term, state, &self.build, &self.build);
         let kept = (!state.is_lone(config.node)).then(|| bytes.clone());
         self.saving = Some(SavingSnapshot { ticket, index, term, members: state.conf_state(), bytes: kept });
         (self.index, self.log_bytes, self.has_new_members) = (index, 0, false);
         turn.log(LogLevel::Debug, format!("snapshot at index {index}, {} bytes", bytes.len()));
         turn.actions.push(Action::SaveSnapshot { ticket, index, term, bytes });
+    }
+
+    /// The build that continues from the fetched snapshot with this ticket, if it is another one.
+    pub(super) fn other_build_after(&self, ticket: Ticket) -> Option<BuildName> {
+        let fetch = self.fetch.as_ref().filter(|fetch| fetch.saving == Some(ticket))?;
+        SnapshotHeader::decode(&fetch.bytes).ok().map(|header| header.successor).filter(|build| *build != self.build)
     }
 
     /// Handles the confirmation that a snapshot is durable, and deletes the log entries that it replaces.
@@ -145,6 +170,7 @@ impl Snapshots {
         let offered = self.offered.as_ref().expect("raft-rs accepts fetched snapshots only");
         assert_eq!(offered.index, index, "raft-rs accepts the last fetched snapshot");
         (self.index, self.log_bytes) = (index, 0);
+        self.joins_with = None;
         decode_snapshot(&offered.bytes).expect("the snapshot was decoded when it arrived").0
     }
 
@@ -223,11 +249,23 @@ impl Snapshots {
             return;
         }
         let SnapshotFile { index, term, .. } = fetch.file;
-        if has_failed || !decode_snapshot(&fetch.bytes).is_ok_and(|(state, of)| (state.index, of) == (index, term)) {
+        let is_valid = |header: SnapshotHeader| {
+            (header.index, header.term) == (index, term)
+                && (header.successor != self.build || decode_snapshot(&fetch.bytes).is_ok())
+        };
+        if has_failed || !SnapshotHeader::decode(&fetch.bytes).is_ok_and(is_valid) {
             turn.log(
                 LogLevel::Warn,
                 format!("rejected a damaged snapshot at index {index} from master {}", fetch.from),
             );
+            self.fetch = None;
+            return;
+        }
+        let needed = SnapshotHeader::decode(&fetch.bytes).expect("it was decoded above").successor;
+        if needed != self.build && self.joins_with.as_ref().is_some_and(|builds| !builds.contains(&needed)) {
+            let line =
+                format!("this master waits, because it needs build {needed}. Restart it with that build installed");
+            turn.log(LogLevel::Warn, line);
             self.fetch = None;
             return;
         }

@@ -41,6 +41,7 @@ mod serving;
 mod snapshot;
 mod submit;
 mod tries;
+mod unknown;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -251,7 +252,7 @@ impl State {
     }
 
     fn apply_requests<'a>(&mut self, entry: &'a [u8], applied: &mut AppliedEntry<'a>) {
-        // The first entry of each term is empty. All masters treat an unreadable entry in the same way.
+        // The first entry of each term is empty. `entry::payload` has refused unreadable ones.
         let Ok((stamp, frames)) = log::decode_entry(entry) else { return };
         if self.stamp.0.saturating_sub(stamp.0) >= BillingClock::STALL_MIN_US {
             self.stalled_at = self.stamp;
@@ -315,6 +316,13 @@ impl State {
             LogRequest::ArchiveShard(archived) => self.archive_shard(&archived, &mut applied.journal),
             LogRequest::ArchiveJournal(file) => self.archive_journal(&file).into(),
             LogRequest::ChangeMaster(change) => self.change_master(change, applied).into(),
+            LogRequest::SwitchBuild(build) => {
+                applied
+                    .journal
+                    .extend(self.ledger.as_mut().map(|ledger| ledger.change_rules().record).unwrap_or_default());
+                applied.switch = Some(build);
+                RequestOutcome::Changed { changed: 1 }
+            }
             LogRequest::DropFiles(drop, files) => self.drop_copies(&drop, files).into(),
             LogRequest::Pin(file, step) => self.pin(file, &step, by.account()).into(),
             LogRequest::Forget(job) => self.forget_now(job).into(),

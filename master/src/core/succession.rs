@@ -1,7 +1,8 @@
 //! Chooses the primary load balancer.
 //!
 //! No load balancer promotes itself: only the leader grants the next epoch. It replaces a primary that has restarted,
-//! is silent, is connected to clearly fewer workers than another load balancer, or is drained.
+//! is silent, is connected to clearly fewer workers than another load balancer, is drained, or is of another
+//! release than the masters. Only a load balancer of their release can read all their events, so no other is chosen.
 
 use wire::record::NodeRecord;
 use wire::{Duration, Instant, NodeState, Role};
@@ -9,7 +10,7 @@ use wire::{Duration, Instant, NodeState, Role};
 use super::entry::EpochGrant;
 use super::presence::Presence;
 use super::state::{Epoch, State};
-use crate::config::Timings;
+use crate::config::CoreConfig;
 
 /// How long a primary must be connected to clearly fewer workers than another load balancer before it is replaced.
 const OUTNUMBERED_MAX: Duration = Duration::from_secs(3);
@@ -45,10 +46,11 @@ impl Succession {
         &mut self,
         state: &State,
         presence: &Presence,
-        timings: &Timings,
+        config: &CoreConfig,
         leading_since: Instant,
         now: Instant,
     ) -> Option<EpochGrant> {
+        let (timings, release) = (&config.timings, config.build.release());
         let Epoch { number, load_balancer: primary, boot: primary_boot } = state.epoch;
         let is_primary = |record: &NodeRecord| record.node == primary && record.boot == primary_boot;
         let silence_max = timings.load_balancer_silence_ms;
@@ -56,6 +58,7 @@ impl Succession {
             |record: &NodeRecord| presence.balancer(record.node, record.boot).map_or(0, |view| view.workers_seen);
         let candidates = state.listed_nodes().filter(|record| {
             record.role == Role::LoadBalancer
+                && record.version == release
                 && !is_primary(record)
                 && presence.boot(record.node) == record.boot
                 && presence.is_alive(record.node, now, silence_max)
@@ -78,6 +81,7 @@ impl Succession {
             let is_silent = now.since(heartbeat_at) >= silence_max && now.since(leading_since) >= LEADER_GRACE;
             let is_relieved =
                 is_drained(record) && !is_drained(next) && !is_clearly_more(workers_of(record), workers_of(next));
+            let is_relieved = is_relieved || record.version != release;
             if !(is_silent || is_outnumbered_for_long || is_relieved) || self.is_held(now) {
                 return None;
             }

@@ -9,11 +9,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use node::IdentityError;
-use wire::{AccountId, NodeId};
+use wire::{AccountId, BuildName, NodeId};
 
 use super::data_dir::{DataDirError, FOUNDERS, LOG, MEMBERS, founders_of, write_new};
 use super::load_error::LoadError;
+use super::programs::{own_build, program_path};
 use super::{disk, mark, panics, snapshot};
+use crate::core::entry::EntryError;
 use crate::core::state::{State, UsedNumbers};
 use crate::core::{RecoverError, encode_snapshot, entry};
 
@@ -40,6 +42,10 @@ pub enum RestoreError {
     NotInLog { before: u64, first: u64, last: u64 },
     #[error("{}", panics::poisoned(*index, *account))]
     Poisoned { index: u64, account: AccountId },
+    #[error("log entry {index} is unreadable. To drop the log from this entry on, add --before {index}")]
+    Unreadable { index: u64 },
+    #[error("only build {build} may apply this log. Run this command with its zg, such as {}", program.display())]
+    OtherBuild { build: BuildName, program: PathBuf },
 }
 
 /// A locked data directory.
@@ -63,14 +69,37 @@ impl StoppedMaster {
     pub fn read(&self, before: Option<u64>) -> Result<(State, UsedNumbers), RestoreError> {
         let founders = founders_of(&self.dir)?;
         let recovered = disk::read(&self.dir)?;
+        let other_build = |build| RestoreError::OtherBuild { program: program_path(&self.dir, &build), build };
+        if let Some(build) = recovered.successor().filter(|build| build != own_build()) {
+            return Err(other_build(build));
+        }
         let (mut state, term, entries) = recovered.into_unapplied(&founders)?;
         let last = entries.last().map_or(state.index, |entry| entry.index);
         if let Some(before) = before.filter(|before| !(state.index + 1..=last).contains(before)) {
             return Err(RestoreError::NotInLog { before, first: state.index + 1, last });
         }
+        let mut switch = None;
         for entry in entries.iter().take_while(|entry| before.is_none_or(|before| entry.index < before)) {
-            if panics::caught(|| drop(state.apply(entry.index, entry::payload(entry)))).is_err() {
-                return Err(RestoreError::Poisoned { index: entry.index, account: state.applying.unwrap_or_default() });
+            let data = match (entry::payload(entry, own_build()), &switch) {
+                (Ok(data), _) => data,
+                (Err(EntryError::OtherBuild { build, .. }), Some((index, snapshot))) => {
+                    // That build has written an entry, so the switch was committed, and it can go on from there.
+                    let saved = snapshot::save(&self.dir, *index, Vec::clone(snapshot));
+                    saved.map_err(|source| LoadError::Io { path: self.dir.clone(), source })?;
+                    return Err(other_build(build));
+                }
+                (Err(EntryError::OtherBuild { build, .. }), None) => return Err(other_build(build)),
+                (Err(EntryError::Unreadable { index }), _) => return Err(RestoreError::Unreadable { index }),
+            };
+            match panics::caught(|| state.apply(entry.index, data).switch) {
+                Ok(None) => {}
+                Ok(Some(next)) => switch = Some((entry.index, encode_snapshot(entry.term, &state, own_build(), &next))),
+                Err(_) => {
+                    return Err(RestoreError::Poisoned {
+                        index: entry.index,
+                        account: state.applying.unwrap_or_default(),
+                    });
+                }
             }
         }
         let used = UsedNumbers { index: last, ..UsedNumbers::of(&state, term) };
@@ -100,7 +129,9 @@ impl StoppedMaster {
         steps.extend([
             Box::new(move || write_new(&partial().join(MOVED), state.generation().to_string().as_bytes())) as Box<_>,
             Box::new(|| fs::create_dir(self.dir.join(snapshot::DIR))) as Box<_>,
-            Box::new(move || snapshot::save(&self.dir, state.index, encode_snapshot(term, state))) as Box<_>,
+            Box::new(move || {
+                snapshot::save(&self.dir, state.index, encode_snapshot(term, state, own_build(), own_build()))
+            }) as Box<_>,
             Box::new(move || write_new(&self.dir.join(FOUNDERS), format!("{node}\n").as_bytes())) as Box<_>,
             Box::new(|| self.settle()) as Box<dyn Fn() -> io::Result<()>>,
         ]);

@@ -4,11 +4,12 @@
 //! damaged snapshot is an error: the log no longer has the entries that would be needed to start from an older one.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 
 use super::data_dir::{numbered_files, write_new};
 use super::load_error::LoadError;
+use crate::core::SnapshotHeader;
 
 pub(super) const DIR: &str = "snapshots";
 const SUFFIX: &str = ".snapshot";
@@ -42,6 +43,14 @@ pub(super) fn load(dir: &Path, compacted: u64) -> Result<Option<Vec<u8>>, LoadEr
     }
     bytes.truncate(bytes.len() - HASH_SIZE);
     Ok(Some(bytes))
+}
+
+/// Reads only the header of the newest snapshot, without checking its hash.
+pub(super) fn header(dir: &Path) -> Option<SnapshotHeader> {
+    let (_, path) = numbered_files(&dir.join(DIR), SUFFIX).ok()?.pop()?;
+    let mut bytes = Vec::new();
+    fs::File::open(path).ok()?.take(SnapshotHeader::SIZE_MAX as u64).read_to_end(&mut bytes).ok()?;
+    SnapshotHeader::decode(&bytes).ok()
 }
 
 /// Makes a snapshot durable, then deletes all but the newest two.

@@ -179,6 +179,9 @@ impl Group {
                 Action::Persist(_) | Action::SaveSnapshot { .. } => member.unwritten.push_back(action),
                 Action::Compact { index } => member.disk.compact(index),
                 Action::StoreSegment { ticket, bytes, .. } => member.segments.push_back((ticket, bytes)),
+                Action::RefuseEntry { error } => member.halted = Some(error.to_string()),
+                Action::RunBuild { build } => member.halted = Some(format!("runs {build}")),
+                Action::CheckBuild { .. } | Action::KeepBackup { .. } => panic!("nobody switches"),
                 Action::Halt { why } => member.halted = Some(why),
                 Action::Log { .. } => {}
             }

@@ -236,7 +236,9 @@ pub fn hello(request: u64, record: &NodeRecord) -> Vec<u8> {
         bulk_endpoint,
         failure_domain: placement.failure_domain,
         offer,
-        version: String::new(),
+        version: if record.version.is_empty() { wire::health::VERSION.into() } else { record.version.clone() },
+        next_build: None,
+        program_trouble: None,
     };
     fixed.frame(record.node, &names.to_record())
 }

@@ -76,6 +76,7 @@ impl Builder {
     fn build_at(self, now: Instant) -> Scenario {
         let core = Core::new(self.config.clone(), self.disk.clone(), now).expect("the disk is undamaged");
         let mut master = Scenario {
+            action_count: 0,
             set_back_us: 0,
             core,
             config: self.config,
@@ -95,6 +96,8 @@ impl Builder {
 }
 
 pub struct Scenario {
+    /// Number of actions so far.
+    pub action_count: u64,
     /// By how much the machine's clock has been set back.
     pub set_back_us: u64,
     pub core: Core,
@@ -205,6 +208,10 @@ impl Scenario {
             | Action::Compact { .. }
             | Action::Halt { .. }
             | Action::StoreSegment { .. }
+            | Action::CheckBuild { .. }
+            | Action::KeepBackup { .. }
+            | Action::RunBuild { .. }
+            | Action::RefuseEntry { .. }
             | Action::Log { .. } => unreachable!("not a write"),
         }
     }
@@ -218,6 +225,7 @@ impl Scenario {
         }
         let mut sent = Vec::new();
         for action in actions {
+            self.action_count += 1;
             match action {
                 Action::Send { to, frame } => sent.push((to, frame)),
                 Action::Persist(_) | Action::SaveSnapshot { .. } => self.unwritten.push_back(action),
@@ -225,6 +233,10 @@ impl Scenario {
                 | Action::ConnectMaster { .. }
                 | Action::DisconnectMaster { .. }
                 | Action::Halt { .. } => panic!("there are no other masters"),
+                Action::CheckBuild { .. }
+                | Action::KeepBackup { .. }
+                | Action::RunBuild { .. }
+                | Action::RefuseEntry { .. } => panic!("there is no other build"),
                 Action::StoreSegment { ticket, bytes, nodes } => {
                     assert!(nodes.iter().all(|node| node.role == Role::Storage) && !nodes.is_empty());
                     self.segments.push_back((ticket, bytes));

@@ -13,6 +13,9 @@ use crate::{contacts, settings};
 /// Time without a leader that is not worth a line in the log. An election takes less.
 const LEADERLESS_MIN: Duration = Duration::from_secs(3);
 
+/// A master that starts refuses keys until it has applied its log, which usually takes less than this.
+const REFUSED_MIN: Duration = Duration::from_secs(10);
+
 /// What a node has on disk about its masters, and whether it has a leader.
 #[derive(Default)]
 pub(super) struct NodeStanding {
@@ -22,6 +25,8 @@ pub(super) struct NodeStanding {
     /// When the loss of the leader is reported, or `CONTACTS` is read again. `None` = there is a leader.
     check_at: Option<Instant>,
     is_loss_logged: bool,
+    /// Since when a master refuses the key of this node, while there is no leader.
+    refused_since: Option<Instant>,
     is_refusal_logged: bool,
 }
 
@@ -83,6 +88,7 @@ impl Endpoint {
                 tracing::info!("a master leads again");
             }
             (self.standing.check_at, self.standing.is_refusal_logged) = (None, false);
+            self.standing.refused_since = None;
             return Ok(());
         }
         let now = self.clock.now();
@@ -93,12 +99,15 @@ impl Endpoint {
         if !std::mem::replace(&mut self.standing.is_loss_logged, true) {
             tracing::warn!("no leading master answers: waiting for one. See: zg doctor");
         }
-        if link.peers().any(|peer| self.is_refused(peer))
+        let is_refused = link.peers().any(|peer| self.is_refused(peer));
+        self.standing.refused_since = is_refused.then(|| self.standing.refused_since.unwrap_or(now));
+        if self.standing.refused_since.is_some_and(|since| now.since(since) >= REFUSED_MIN)
             && !std::mem::replace(&mut self.standing.is_refusal_logged, true)
         {
             tracing::error!(
-                "a master does not know the key of this node. If the cluster was restored from a backup that is older \
-                 than this node, it needs a new invitation: move its directory away, and join again"
+                "a master does not know the key of this node. That passes if the masters are starting. Only if the cluster \
+                 was restored from a backup that is older than this node, it needs a new invitation: move its directory \
+                 away, and join again"
             );
         }
         let is_new = |master: &MasterAddress| !self.standing.saved.masters.contains(master);

@@ -61,6 +61,7 @@ impl AcknowledgementChecker {
                 | ClientRequest::Drain { .. }
                 | ClientRequest::Pin { .. }
                 | ClientRequest::Command
+                | ClientRequest::Switch
                 | ClientRequest::Setup
                 | ClientRequest::Access => {}
                 // A query can see entries that are not acknowledged yet, so its index is no lower bound for later

@@ -40,7 +40,7 @@ fn check_step(from: &Machine, to: &Machine, step: &RaftMessage) {
 
 /// Checks that an acknowledged entry is on the disks of a majority of the masters, running or not.
 fn check_agreed(machines: &[Machine], from: Host, index: u64) {
-    let masters = machines.iter().filter(|machine| machine.role == Role::Master);
+    let masters = machines.iter().filter(|machine| machine.role == Role::Master && !machine.is_former);
     let disks: Vec<_> = masters.filter_map(Machine::master_disk).collect();
     let own = machines[from.0].master_disk().expect("a master has a disk");
     let term = own.entry(index).map(|entry| entry.term);

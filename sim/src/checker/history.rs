@@ -1,22 +1,23 @@
 //! Applies the entries on the masters' disks to a reference state, and compares the masters' states with it.
 //!
 //! Masters at the same log index must have equal states, applied entries must be on disk, and an ended chunk must never
-//! change its state.
+//! change its state. Each entry must be written and applied by the build that the last switch names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::journal::{JournalRecord, Replay};
-use master::core::entry::{LogRequest, payload};
+use master::core::entry::LogRequest;
 use master::core::state::State;
 use wire::event::LogEvent;
 use wire::record::{ChunkItem, ChunkRecord};
 use wire::{
-    BootNonce, ChunkRange, ChunkSet, ChunkState, ErrorCode, FileId, Instant, JobId, Kind, Message, NodeId, Role,
-    StatusState, log,
+    BootNonce, BuildName, ChunkRange, ChunkSet, ChunkState, ErrorCode, FileId, Instant, JobId, Kind, Message, NodeId,
+    Role, StatusState, log,
 };
 
 use super::records::RecordChecker;
 use super::{GRACE, metering};
+use crate::context::{self, BROKEN_BUILD};
 use crate::machine::Machine;
 use crate::network::Host;
 use crate::process::{Ending, RunJournal};
@@ -39,7 +40,7 @@ pub enum Effect {
 }
 
 /// The messages that a leader received in its term.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct LeaderTerm {
     leader: Host,
     since: Instant,
@@ -55,12 +56,18 @@ struct LeaderTerm {
     accepted_losses: BTreeSet<(BootNonce, u64)>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct History {
     pub state: State,
     /// Number of copies that each file should have, if there are enough storage nodes.
     pub copies: u32,
-    /// Hash and term of each entry, from index 1 on.
+    /// The build of the next entry; `None` before the first.
+    pub build: Option<BuildName>,
+    /// The indexes of all switches.
+    pub switches: Vec<u64>,
+    /// The index at which this generation begins.
+    base: u64,
+    /// Hash and term of each entry after `base`.
     entries: Vec<(u64, u64)>,
     /// Log index up to which each master was checked.
     checked_to: BTreeMap<Host, u64>,
@@ -77,6 +84,15 @@ pub struct History {
 }
 
 impl History {
+    /// Continues with the first state of a new generation.
+    pub fn on_restore(&mut self, state: State) {
+        self.base = state.index;
+        self.state = state;
+        self.state.set_copies(self.copies);
+        self.entries.clear();
+        self.leader_terms.clear();
+    }
+
     pub fn on_master_start(&mut self, host: Host, shell: &MasterShell) {
         if self.state.group == 0 {
             // No log entry lists the founding members.
@@ -160,13 +176,27 @@ impl History {
             }
             let entry = shell.disk.entry(next);
             let entry = entry.unwrap_or_else(|| panic!("{name} applied entry {next}, which is not on its disk"));
-            let data = payload(entry);
+            // A change of the members has the bytes in `context`.
+            let bytes = if entry.context.is_empty() { &entry.data } else { &entry.context };
+            let (build, data) = log::split_build(bytes).map_or((None, &bytes[..]), |(build, data)| (Some(build), data));
+            let own = shell.core.build();
+            assert!(
+                build.as_ref().is_none_or(|it| it == own),
+                "{name} runs {own}, but applied entry {next} of {build:?}"
+            );
             let mark = (trace::fold(0, data), entry.term);
-            match self.entries.get(next as usize - 1) {
+            match self.entries.get((next - self.base) as usize - 1) {
                 Some(known) => assert_eq!(*known, mark, "entry {next} of {name} differs from another master's"),
                 None => {
                     assert_eq!(next, self.state.index + 1, "{name} skipped an entry");
                     self.entries.push(mark);
+                    if let Some(build) = build {
+                        assert_eq!(
+                            self.build.get_or_insert_with(|| build.clone()),
+                            &build,
+                            "the build of entry {next}"
+                        );
+                    }
                     let data = data.to_vec();
                     self.apply(&data, entry.term, machines, journal, now, &mut effects);
                 }
@@ -189,7 +219,7 @@ impl History {
     fn check_leader(&mut self, host: Host, index: u64, term: u64, now: Instant) {
         let leader_term = self.leader_terms.entry(term).or_insert_with(|| {
             let before = self.entries.iter().rposition(|(_, of_entry)| *of_entry < term);
-            let before = before.map_or(0, |position| position as u64 + 1);
+            let before = self.base + before.map_or(0, |position| position as u64 + 1);
             assert!(
                 index >= before,
                 "a master leads in term {term} from index {index} on, but index {before} was applied before"
@@ -216,6 +246,11 @@ impl History {
     ) {
         let index = self.state.index + 1;
         let applied = self.state.apply(index, entry);
+        if let Some(next) = &applied.switch {
+            assert_ne!(*next, context::build(BROKEN_BUILD), "entry {index} switches to a build that has refused");
+            self.build = Some(next.clone());
+            self.switches.push(index);
+        }
         let mut records = &applied.journal[..];
         while let Some(record) = JournalRecord::decode(&mut records) {
             self.replay.take(record).expect("the ledger's journal is complete");

@@ -3,7 +3,7 @@
 //! A job's usage is never above the sum of its runs. It includes every run whose result was accepted. Random runs
 //! are shorter than a minute; `tests/usage.rs` has long ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ledger::ContributorRole;
 use master::core::state::State;
@@ -19,6 +19,8 @@ fn took(run: &RunEntry) -> u64 {
 
 pub fn check_end(state: &State, records: &RecordChecker, journal: &RunJournal) {
     let mut bounds = BTreeMap::<JobId, (u64, u64)>::new();
+    // After a restore, an attempt can run again, with the same duration.
+    let mut accepted = BTreeSet::new();
     for run in &journal.runs {
         let mut recorded = records.of(run.job, wire::ChunkRange::one(run.chunk));
         let is_accepted = matches!(run.ended, Some((_, Ending::Succeeded)))
@@ -27,7 +29,7 @@ pub fn check_end(state: &State, records: &RecordChecker, journal: &RunJournal) {
                     && it.result.is_some_and(|result| result.cpu_us == took(run))
             });
         let (least, most) = bounds.entry(run.shown_job).or_default();
-        *least += if is_accepted { took(run) } else { 0 };
+        *least += if is_accepted && accepted.insert((run.job, run.chunk)) { took(run) } else { 0 };
         *most += took(run);
     }
     for (job, (least, most)) in bounds.iter().filter_map(|(job, bounds)| Some((state.jobs.get(job)?, *bounds))) {

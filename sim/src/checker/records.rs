@@ -10,7 +10,7 @@ use wire::{ChunkRange, FileId, JobId};
 use crate::machine::Machine;
 use crate::role::Process;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct RecordChecker {
     /// The record that each chunk had when it ended.
     by_job: BTreeMap<JobId, BTreeMap<u32, ChunkRecord>>,

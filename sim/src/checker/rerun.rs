@@ -150,6 +150,11 @@ impl Reruns {
 
     pub fn on_run(&mut self, run: &RunEntry, machines: &[Machine], journal: &RunJournal, history: &History) {
         let (job, chunk) = (run.job, run.chunk);
+        // A worker that has not learnt of a restore yet goes on with the work of the lost time.
+        let is_current = |machine: &Machine| machine.generation == history.state.generation();
+        if !is_current(&machines[run.host.0]) {
+            return;
+        }
         let is_twin = |other: &&RunEntry| {
             (other.host, other.boot) == (run.host, run.boot) && other.ended.is_none() && *other != run
         };
@@ -165,7 +170,7 @@ impl Reruns {
         }
         let current = history.attempt(job, chunk);
         if history.ended_state(job, chunk).is_none() {
-            for machine in machines.iter().filter(|machine| machine.host != run.host) {
+            for machine in machines.iter().filter(|machine| machine.host != run.host && is_current(machine)) {
                 let Some(Process::Worker(shell)) = machine.process.as_ref() else { continue };
                 // A failed earlier attempt does not count: the worker holds it only until the failure is confirmed.
                 if let Some((state, attempt)) = holds(shell, job, chunk)

@@ -6,10 +6,10 @@
 //! mark beside the log holds the number of the last synced write, and a reader refuses a log that ends before that
 //! write.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use master::core::{Entry, HardState, Persist, Recovered, Ticket};
-use wire::{Duration, Instant};
+use wire::{BuildName, Duration, Instant};
 
 use crate::random::Random;
 
@@ -58,6 +58,10 @@ pub struct MasterDisk {
     pub snapshot_index: u64,
     /// The highest log index that was deleted after a snapshot.
     pub compacted: u64,
+    /// The build that runs while there is no snapshot.
+    pub first_build: Option<BuildName>,
+    /// The indexes of the switches whose backups it has.
+    pub switches: BTreeSet<u64>,
 }
 
 impl MasterDisk {

@@ -21,7 +21,7 @@ impl LoadBalancerShell {
             timings.pause_max = Duration::from_millis(100);
         }
         let config = CoreConfig {
-            generation: 0,
+            generation: identity.generation,
             node: identity.node,
             boot: identity.boot,
             name: identity.name.clone(),
@@ -57,7 +57,8 @@ impl LoadBalancerShell {
                     let peer = crate::context::connect(&address);
                     self.step(Event::Connecting { peer, address: &address }, context);
                 }
-                Action::Disconnect { .. } | Action::Remember { .. } => {}
+                Action::Disconnect { .. } => {}
+                Action::Remember { contacts } => context.generation = Some(contacts.generation),
                 Action::Note(note) => context.note(&mut self.notes, || note),
             }
         }

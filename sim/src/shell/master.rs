@@ -1,12 +1,14 @@
 //! The simulated shell of a master.
 
-use master::core::{Action, Core, Event, Ticket};
+use std::collections::BTreeMap;
+
+use master::core::{Action, Core, Event, Ticket, check_snapshot};
 use master::{CoreConfig, Limits, Retention, Timings};
 use wire::record::NodeRecord;
 use wire::{ClientKey, Duration, FileClass, Instant, PeerId, Role, ToClient};
 
 use crate::client::ledger_client;
-use crate::context::{RECEIPT_KEY, SimSettings, TurnContext};
+use crate::context::{self, BROKEN_BUILD, RECEIPT_KEY, SimSettings, TurnContext};
 use crate::disk::{MasterDisk, Write, Written};
 use crate::network::{self, Host};
 use crate::transfer::SimUpload;
@@ -28,6 +30,8 @@ pub struct MasterShell {
     storing: Option<Storing>,
     identity: SimSettings,
     transfers: u64,
+    /// The results of the checks of other builds that have not ended, by ticket.
+    checks: BTreeMap<u64, Option<String>>,
     pub disk: MasterDisk,
     /// Decisions for the trace.
     pub notes: Vec<String>,
@@ -58,7 +62,11 @@ impl MasterShell {
         // retention, because clients delete them explicitly.
         let idle_files_s = Duration::from_millis(context.random.between(2_000, 12_000));
         let retention = Retention { idle_files_s, ..Retention::default() };
+        let first_build = disk.first_build.get_or_insert_with(|| identity.installed.clone()).clone();
+        let build = disk.durable.successor().unwrap_or(first_build);
         let config = CoreConfig {
+            next_build: Some(identity.installed.clone()).filter(|installed| *installed != build),
+            build,
             retention,
             copies: identity.copies,
             genesis: identity.is_random.then(|| ledger_client::genesis(&identity.roles)),
@@ -72,7 +80,16 @@ impl MasterShell {
         };
         let core = Core::new(config, disk.recover(), context.now).expect("the recovered log is complete");
         let identity = identity.clone();
-        Self { core, disk, storing: None, identity, transfers: 0, notes: Vec::new(), checked: None }
+        Self {
+            core,
+            disk,
+            storing: None,
+            identity,
+            transfers: 0,
+            checks: BTreeMap::new(),
+            notes: Vec::new(),
+            checked: None,
+        }
     }
 
     pub fn check_invariants(&mut self) {
@@ -101,7 +118,11 @@ impl MasterShell {
         self.step(Event::Received { from, role: Some(self.identity.roles[host.0]), key, frame }, context);
     }
 
-    pub fn due(&mut self, _number: u64, context: &mut TurnContext<'_>) {
+    /// `number` is the ticket of a check, or 0 for the disk.
+    pub fn due(&mut self, number: u64, context: &mut TurnContext<'_>) {
+        if let Some(refusal) = self.checks.remove(&number) {
+            return self.step(Event::BuildChecked { ticket: Ticket(number), refusal: refusal.as_deref() }, context);
+        }
         if context.is_disk_full {
             context.after(FULL_DISK_PAUSE, 0);
             if self.disk.is_persist_next() {
@@ -186,6 +207,19 @@ impl MasterShell {
                 // All simulated machines are connected.
                 Action::ConnectMaster { .. } | Action::DisconnectMaster { .. } | Action::Admit { .. } => {}
                 Action::Halt { why } => context.halted = Some(why),
+                Action::RefuseEntry { error } => context.halted = Some(error.to_string()),
+                Action::CheckBuild { ticket, build, snapshot } => {
+                    check_snapshot(&snapshot, &build).expect("all builds have the same rules");
+                    self.checks
+                        .insert(ticket.0, (build == context::build(BROKEN_BUILD)).then(|| "it is broken".into()));
+                    let takes = Duration::from_millis(context.random.between(1, 300));
+                    context.after(takes, ticket.0);
+                }
+                Action::KeepBackup { index, .. } => _ = self.disk.switches.insert(index),
+                Action::RunBuild { build } => {
+                    self.disk.first_build = Some(build);
+                    context.starts_afresh = true;
+                }
                 Action::Log { line, .. } => context.note(&mut self.notes, || line),
             }
         }

@@ -41,7 +41,7 @@ impl StorageShell {
     pub fn start(identity: &SimSettings, mut disk: StorageDisk, context: &TurnContext<'_>) -> Self {
         disk.start();
         let config = CoreConfig {
-            generation: 0,
+            generation: identity.generation,
             node: identity.node,
             boot: identity.boot,
             name: identity.name.clone(),
@@ -161,7 +161,8 @@ impl StorageShell {
                 Action::Connect { address } => {
                     self.step(Event::Connecting { peer: crate::context::connect(&address), address }, &[], context);
                 }
-                Action::Disconnect { .. } | Action::Remember { .. } => {}
+                Action::Disconnect { .. } => {}
+                Action::Remember { contacts } => context.generation = Some(contacts.generation),
             }
         }
     }

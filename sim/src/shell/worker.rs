@@ -106,6 +106,7 @@ impl WorkerShell {
         let ends_at = hardware.ends_at.filter(|end| context.now < *end);
         let wall_time = |at: Instant| WallTime(context.wall.0 + (at.0 - context.now.0));
         let settings = CoreConfig {
+            generation: identity.generation,
             name: identity.name.clone(),
             public_key: identity.key,
             masters: identity.masters.iter().map(|host| crate::context::master(*host)).collect(),
@@ -230,7 +231,8 @@ impl WorkerShell {
                 self.delay_by(Duration::from_micros(1), Delayed::Connecting { server }, context);
                 self.delay(100, 3_000, Delayed::Connected { server }, context);
             }
-            Action::Disconnect { .. } | Action::Remember { .. } | Action::Answered { .. } => {}
+            Action::Disconnect { .. } | Action::Answered { .. } => {}
+            Action::Remember { contacts } => context.generation = Some(contacts.generation),
             Action::UseStorage { nodes } => self.use_storage(&nodes, context),
             Action::AddJob { details } => {
                 self.jobs.insert(details.id, *details);

@@ -49,6 +49,18 @@ impl World {
             FaultStep::DamageFile { host } => self.damage(host),
             FaultStep::Drain { host, is_drained } => self.drain(host, is_drained),
             FaultStep::WallJump { host, by_us } => self.machines[host.0].wall_offset_us += by_us,
+            FaultStep::Install { host, build } => {
+                self.machines[host.0].installed = build;
+                if self.machines[host.0].is_up() {
+                    self.crash(host);
+                    self.start(host);
+                }
+            }
+            FaultStep::Switch { build } => self.turn(self.client(1), "switches", |process, context| {
+                if let Process::Client(client) = process {
+                    client.switch(&context::build(build), context);
+                }
+            }),
         }
     }
 
@@ -166,6 +178,9 @@ impl World {
         let roles = self.machines.iter().map(|machine| machine.role).collect();
         let nodes = self.machines.iter().map(|machine| machine.node).collect();
         let (masters, load_balancers, storages) = (self.masters(), self.load_balancers(), self.storages());
+        // After a restore, clients are told where the masters are. Nodes keep their settings.
+        let is_known = |master: &Host| self.machines[host.0].role != Role::Client || !self.machines[master.0].is_former;
+        let masters: Vec<Host> = masters.into_iter().filter(is_known).collect();
         let (is_master, named) = (masters.contains(&host), self.settings.masters_named);
         let machine = &mut self.machines[host.0];
         machine.boots += 1;
@@ -185,6 +200,8 @@ impl World {
             is_random: self.settings.workload.is_some(),
             roles,
             key: context::key(host),
+            installed: context::build(machine.installed),
+            generation: machine.generation,
         };
         let mut context = machine.context(self.now, &mut self.random, &mut self.journal);
         let process = match std::mem::replace(&mut machine.disk, MachineDisk::None) {

@@ -1,5 +1,6 @@
 //! The records in answers to queries: nodes, jobs, chunks, files and the status.
 
+use crate::BuildName;
 use crate::health::DiskState;
 use std::collections::BTreeMap;
 
@@ -69,6 +70,15 @@ pub struct NodeRecord {
     /// The version of its program.
     #[bilrost(21)]
     pub version: String,
+    /// Masters: the installed build, if it is not the one that runs.
+    #[bilrost(22)]
+    pub next_build: Option<BuildName>,
+    /// Workers: true if this boot finishes its running chunks, and then starts the installed program.
+    #[bilrost(23)]
+    pub is_restarting: bool,
+    /// Why a master has no copy of a program, or why a worker does not run the installed one.
+    #[bilrost(24)]
+    pub program_trouble: Option<String>,
 }
 
 /// What a worker offers besides CPUs and memory. Other nodes have the default.
@@ -187,6 +197,9 @@ impl NodeRecord {
             offer: WorkerOffer::default(),
             has_left: false,
             version: String::new(),
+            next_build: None,
+            is_restarting: false,
+            program_trouble: None,
         }
     }
 }
@@ -631,6 +644,9 @@ pub struct StatusRecord {
     /// True from a restore until an operator resumes deletion.
     #[bilrost(24)]
     pub is_deletion_paused: bool,
+    /// The build that the masters run.
+    #[bilrost(25)]
+    pub build: Option<BuildName>,
 }
 
 /// A restore of the masters, from a backup or from one survivor.

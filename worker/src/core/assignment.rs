@@ -9,6 +9,7 @@
 //! A chunk that the worker already holds is not queued again. If it is assigned with a higher attempt number, the
 //! masters have already recorded the end of the earlier attempt.
 
+use wire::credit::UNREADABLE_MAX;
 use wire::record::{ChunkItem, Seal, holding, records_bytes};
 use wire::running::encode_running;
 use wire::{
@@ -40,6 +41,8 @@ pub(super) struct Assignment {
     /// The highest log index at which the masters confirmed results or canceled chunks of this worker.
     pub(super) confirmed_index: u64,
     kills: Vec<PendingKill>,
+    /// See `Credit::unreadable`; the newest last.
+    pub(super) unreadable: Vec<JobId>,
 }
 
 /// A kill that is answered once its programs have ended.
@@ -89,6 +92,7 @@ impl Worker {
                         // Resending would not fix a malformed job, so the command counts as executed.
                         if code == ErrorCode::Malformed {
                             self.assignment.seen = sequence;
+                            self.on_unreadable(job);
                         }
                         return self.refuse(from, code, Some(kind), sequence, job, &detail, actions);
                     }
@@ -111,6 +115,15 @@ impl Worker {
         };
         self.send_to_load_balancers(accepted, &[], actions);
         // One credit at the end of the turn acknowledges all its commands.
+        self.reported.is_known_to_all = false;
+    }
+
+    /// Returns the chunks of a job that this worker cannot decode. The next credit tells the load balancers.
+    fn on_unreadable(&mut self, job: JobId) {
+        let unreadable = &mut self.assignment.unreadable;
+        unreadable.retain(|other| *other != job);
+        unreadable.push(job);
+        unreadable.drain(..unreadable.len().saturating_sub(UNREADABLE_MAX));
         self.reported.is_known_to_all = false;
     }
 

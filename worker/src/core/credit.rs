@@ -95,7 +95,8 @@ impl Worker {
             has_succeeded: job.pace.has_succeeded(),
             ..jobs.remove(&id).unwrap_or_default()
         });
-        Credit { room, chunks: self.chunks_accepted(), jobs: jobs.collect(), ends_at: self.settings.ends_at }
+        let (ends_at, unreadable) = (self.settings.ends_at, self.assignment.unreadable.clone());
+        Credit { room, chunks: self.chunks_accepted(), jobs: jobs.collect(), ends_at, unreadable }
     }
 
     /// Number of further chunks that the worker accepts.

@@ -114,6 +114,8 @@ pub struct Worker {
     is_disk_low: bool,
     is_disk_stalled: bool,
     is_stopping: bool,
+    /// True while an operator wants this worker to finish its runs and restart.
+    must_restart: bool,
     lifetime: EndStage,
     activity: Activity,
     inputs: InputCounts,
@@ -150,6 +152,7 @@ impl Worker {
             is_disk_low: false,
             is_disk_stalled: false,
             is_stopping: false,
+            must_restart: false,
             lifetime: EndStage::Running,
             activity: Activity::new(now),
             inputs: InputCounts::default(),
@@ -276,7 +279,8 @@ impl Worker {
 
     /// False while no chunk may start.
     fn starts_chunks(&self) -> bool {
-        !self.is_disk_low && !self.is_disk_stalled && !self.is_stopping && self.lifetime == EndStage::Running
+        let is_leaving = self.is_stopping || self.must_restart || self.lifetime != EndStage::Running;
+        !self.is_disk_low && !self.is_disk_stalled && !is_leaving
     }
 
     fn on_frame(&mut self, from: PeerId, frame: &[u8], now: Instant, actions: &mut Vec<Action>) {
@@ -312,7 +316,10 @@ impl Worker {
             ToWorker::Kill(kill, _) => self.on_kill(from, &kill, now, actions),
             ToWorker::InventoryRequest(request, _) => self.on_inventory_request(from, request.epoch, now, actions),
             ToWorker::NodeWelcome(welcome, body) => self.on_welcome(from, &welcome, body, now, actions),
-            ToWorker::LeaderHeartbeat(heartbeat, _) => self.masters.on_leader_heartbeat(from, &heartbeat, now),
+            ToWorker::LeaderHeartbeat(heartbeat, _) => {
+                self.masters.on_leader_heartbeat(from, &heartbeat, now);
+                self.on_restart_order(heartbeat.must_restart, actions);
+            }
             ToWorker::ResultConfirmed(confirmed, _) => {
                 self.on_result_confirmed(confirmed.batch, confirmed.index, now, actions);
             }

@@ -105,6 +105,7 @@ pub(super) fn master_link(settings: &CoreConfig, now: Instant) -> MasterLink {
         name: settings.name.clone(),
         endpoint: settings.endpoint.clone(),
         offer: settings.offer.clone(),
+        program_trouble: settings.program_trouble.clone(),
         ..NodeNames::default()
     };
     let mut link = MasterLink::new(&settings.masters, settings.generation, hello, &names, now);

@@ -51,6 +51,8 @@ pub struct LeftRun {
 /// The identity, resources, servers and intervals of a worker.
 #[derive(Clone, Debug)]
 pub struct CoreConfig {
+    /// See `NodeRecord::program_trouble`.
+    pub program_trouble: Option<String>,
     pub node: NodeId,
     pub boot: BootNonce,
     pub name: String,
@@ -108,6 +110,7 @@ impl CoreConfig {
     /// Settings with the default intervals, 4 GiB of memory and no servers.
     pub fn new(node: NodeId, boot: BootNonce, slots: u32) -> Self {
         Self {
+            program_trouble: None,
             node,
             boot,
             name: String::new(),

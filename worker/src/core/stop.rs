@@ -52,6 +52,19 @@ impl Worker {
         }
     }
 
+    /// True if the worker was told to restart, and would lose nothing by it.
+    pub fn may_restart(&self) -> bool {
+        self.must_restart && self.lifetime == EndStage::Running && self.running_count() + self.unconfirmed_count() == 0
+    }
+
+    pub(super) fn on_restart_order(&mut self, must_restart: bool, actions: &mut Vec<Action>) {
+        // Before the welcome, the order may be meant for the previous boot.
+        let must_restart = must_restart && self.masters.is_registered();
+        if std::mem::replace(&mut self.must_restart, must_restart) && !must_restart {
+            self.stage_queued(actions);
+        }
+    }
+
     /// Why the worker stops by itself, if it does.
     pub fn end_reason(&self) -> Option<&'static str> {
         match self.lifetime {
@@ -136,7 +149,7 @@ impl Worker {
     }
 
     /// The messages that tell the load balancers that this boot holds no chunks any more.
-    pub(super) fn stopped_notices(&self) -> Vec<(PeerId, Vec<u8>)> {
+    pub fn stopped_notices(&self) -> Vec<(PeerId, Vec<u8>)> {
         let stopped = Inventory { boot: self.settings.boot, has_stopped: true, ..Inventory::DEFAULT };
         let peers = self.load_balancers.peers().filter(|_| self.masters.is_registered());
         peers.map(|to| (to, stopped.frame(self.settings.node, &[]))).collect()

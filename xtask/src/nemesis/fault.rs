@@ -9,6 +9,8 @@ pub(super) enum Kind {
     /// No traffic in one direction.
     OneWay,
     DiskFull,
+    /// An upgrade or a downgrade. It needs a second build.
+    Switch,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -34,7 +36,8 @@ pub(super) struct Fault {
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 5] = [Kind::Kill, Kind::Pause, Kind::Partition, Kind::OneWay, Kind::DiskFull];
+    pub(super) const ALL: [Kind; 6] =
+        [Kind::Kill, Kind::Pause, Kind::Partition, Kind::OneWay, Kind::DiskFull, Kind::Switch];
 
     fn targets(self) -> &'static [FaultTarget] {
         match self {
@@ -44,6 +47,7 @@ impl Kind {
             Kind::OneWay => &[Leader, Follower, Primary, Storage, Worker],
             // Load balancers write nothing.
             Kind::DiskFull => &[Leader, Follower, Storage, Worker],
+            Kind::Switch => &[Masters],
         }
     }
 
@@ -54,6 +58,7 @@ impl Kind {
             Kind::Partition => "partition",
             Kind::OneWay => "oneway",
             Kind::DiskFull => "diskfull",
+            Kind::Switch => "switch",
         }
     }
 }

@@ -35,13 +35,13 @@ pub(super) struct Machines {
 }
 
 impl Machines {
-    /// Starts a cluster with the programs in a directory, and waits until all its nodes are up.
-    pub(super) fn start(programs: &Path) -> Result<Machines> {
+    /// Starts a cluster with the program `first`, and waits until all its nodes are up. Clients use the `zg` in `programs`.
+    pub(super) fn start(programs: &Path, first: &Path) -> Result<Machines> {
         let names = [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS].concat();
         network::create(&[&names[..], &[CLIENTS]].concat())?;
         let address = |(position, name)| format!("--{}={name}={}", role(name), network::address(position));
         let addresses = names.iter().copied().enumerate().map(address);
-        output_of(Command::new(programs.join("zg")).args(["cluster", "init"]).arg(dir()).args(addresses))?;
+        output_of(Command::new(first).args(["cluster", "init"]).arg(dir()).args(addresses))?;
         for name in WORKERS {
             let settings = dir().join(format!("{name}/settings.toml"));
             write(&settings, format!("slots = {SLOTS_PER_WORKER}\n{}", read(&settings)?))?;
@@ -52,7 +52,8 @@ impl Machines {
             if !LOAD_BALANCERS.contains(&name) {
                 disk::mount(&dir().join(name))?;
             }
-            processes.push(NemesisProcess::start(name, command(name, programs)?)?);
+            install(name, first)?;
+            processes.push(NemesisProcess::start(name, command(name)?)?);
         }
         let mut machines = Machines { processes, unexpected_ends: Vec::new(), programs: programs.to_owned() };
         machines.wait_until_complete()?;
@@ -61,7 +62,9 @@ impl Machines {
 
     /// Copies the logs of all processes to a directory.
     pub(super) fn copy_logs(&self, to: &Path) {
-        for log in self.processes.iter().map(|process| format!("{}.log", process.name)) {
+        for log in
+            [&MASTERS[..], &LOAD_BALANCERS, &STORAGES, &WORKERS].concat().iter().map(|name| format!("{name}.log"))
+        {
             // Ignore errors: the report is useful even without the logs.
             let _ = std::fs::copy(dir().join(&log), to.join(log));
         }
@@ -81,9 +84,27 @@ impl Machines {
         process.map(|process| process.name).ok_or(format!("unexpected node {node}"))
     }
 
+    /// Runs `zg --json` on the machine of the clients.
+    pub(super) fn json(&self, arguments: &[&str]) -> Result<Value> {
+        let mut zg = network::command(CLIENTS, &self.programs.join("zg"));
+        // `zg restore` would change the cluster that the person at this machine uses.
+        zg.env("HOME", dir()).env_remove("XDG_CONFIG_HOME");
+        cluster::parse(&cluster::zg(zg, &dir(), &[&["--json"], arguments].concat())?)
+    }
+
+    /// Ends processes for good.
+    pub(super) fn remove(&mut self, names: &[&str]) -> Result {
+        self.processes.extract_if(.., |process| names.contains(&process.name)).try_for_each(NemesisProcess::kill)
+    }
+
+    /// Starts a process that was removed.
+    pub(super) fn add(&mut self, name: &'static str) -> Result {
+        self.processes.insert(0, NemesisProcess::start(name, command(name)?)?);
+        Ok(())
+    }
+
     fn nodes(&self) -> Result<Vec<Value>> {
-        let zg = network::command(CLIENTS, &self.programs.join("zg"));
-        let mut printed = cluster::parse(&cluster::zg(zg, &dir(), &["--json", "node", "list"])?)?;
+        let mut printed = self.json(&["node", "list"])?;
         Ok(printed["nodes"].as_array_mut().map(std::mem::take).unwrap_or_default())
     }
 
@@ -127,15 +148,24 @@ impl Machines {
     }
 }
 
+fn installed(name: &str) -> PathBuf {
+    dir().join(format!("{name}.zg"))
+}
+
+/// Makes `program` the one that a process starts from now on.
+pub(super) fn install(name: &str, program: &Path) -> Result {
+    crate::shell(r#"ln -sfn "$1" "$2""#, &[&program.to_string_lossy(), &installed(name).to_string_lossy()])
+}
+
 fn role(name: &str) -> &str {
     name.trim_end_matches(|character: char| character.is_ascii_digit())
 }
 
 /// Returns the command that starts a process, with standard error appended to its log file.
-fn command(name: &str, programs: &Path) -> Result<Command> {
+fn command(name: &str) -> Result<Command> {
     let log = File::options().create(true).append(true).open(dir().join(format!("{name}.log")));
     let log = log.map_err(|error| format!("cannot write the log of {name}: {error}"))?;
-    let mut command = network::command(name, &programs.join("zg"));
+    let mut command = network::command(name, &installed(name));
     command.arg(role(name));
     command
         .arg(format!("{name}/settings.toml"))

@@ -79,6 +79,7 @@ fn color(kind: Kind) -> &'static str {
         Kind::Partition => "#1f77b4",
         Kind::OneWay => "#7fc8f8",
         Kind::DiskFull => "#8c564b",
+        Kind::Switch => "#2ca02c",
     }
 }
 

@@ -32,6 +32,15 @@ impl NemesisProcess {
         shell("kill -$1 $2", &[signal, &self.pid().to_string()])
     }
 
+    /// Kills the process, and waits for its end.
+    pub(super) fn kill(mut self) -> Result {
+        self.child
+            .kill()
+            .and_then(|()| self.child.wait())
+            .map(drop)
+            .map_err(|error| format!("cannot kill {}: {error}", self.name))
+    }
+
     fn poll(&mut self) -> Result<Option<ExitStatus>> {
         self.child.try_wait().map_err(|error| format!("cannot wait for {}: {error}", self.name))
     }

@@ -8,6 +8,7 @@ use wire::record::{NodeRecord, StatusRecord};
 use wire::{NodeId, NodeState, Role, WallTime};
 
 use super::survey::{Dialed, Survey};
+use crate::upgrade::{self, NextBuild};
 
 /// Smallest difference between two clocks that is reported, in microseconds.
 const CLOCK_ERROR_MIN_US: i64 = 2_000_000;
@@ -209,6 +210,22 @@ fn of_leader(status: &StatusRecord, nodes: &[NodeRecord]) -> Vec<Finding> {
             let finding = if role == Role::Worker { Finding::advice } else { Finding::problem };
             all.push(finding(format!("the cluster has no {role}"), format!("zg invite {role}")));
         }
+    }
+    let next = NextBuild::of(nodes, status.build.as_ref());
+    all.extend(next.iter().map(|next| Finding::advice(next.text(), next.next_step())));
+    let troubles = upgrade::troubles(nodes).take(NAMES_MAX);
+    all.extend(
+        troubles.map(|what| Finding::problem(what, "read the log on its machine, mend the cause, and restart it")),
+    );
+    let balancers = || nodes.iter().filter(|node| node.role == Role::LoadBalancer && node.state != NodeState::Lost);
+    if let Some(release) = status.build.as_ref().map(wire::BuildName::release)
+        && balancers().next().is_some()
+        && balancers().all(|node| node.version != release)
+    {
+        all.push(Finding::problem(
+            format!("the masters run {release}, and no load balancer does, so none can become primary"),
+            format!("finish the upgrade, or install {release} on {} and restart it", names(balancers())),
+        ));
     }
     let suspects = names(nodes.iter().filter(|node| node.health.is_suspect));
     if !suspects.is_empty() {

@@ -7,6 +7,7 @@
 mod abuse;
 mod access;
 mod commands;
+mod compatibility;
 mod containers;
 mod deletion;
 mod dependencies;
@@ -47,6 +48,7 @@ mod slurm;
 mod terminal;
 mod transfers;
 mod trees;
+mod upgrades;
 mod usage;
 mod users;
 mod verdicts;

@@ -5,13 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
 
-use crate::dev::{short_folder, until};
+use crate::dev::until;
 use crate::processes::Process;
 use crate::servers::Operator;
 
 /// A server in `a` with these lines at the top of its master's settings, a worker in `w`, and the finished job 1.
 fn a_cluster(settings: &str) -> (Operator, Process, Process) {
-    let me = Operator(short_folder());
+    let me = Operator::apart();
     let mut server = me.start("a", "server init --dir a --name a --address 127.0.0.1");
     me.expect_up(3);
     server.stop();

@@ -155,7 +155,8 @@ fn variables() {
     }
     hold_equal("variables", "Variables", &text);
 
-    let sources = ["client", "gateway", "node", "python", "wire", "worker", "zg"].map(|part| format!("{part}/src"));
+    let sources =
+        ["client", "gateway", "master", "node", "python", "wire", "worker", "zg"].map(|part| format!("{part}/src"));
     let mut grep = Command::new("grep");
     grep.args(["-rhoE", "--include=*.rs", "--include=*.py", "--exclude=variables.rs", "\"ZG_[A-Z_]+"]).args(sources);
     let found = run(grep.current_dir(ROOT)).expect_success().text();

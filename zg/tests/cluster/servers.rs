@@ -13,6 +13,16 @@ use crate::processes::Process;
 pub struct Operator(pub tempfile::TempDir);
 
 impl Operator {
+    /// Like a new `Operator`, but as root it moves the test into a network of its own. Other tests then cannot take the
+    /// ports of a server while it is stopped.
+    pub fn apart() -> Self {
+        // SAFETY: the call has no arguments that point to memory.
+        if unsafe { libc::unshare(libc::CLONE_NEWNET) } == 0 {
+            run(Command::new("ip").args(["link", "set", "lo", "up"]).env("PATH", crate::dev::PATH)).expect_success();
+        }
+        Self(short_folder())
+    }
+
     pub fn home(&self) -> &Path {
         self.0.path()
     }

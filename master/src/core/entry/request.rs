@@ -29,6 +29,8 @@ pub enum LogRequest<'a> {
     /// A stored file with the next part of the ledger's journal.
     ArchiveJournal(StoredFile),
     ChangeMaster(MasterChange),
+    /// All later entries belong to this build.
+    SwitchBuild(wire::BuildName),
     /// Copies that a storage node wants to delete, or has lost.
     DropFiles(DropFiles, &'a [FileId]),
     Pin(FileId, PinStep),

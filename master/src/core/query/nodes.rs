@@ -116,6 +116,7 @@ impl Core {
             default_limits: LimitKind::ALL.iter().filter_map(default_limit).collect(),
             restores: self.state.recovery.restores.clone(),
             is_deletion_paused: self.state.recovery.is_deletion_paused,
+            build: Some(self.config.build.clone()),
             workers_suspect: self.presence.primary(&self.state.epoch).map_or(0, |view| view.suspects.len() as u64),
         }
     }

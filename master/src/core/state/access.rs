@@ -78,6 +78,7 @@ pub fn admit(state: &State, sender: MessageSender, message: &ToMaster<'_>) -> Re
         ToMaster::ChangeMaster(..) => {
             require(has_role(&[Role::Gateway, Role::Client]), "this role may not change the masters")
         }
+        ToMaster::SwitchBuild(..) => require(has_role(&[Role::Client]), "this role may not switch builds"),
         ToMaster::ChangeNode(change, body) if role == Some(Role::Worker) => {
             let is_leave = matches!(NodeStep::from_record(body), Ok(NodeStep::Leave { .. }));
             require(is_leave && change.subject == node, "a worker may only end its own registration")
@@ -286,6 +287,7 @@ fn check_rights(state: &State, by: Caller, request: &LogRequest<'_>) -> Result<(
         }
         LogRequest::ChangeNode(_) => Err(needs_operator(account, "change nodes")),
         LogRequest::ChangeMaster(_) => Err(needs_operator(account, "change masters")),
+        LogRequest::SwitchBuild(_) => Err(needs_operator(account, "upgrade the cluster")),
         LogRequest::Results(_)
         | LogRequest::Register(_)
         | LogRequest::Lost(..)

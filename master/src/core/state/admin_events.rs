@@ -95,10 +95,12 @@ pub fn describe(state: &State, account: AccountId, request: &LogRequest<'_>) -> 
             MasterStep::Promote => None,
             MasterStep::Remove => Some(format!("remove master {}", node(&change.node))),
         },
+        LogRequest::SwitchBuild(build) => Some(format!("switch the masters to build {build}")),
         LogRequest::ChangeNode(change) => {
             let verb = match change.step {
                 NodeStep::Drain => "drain",
                 NodeStep::Undrain => "undrain",
+                NodeStep::Restart { .. } => "restart",
                 NodeStep::Forget { .. } => "remove",
                 NodeStep::Leave { .. } => return None,
             };

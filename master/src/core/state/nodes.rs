@@ -51,7 +51,8 @@ impl State {
         let state = self.nodes.get(&record.node).map_or(record.state, |known| known.state);
         let inviter = self.directory.account_of(record.public_key).filter(|account| !account.is_operators());
         let account = if record.role == Role::Worker { inviter.or(record.account) } else { None };
-        NodeRecord { state, account, ..record }
+        let is_restarting = self.nodes.get(&record.node).is_some_and(|it| it.is_restarting && it.boot == record.boot);
+        NodeRecord { state, account, is_restarting, ..record }
     }
 
     fn set_node(&mut self, record: NodeRecord, applied: &mut AppliedEntry<'_>) {
@@ -92,7 +93,7 @@ impl State {
         let is_final = match step {
             NodeStep::Leave { boot } => record.as_ref().is_none_or(|record| boot >= record.boot),
             NodeStep::Forget { .. } => true,
-            NodeStep::Drain | NodeStep::Undrain => false,
+            NodeStep::Drain | NodeStep::Undrain | NodeStep::Restart { .. } => false,
         };
         if is_final && self.directory.drop_guest(node) {
             self.keys_version += 1;
@@ -103,6 +104,11 @@ impl State {
         let state = match step {
             NodeStep::Drain => NodeState::Draining,
             NodeStep::Undrain => NodeState::Up,
+            NodeStep::Restart { boot } if boot != record.boot || record.is_restarting => return Ok(0),
+            NodeStep::Restart { .. } => {
+                self.set_node(NodeRecord { is_restarting: true, ..record }, applied);
+                return Ok(1);
+            }
             NodeStep::Leave { boot } if boot < record.boot || record.has_left => return Ok(0),
             // A drained worker stays drained when it comes back, so its record stays too.
             NodeStep::Leave { .. } if record.state == NodeState::Draining => {
@@ -125,11 +131,12 @@ impl State {
                 return Ok(1);
             }
         };
-        if record.state == state {
+        let is_restarting = record.is_restarting && step != NodeStep::Undrain;
+        if (record.state, record.is_restarting) == (state, is_restarting) {
             return Ok(0);
         }
         self.files.set_leaving(node, state == NodeState::Draining);
-        self.set_node(NodeRecord { state, ..record }, applied);
+        self.set_node(NodeRecord { state, is_restarting, ..record }, applied);
         Ok(1)
     }
 
@@ -151,6 +158,12 @@ impl State {
                     record.name
                 )),
             },
+            (Some(record), NodeStep::Restart { .. }) if record.role != Role::Worker => {
+                rule(format!("{} is not a worker: restart it on its machine", record.name))
+            }
+            (Some(record), NodeStep::Restart { .. }) if self.directory.guests().any(|guest| guest == node) => {
+                rule(format!("{} is a guest, whose key ends with its process: drain it, and it leaves", record.name))
+            }
             (Some(record), NodeStep::Leave { .. }) if record.role != Role::Worker => {
                 rule(format!("{} is not a worker", record.name))
             }

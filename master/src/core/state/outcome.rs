@@ -1,7 +1,7 @@
 //! The effects of log entries, and small types of the replicated state.
 
 use wire::event::LogEvent;
-use wire::{BootNonce, FileId, Hash, JobId, Lost, NodeId, Writer};
+use wire::{BootNonce, BuildName, FileId, Hash, JobId, Lost, NodeId, Writer};
 
 use super::super::entry::RequestError;
 
@@ -83,6 +83,8 @@ pub struct AppliedEntry<'a> {
     pub events: Vec<LogEvent<'a>>,
     /// Records to append to the ledger's journal.
     pub journal: Vec<u8>,
+    /// Set if all later entries belong to another build.
+    pub switch: Option<BuildName>,
 }
 
 impl RequestOutcome {

@@ -46,6 +46,11 @@ impl State {
         self.recovery.restores.last().map_or(0, |restore| restore.generation)
     }
 
+    /// Prepares a state from another build for the rules of this one. Call it after `begin_generation`.
+    pub fn change_rules(&mut self) {
+        self.journal.tail.extend(self.ledger.iter_mut().flat_map(|ledger| ledger.change_rules().record));
+    }
+
     /// Makes `master` the only member, and admits the key of a new operator. Returns the term to continue with.
     ///
     /// Nobody knows which numbers the lost time has used. So each steps ahead of `used`, the numbers of this state, by a

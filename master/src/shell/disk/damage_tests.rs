@@ -13,6 +13,7 @@ use super::*;
 use crate::CoreConfig;
 use crate::core::state::State;
 use crate::core::{Core, encode_snapshot};
+use crate::shell::programs::own_build;
 
 const NODE: NodeId = NodeId([1; 16]);
 
@@ -74,7 +75,7 @@ fn a_directory(dir: &Path) {
     // Large enough to be compressed. Replaces two entries of an earlier leader.
     write(&mut log, vec![entry(19, 2, 9_000), entry(20, 2, 30)], 2, 18);
     for index in [8, 15] {
-        snapshot::save(dir, index, encode_snapshot(1, &state_at(index))).unwrap();
+        snapshot::save(dir, index, encode_snapshot(1, &state_at(index), own_build(), own_build())).unwrap();
     }
     log.compact(15);
     for index in 21..=30 {
