@@ -2,7 +2,8 @@
 //! `wire/tests/master_link.rs`.
 
 use crate::scenario::{LB1, LB2, MASTER, a_node, a_worker, job};
-use wire::{Duration, PeerId, Role};
+use wire::record::NodeRecord;
+use wire::{ClientKey, Duration, PeerId, Role};
 use worker::core::{Event, RunEnd};
 
 const MS: Duration = Duration::from_millis(1);
@@ -49,6 +50,17 @@ fn load_balancers_listed_only_by_the_masters_are_connected_and_disconnected() {
     assert_eq!(worker.welcome_to(2, 5, &[]), ["disconnect lb2", "0 storage nodes"]);
     assert!(worker.assign_as(LB2, 9, 1, job(1), 0, 1, 1)[0].contains("not_allowed"));
     assert_eq!(worker.assign_as(LB1, 9, 1, job(1), 0, 1, 1).len(), 3);
+}
+
+#[test]
+fn a_load_balancer_at_the_address_of_a_lost_one_is_connected() {
+    let mut worker = a_worker().not_welcome_yet().with_one_load_balancer().build();
+    let with_key = |byte| NodeRecord { public_key: ClientKey([byte; 32]), ..a_node(Role::LoadBalancer, "third") };
+    assert_eq!(worker.welcome(4, &[1, 2].map(with_key))[..2], ["connect loadbalancer third"; 2]);
+    for peer in [PeerId(9), LB2] {
+        assert_eq!(worker.step(Event::Connecting { peer, endpoint: "third" }), [""; 0]);
+    }
+    assert_eq!(worker.step(Event::Connected { peer: LB2, endpoint: "third" })[0], "lb2: idle");
 }
 
 #[test]

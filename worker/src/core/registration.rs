@@ -69,10 +69,11 @@ impl LoadBalancers {
         left
     }
 
-    /// Adds a load balancer unless its endpoint or its key is known.
+    /// Adds a load balancer unless it is known. Keys decide, because a new one may have the address of a lost one.
     fn add(&mut self, server: ServerAddress, is_fixed: bool) {
-        let is_same = |link: &Link| {
-            link.server.endpoint == server.endpoint || link.server.key.is_some() && link.server.key == server.key
+        let is_same = |link: &Link| match (link.server.key, server.key) {
+            (Some(known), Some(new)) => known == new,
+            (None, _) | (_, None) => link.server.endpoint == server.endpoint,
         };
         if !server.endpoint.is_empty() && !self.links.iter().any(is_same) {
             let (peer, attempt) = (None, None);
