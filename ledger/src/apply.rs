@@ -129,6 +129,7 @@ impl Ledger {
         self.advance_time(epoch_us);
         let before_us = self.block_us;
         self.next_block();
+        self.count_uptime(self.block_us - before_us);
         self.tick_reservations();
         self.tick_market();
         self.tick_retention(before_us);

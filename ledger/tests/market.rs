@@ -409,10 +409,13 @@ fn e42_e43_names_are_limited_in_bytes_and_uptime_by_a_window() {
     assert_eq!(world.submit("alice", Kind::RegisterMarketWorker, named("")), Err("text_invalid"));
     world.accept("alice", Kind::RegisterMarketWorker, named(&"ü".repeat(16)));
     assert_eq!(uptime(&world), 1000);
-    for height in [10, 30] {
-        world.tick_until(height);
-        world.ledger.on_nodes_up(&[node_of("alice")], NOW);
+    for second in 1..=40 {
+        world.ledger.tick(NOW + second * 1_000_000);
+        if [10, 30].contains(&second) {
+            world.ledger.on_nodes_up(&[node_of("alice")], NOW);
+        }
     }
-    world.tick_until(40);
     assert_eq!(uptime(&world), 750);
+    world.ledger.tick(NOW + 60_000_000);
+    assert_eq!(uptime(&world), 500, "a long block counts for its length");
 }

@@ -536,7 +536,7 @@ fn offers_follow_the_heartbeats_of_their_nodes_and_otherwise_need_few_blocks() {
     assert!(matches!(work(10_800, true), (89..=92, 1000)));
     // The worker counts as up for at most a minute after its last heartbeat.
     assert!(matches!(work(80, false), (30..=61, 990..1000)));
-    assert!(matches!(work(10_800, false), (89..=92, 550..700)));
+    assert!(matches!(work(10_800, false), (89..=92, 495..505)));
     // One block tells the ledger that it is back.
     assert!(matches!(work(60, true), (1..=2, _)));
 }

@@ -182,7 +182,7 @@ objects! {
         "sign_orders": Flag, "True if its owner signs each order";
         "busy": Flag, "True if a part of it is leased";
         "agreement": Nullable(&Text), "Address of the agreement that holds all of it";
-        "uptime": Integer, "Share of the ledger's blocks in which it was up, from 0 to 1000";
+        "uptime": Integer, "Share of the time that it was up, from 0 to 1000";
         "reputation": Map(&Integer), "Counters of its past agreements, and a score from 0 to 1000";
     }
     pub AGREEMENT_ROW "Agreement" {

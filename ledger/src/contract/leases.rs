@@ -70,7 +70,7 @@ impl Ledger {
     pub fn on_nodes_up(&mut self, nodes: &[NodeUuid], epoch_us: u64) -> Applied {
         self.advance_time(epoch_us);
         for node in nodes {
-            self.count_uptime(*node);
+            self.note_heartbeat(*node);
         }
         for id in self.leases.open.clone() {
             let lease = self.leases.existing(id);

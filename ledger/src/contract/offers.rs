@@ -83,11 +83,9 @@ impl Ledger {
         self.market.reputation.get(&name).copied().unwrap_or_default()
     }
 
-    /// The share of blocks in which the node was up since it was first offered, in thousandths.
+    /// The node's uptime since it was first offered, in thousandths.
     pub fn uptime(&self, offer: &Offer) -> u64 {
-        let since = self.height() - offer.registered_at;
-        let current = (self.height() - offer.last_heartbeat).min(self.market.rules.heartbeat_window);
-        (1000 * (offer.up_blocks + current)).checked_div(since).unwrap_or(1000)
+        (1000 * u128::from(offer.up_us)).checked_div(offer.offered_us.into()).map_or(1000, |share| share as u64)
     }
 
     /// If a command offers a node: its sender, and the node's name or uuid. Empty = the sender's only worker. The
@@ -115,11 +113,11 @@ impl Ledger {
         }
         let machine = require!(machine, "node_unknown", "'{seller}' has no such worker: run zg invite worker").clone();
         let height = self.height();
-        let (index, registered_at, last_heartbeat, up_blocks) = match self.offer(machine.uuid) {
-            Some(known) => (known.index, known.registered_at, known.last_heartbeat, known.up_blocks),
+        let (index, last_heartbeat, offered_us, up_us) = match self.offer(machine.uuid) {
+            Some(known) => (known.index, known.last_heartbeat, known.offered_us, known.up_us),
             None => {
                 self.market.registrations += 1;
-                (self.market.registrations - 1, height, height, 0)
+                (self.market.registrations - 1, height, 0, 0)
             }
         };
         let offer = Offer {
@@ -135,9 +133,9 @@ impl Ledger {
             app_type,
             is_tester,
             signs_orders,
-            registered_at,
             last_heartbeat,
-            up_blocks,
+            offered_us,
+            up_us,
         };
         self.market.offers.insert(offer.machine.uuid, offer);
         emit!(self, "market.worker_registered", worker = seller, index = u64::from(index));
@@ -165,11 +163,19 @@ impl Ledger {
         emit!(self, "market.worker_left", worker = offer.seller);
     }
 
-    pub(super) fn count_uptime(&mut self, node: NodeUuid) {
-        let (height, window) = (self.height(), self.market.rules.heartbeat_window);
+    pub(super) fn note_heartbeat(&mut self, node: NodeUuid) {
+        let height = self.height();
         if let Some(offer) = self.market.offers.get_mut(&node) {
-            offer.up_blocks += (height - offer.last_heartbeat).min(window);
             offer.last_heartbeat = height;
+        }
+    }
+
+    /// Adds the length of the last block to the times of the offers. Blocks differ in length, so they are not counted.
+    pub(crate) fn count_uptime(&mut self, length_us: u64) {
+        let oldest = self.height().saturating_sub(self.market.rules.heartbeat_window);
+        for offer in self.market.offers.values_mut() {
+            offer.offered_us += length_us;
+            offer.up_us += if offer.last_heartbeat >= oldest { length_us } else { 0 };
         }
     }
 

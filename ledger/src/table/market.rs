@@ -26,7 +26,7 @@ pub struct MarketRules {
     pub rotate_testers_every: u64,
     /// Blocks within which a worker has to acknowledge.
     pub ack_blocks: u64,
-    /// Maximum number of blocks of uptime credited for one heartbeat.
+    /// Blocks for which a node counts as up after a heartbeat.
     pub heartbeat_window: u64,
 }
 
@@ -87,12 +87,11 @@ pub struct Offer {
     pub is_tester: bool,
     /// True if the seller signs each order. Otherwise the offer is that signature.
     pub signs_orders: bool,
-    /// Block height of the registration.
-    pub registered_at: u64,
     /// Block height of the last heartbeat.
     pub last_heartbeat: u64,
-    /// Blocks of uptime until the last heartbeat.
-    pub up_blocks: u64,
+    /// Microseconds since the registration, and those of them in which the node was up.
+    pub offered_us: u64,
+    pub up_us: u64,
 }
 
 impl Offer {
