@@ -50,7 +50,10 @@ fn on_one_cluster_with_a_small_disk() {
         a_chunk_that_fills_the_disk_fails_alone_and_says_why,
         outputs_too_large_for_storage_fail_only_their_own_chunk,
     ];
-    run_cases(Dev::start_in(folder, 2, &[]), cases);
+    let dev = Dev::start_in(folder, 2, &[]);
+    // The cases need a known amount of free space, and the size of the program that a master keeps depends on its build.
+    fs::remove_dir_all(dev.cluster.join("master1/programs")).ok();
+    run_cases(dev, cases);
 }
 
 fn a_chunk_that_fills_the_disk_fails_alone_and_says_why(dev: &Dev) {
