@@ -26,7 +26,9 @@ fn add_crate(name: &str, sources: &mut Vec<String>) {
     sources.extend([manifest, format!("{name}/src")]);
     let dependencies = text.lines().skip_while(|line| *line != "[dependencies]").skip(1);
     for line in dependencies.take_while(|line| !line.starts_with('[')) {
-        line.split(['.', ' ']).next().filter(|name| !name.is_empty()).into_iter().for_each(|it| add_crate(it, sources));
+        if let Some(name) = line.split(['.', ' ']).next().filter(|name| !name.is_empty()) {
+            add_crate(name, sources);
+        }
     }
 }
 
@@ -36,7 +38,10 @@ fn add_files(path: &Path, hasher: &mut Sha256) {
         children.sort();
         // Editors leave other files here.
         let is_source = |child: &&std::path::PathBuf| child.is_dir() || child.extension().is_some_and(|it| it == "rs");
-        return children.iter().filter(is_source).for_each(|child| add_files(child, hasher));
+        for child in children.iter().filter(is_source) {
+            add_files(child, hasher);
+        }
+        return;
     }
     let bytes = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
     hasher.update(format!("{} {}\n", path.display(), bytes.len()));

@@ -57,13 +57,17 @@ fn a_restore_survives_a_crash_at_every_step_and_the_return_of_the_old_masters() 
     let cases: Vec<_> = (0..=steps).flat_map(|step| victims.map(|victim| (step, victim))).collect();
     many::on_all_cpus(&cases, |(step, victim)| {
         let (mut cluster, [ended, running], lost_number) = a_restored_cluster();
-        (0..*step).for_each(|_| run_one_step(&mut cluster));
+        for _ in 0..*step {
+            run_one_step(&mut cluster);
+        }
         cluster.crash(*victim);
         cluster.run(Duration::from_millis(300));
         cluster.restart(*victim);
         cluster.until("all nodes follow the new generation", have_all_followed);
         // They elect a leader, which knows none of the files that are stored from now on.
-        cluster.world.masters().into_iter().for_each(|master| cluster.restart(master));
+        for master in cluster.world.masters() {
+            cluster.restart(master);
+        }
         let new = cluster.submit(with_output(4, Duration::from_millis(10)));
         assert!(cluster.world.checker.history.state.jobs[&new].number > lost_number);
         cluster.set_up(vec![AccessChange::ResumeDeletion]);

@@ -82,10 +82,16 @@ fn a_switch_survives_a_crash_at_every_step() {
         let (leader, followers) = (cluster.leader().expect("a leader"), cluster.followers());
         let victims = [vec![leader], vec![followers[0]], followers, cluster.world.masters()][*victims].clone();
         cluster.world.change(FaultStep::Switch { build: 1 });
-        (0..*step).for_each(|_| run_until_a_master_acts(&mut cluster));
-        victims.iter().for_each(|host| cluster.crash(*host));
+        for _ in 0..*step {
+            run_until_a_master_acts(&mut cluster);
+        }
+        for host in &victims {
+            cluster.crash(*host);
+        }
         cluster.run(Duration::from_millis(1_500));
-        victims.iter().for_each(|host| cluster.restart(*host));
+        for host in &victims {
+            cluster.restart(*host);
+        }
         cluster.until("all masters run the next build", |cluster| all_run(cluster, 1));
         expect_one_run_each(&mut cluster, jobs);
         assert_eq!(cluster.world.checker.history.switches.len(), 1, "step {step}, {victims:?}");

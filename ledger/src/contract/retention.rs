@@ -18,7 +18,11 @@ impl Ledger {
         self.market.agreements.retain(|_, agreement| {
             agreement.days_over += u32::from(!agreement.is_open());
             let is_kept = agreement.days_over <= DAYS_KEPT || agreement.leases().any(|id| leases.open.contains(&id));
-            agreement.leases().filter(|_| !is_kept).for_each(|id| _ = leases.all.remove(&id));
+            if !is_kept {
+                for id in agreement.leases() {
+                    leases.all.remove(&id);
+                }
+            }
             is_kept
         });
         // The newest one gives the next its id.
@@ -30,7 +34,9 @@ impl Ledger {
             let is_kept =
                 reservation.days_over <= DAYS_KEPT || Some(*id) == newest || own().any(|id| leases.open.contains(&id));
             if !is_kept {
-                own().for_each(|id| _ = leases.all.remove(&id));
+                for id in own() {
+                    leases.all.remove(&id);
+                }
                 self.reservations.digests.remove(&digest_of(reservation.customer_tid, &reservation.json));
             }
             is_kept

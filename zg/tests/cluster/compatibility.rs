@@ -59,7 +59,9 @@ fn expect_within(old: &Value, new: &Value, is_exact: bool, place: &str) {
             }
         }
         (Value::Array(old), Value::Array(new)) if !is_exact || old.len() == new.len() => {
-            old.iter().zip(new).for_each(|(old, new)| expect_within(old, new, is_exact, &format!("{place}[]")));
+            for (old, new) in old.iter().zip(new) {
+                expect_within(old, new, is_exact, &format!("{place}[]"));
+            }
         }
         _ => assert!(!is_exact || old == new, "{place} was {old}, and is {new}"),
     }

@@ -80,7 +80,9 @@ impl Site {
 fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     let site = Site::new();
     let me = &site.0;
-    ["a", "b", "c", "w"].into_iter().for_each(|machine| site.install(machine, "old"));
+    for machine in ["a", "b", "c", "w"] {
+        site.install(machine, "old");
+    }
     let mut servers = vec![site.start("a", "server init --dir a --name a --address 127.0.0.1")];
     me.expect_up(3);
     me.says("invite server --uses 2");
@@ -113,13 +115,19 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     me.zg("--cluster bob cluster upgrade").expect_error(1, &["ask an operator"]);
     me.zg("--cluster bob node restart --all").expect_error(1, &["ask an operator"]);
     assert!(me.says("cluster upgrade").contains(".old to "));
-    ["a-", "b-", "c-"].into_iter().for_each(|server| site.expect_running(server, 3, ".new"));
+    for server in ["a-", "b-", "c-"] {
+        site.expect_running(server, 3, ".new");
+    }
     assert_eq!(me.says("run -- echo new"), "new\n");
 
-    (0..3).for_each(|position| install(position, "old"));
+    for position in 0..3 {
+        install(position, "old");
+    }
     site.expect_status("is ready on 3 of 3 masters");
     me.says("cluster upgrade");
-    ["a-", "b-", "c-"].into_iter().for_each(|server| site.expect_running(server, 3, ".old"));
+    for server in ["a-", "b-", "c-"] {
+        site.expect_running(server, 3, ".old");
+    }
     assert_eq!(me.says("job logs 1"), "1\n2\n3\n");
     assert!(!me.says("ledger audit").contains("only hashes"));
 
@@ -136,9 +144,9 @@ fn three_servers_are_upgraded_and_downgraded_while_a_chunk_runs() {
     let chunk = crate::processes::descendants(worker["pid"].as_i64().expect("a pid") as i32);
     let is_script =
         |(pid, words): &(i32, Vec<String>)| chunk.contains(pid) && words.iter().any(|it| it.starts_with("trap"));
-    crate::processes::command_lines()
-        .filter(is_script)
-        .for_each(|(pid, _)| crate::processes::try_signal(pid, libc::SIGUSR1));
+    for (pid, _) in crate::processes::command_lines().filter(is_script) {
+        crate::processes::try_signal(pid, libc::SIGUSR1);
+    }
     me.says("job wait 2");
     assert_eq!(me.says("job logs 2"), "1\n");
     site.expect_running("w", 1, ".new");
