@@ -771,3 +771,15 @@ impl Display for Begin {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_number_in_json_reaches_the_program_with_all_its_digits() {
+        for text in (1..1000).map(|divisor| (1.0 / f64::from(divisor)).to_string()) {
+            assert_eq!(scalar(serde_json::from_str(&text).expect("JSON")), Ok(text));
+        }
+    }
+}
