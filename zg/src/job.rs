@@ -381,7 +381,9 @@ fn list(
     if jobs.is_empty() && !all && filter.is_empty() {
         output.note("no job is waiting or running. See: zg job list --all");
     }
-    output.value("jobs", jobs.iter().map(shape::job).collect(), || {
+    // Building the JSON of many jobs takes longer than all the rest.
+    let value = if output.is_json() { jobs.iter().map(shape::job).collect() } else { Value::Null };
+    output.value("jobs", value, || {
         let now = connection.clock().wall();
         // One line for each graph. `zg job info` shows its jobs.
         let numbers: std::collections::BTreeSet<u64> = jobs.iter().map(|job| job.number).collect();

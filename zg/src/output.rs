@@ -82,7 +82,7 @@ impl Output {
 
     /// Prints `{ key: value }` as JSON, or `text` without `--json`.
     pub fn value(&self, key: &str, value: Value, text: impl FnOnce() -> String) {
-        self.object(json!({ key: value }), text);
+        self.object(Value::from_iter([(key, value)]), text);
     }
 
     /// Prints the members of an object as JSON, or `text` without `--json`.
@@ -90,7 +90,9 @@ impl Output {
         if self.json {
             let mut whole = json!({ "schema_version": 1 });
             let object = whole.as_object_mut().expect("the literal is an object");
-            object.extend(members.as_object().cloned().unwrap_or_default());
+            if let Value::Object(members) = members {
+                object.extend(members);
+            }
             print(&whole.to_string());
             return;
         }
