@@ -13,7 +13,7 @@ use wire::{ErrorCode, Role};
 use super::context::{CommandResult, Context};
 use super::failure::Failure;
 use super::layout::{Layout, NodePlan, Place, PlaceKind};
-use super::{limit, restore};
+use super::{limit, move_master};
 
 #[derive(Subcommand)]
 pub enum ClusterCommand {
@@ -54,10 +54,10 @@ pub enum ClusterCommand {
     ///
     /// `zg restore` prints this command. Nodes that run need no restart.
     Move {
-        #[arg(value_name = "tcp://HOST:PORT", value_parser = restore::parse_endpoint)]
+        #[arg(value_name = "tcp://HOST:PORT", value_parser = move_master::parse_endpoint)]
         endpoint: String,
         /// Public key of the master
-        #[arg(value_parser = restore::parse_master_key)]
+        #[arg(value_parser = move_master::parse_master_key)]
         key: wire::ClientKey,
         /// Directory of a node, a server or a client [default: those of this user in their usual places]
         #[arg(long = "dir", value_name = "DIR")]
@@ -108,7 +108,7 @@ impl ClusterCommand {
             Self::Init { dir, masters, others } => init(context, dir, masters, others.places()),
             Self::Pool { changes } => limit::pools(&mut context.connect()?, &context.output, changes),
             Self::Move { endpoint, key, dirs } => {
-                restore::move_master(context, &wire::MasterAddress { endpoint, key }, dirs)
+                move_master::move_master(context, &wire::MasterAddress { endpoint, key }, dirs)
             }
             Self::Upgrade => super::upgrade::upgrade(context),
             Self::ResumeDeletion => {

@@ -29,6 +29,7 @@ mod ledger;
 mod limit;
 mod local;
 mod logs;
+mod move_master;
 mod node;
 mod output;
 mod pattern;
