@@ -123,10 +123,11 @@ impl Process {
         Self::of(&mut command, &cluster.join(format!("{settings}.log")))
     }
 
-    /// Starts a command whose standard error goes to the file `log`.
+    /// Starts a command whose output goes to the file `log`.
     pub fn of(command: &mut Command, log: &Path) -> Process {
         let log = File::create(log).expect("a log");
-        Process(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().expect("it starts"))
+        let output = log.try_clone().expect("a log");
+        Process(command.stdin(Stdio::null()).stdout(output).stderr(log).spawn().expect("it starts"))
     }
 
     /// Starts a program that joins a cluster and keeps its files in `dir`. Its log is `DIR.log`.

@@ -241,13 +241,10 @@ fn zg_dev_switches_by_itself() {
     let site = Site::new();
     for (build, output) in [("old", "old\n"), ("new", "old\nnew\n")] {
         site.install("a", build);
-        let mut dev = site.start("a", "dev --dir d --workers 1 --masters 3 --no-gateway");
-        let is_ready = |status: String| status.contains(&format!(".{build}\n"));
-        assert!(
-            until(|| is_ready(site.0.zg("--cluster d status").text()).then_some(())).is_some(),
-            "{}",
-            site.0.log("a")
-        );
+        let log = site.path(&format!("{build}.log"));
+        let mut dev = Process::of(&mut site.command("a", "dev --dir d --workers 1 --masters 3 --no-gateway"), &log);
+        site.0.expect_logged(build, "ready: ");
+        assert!(site.0.says("--cluster d status").contains(&format!(".{build}\n")), "{}", site.0.log(build));
         site.0.says(&format!("--cluster d run -- echo {build}"));
         let logs: String =
             (1..=output.lines().count()).map(|job| site.0.says(&format!("--cluster d job logs {job}"))).collect();
