@@ -30,6 +30,7 @@ def check(site):
     until("it has booted", lambda: root.attempt("systemctl is-system-running")[1].strip() in ("running", "degraded"))
     try:
         check_units(root, inside)
+        check_upgrade(root)
     finally:
         container.terminate()
         container.wait(timeout=150)
@@ -62,3 +63,22 @@ def check_units(root, inside):
     ann.ok("zg join ~/worker.invitation --service --name hers")
     until("her worker is up", lambda: len(root.nodes("worker")) == 2)
     assert root.ok("zg run --node hers -- id -u") == "1000\n"
+
+
+def check_upgrade(root):
+    """Follows doc/upgrades.md while a chunk runs. The next build is this one with a suffix."""
+    root.ok("zg submit --require site=north -- sleep 1h")
+    until("the chunk runs", lambda: root.attempt("pidof sleep")[0] == 0)
+    chunk = root.ok("pidof sleep")
+    root.ok("cp /usr/bin/zg /usr/bin/zg.new; printf '\\nbuild suffix: next' >>/usr/bin/zg.new; mv /usr/bin/zg.new /usr/bin/zg")
+    root.ok("systemctl restart ziggurat-server")
+    until("the next build is ready", lambda: "is ready on 1 of 1 masters" in root.attempt("zg status")[1])
+    root.ok("zg cluster upgrade")
+    assert root.ok("zg master --build") in root.ok("zg status")
+    assert root.ok("zg run --node hers -- echo after") == "after\n"
+    assert root.ok("pidof sleep") == chunk
+    root.ok("zg job cancel all; zg node restart --all --wait")
+    for node in root.nodes("worker"):
+        assert root.ok(f"/proc/{node['pid']}/exe master --build").endswith(".next\n"), node
+    assert root.ok("zg run -- echo restarted") == "restarted\n"
+    assert root.ok(f"{SHOW} NRestarts ziggurat-worker") == "0\n"
