@@ -28,14 +28,47 @@ pub(crate) async fn all(directory: &Path, url: &str, width: usize) -> Result<(),
     let root = directory.canonicalize().map_err(|error| TransferError::local(directory, error))?;
     let mut files = Vec::new();
     find_files(&root, Path::new(""), &mut files)?;
-    for file in files {
-        let name = file.to_str().ok_or_else(|| refused(&file, "its name is not UTF-8"))?;
+    let key_of = |file: &Path| {
+        let name = file.to_str().ok_or_else(|| refused(file, "its name is not UTF-8"))?;
         let names = [Some(prefix.trim_matches('/')).filter(|it| !it.is_empty()), chunk.as_deref(), Some(name)];
-        let key = store.key(&names.into_iter().flatten().collect::<Vec<_>>().join("/"))?;
+        store.key(&names.into_iter().flatten().collect::<Vec<_>>().join("/"))
+    };
+    for file in files {
+        let key = key_of(&file)?;
         patiently(async || put(&store, &root.join(&file), &key).await).await.map_err(|error| match error {
             TransferError::Missing(_) => TransferError::Lasting(format!("the bucket of {url} does not exist")),
             TransferError::Outage(_) | TransferError::Changed(_) | TransferError::Lasting(_) => error,
         })?;
+        if store.scheme == Scheme::Hdfs {
+            let name = file.file_name().expect("it is a file").display();
+            let temporary = (1..).map(|number| file.with_file_name(format!(".{name}.tmp.{number}")));
+            let keys = temporary.filter(|path| !root.join(path).exists()).map(|path| key_of(&path));
+            patiently(async || remove_leftovers(&store, keys.clone()).await).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the objects of `keys` up to the first that is missing.
+///
+/// The client of HDFS writes to the first free `.NAME.tmp.NUMBER` and renames it. An interrupted write leaves that file,
+/// and a later job would take it for a result.
+async fn remove_leftovers(
+    store: &RemoteStore,
+    keys: impl Iterator<Item = Result<object_store::path::Path, TransferError>>,
+) -> Result<(), TransferError> {
+    let mut leftovers = Vec::new();
+    for key in keys {
+        let key = key?;
+        match store.describe(&key).await {
+            Ok(_) => leftovers.push(key),
+            Err(TransferError::Missing(_)) => break,
+            Err(error) => return Err(error),
+        }
+    }
+    // The last goes first: a gap would hide the rest from the next attempt.
+    for key in leftovers.iter().rev() {
+        answer(&store.url_of(key), store.objects.delete(key)).await?;
     }
     Ok(())
 }

@@ -156,6 +156,12 @@ def puts(ann, store, local):
     assert len(list((local / "out").rglob("*"))) == 10 * 4
     ann.ok(f"zg run {store.options} --param n=1-5 --put {store.url}/merged --merge --shell 'echo {{n}} > {{n}}.txt'")
     expect_objects(ann, store, local, "merged")
+    if store.url == HDFS:
+        # Interrupted writes have left three files. The second has the name of a result.
+        run("sh", "-c", "mkdir -p left/1; touch left/1/.r.tmp.1 left/1/.r.tmp.2 left/1/.r.tmp.3", cwd=local)
+        store.upload(local / "left", "swept")
+        ann.ok(f"zg run --array 1-2 --put {store.url}/swept --shell 'echo a > r; echo b > .r.tmp.2'")
+        expect_objects(ann, store, local, "swept")
 
 
 def outages(ann, store, local):
