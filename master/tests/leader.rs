@@ -81,6 +81,21 @@ fn a_job_that_no_worker_can_run_is_refused_once_there_are_workers() {
 }
 
 #[test]
+fn a_new_leader_counts_the_workers_that_have_not_found_it_yet() {
+    let mut master = a_master().build();
+    let mut large = a_node(W2, Role::Worker, 1);
+    large.cpus_milli = 64_000;
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1)).registers(W2_PEER, &large);
+    let mut master = master.crash_and_restart();
+    let spec = JobSpec { limits: ChunkLimits { cpus_milli: 64_000, ..a_spec(1).limits }, ..a_spec(1) };
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
+    assert_eq!(master.receives(CLIENT_PEER, submit(1, J1, &spec)), ["1: job_accepted #1 number 1"]);
+    master.wait(GRACE);
+    master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));
+    assert!(master.receives(CLIENT_PEER, submit(2, J2, &spec))[0].contains("no worker has 64 cpus"));
+}
+
+#[test]
 fn repeated_results_are_confirmed_without_an_entry() {
     let mut master = a_master().build();
     master.registers(W1_PEER, &a_node(W1, Role::Worker, 1));

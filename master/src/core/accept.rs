@@ -292,12 +292,18 @@ impl Core {
         Ok(())
     }
 
-    /// Explains why no worker can run a job, whether connected or planned by an allocator. It looks at one worker of
-    /// each kind, and at those that the job names. Others are needed only if that one is excluded or ends too early.
+    /// Explains why no worker can run a job, whether connected or planned by an allocator.
     fn refusal(&self, demand: JobDemand<'_>, turn: &Turn<'_>) -> Option<String> {
-        let is_up = |node: &NodeRecord| {
-            !node.has_left && self.presence.is_alive(node.node, turn.now, self.config.timings.grace_ms)
-        };
+        let is_alive = |node| self.presence.is_alive(node, turn.now, self.config.timings.grace_ms);
+        self.refusal_among(is_alive, demand, turn)?;
+        // The worker that fits may be the last to find a new leader.
+        self.refusal_among(|node| is_alive(node) || self.awaits_contact(node, turn.now), demand, turn)
+    }
+
+    /// Looks at one worker of each kind, and at those that the job names. Others are needed only if that one is excluded
+    /// or ends too early.
+    fn refusal_among(&self, counts: impl Fn(NodeId) -> bool, demand: JobDemand<'_>, turn: &Turn<'_>) -> Option<String> {
+        let is_up = |node: &NodeRecord| !node.has_left && counts(node.node);
         let names = &demand.shape.requirements.nodes;
         let named = names.iter().flat_map(|name| self.state.workers_named(name)).filter(|(_, node)| is_up(node));
         let is_settled = |kind: &WorkerKind| !names.is_empty() || demand.misfits_of(kind).next().is_some();

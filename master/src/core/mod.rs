@@ -53,8 +53,8 @@ use wire::WorkerStatus;
 use wire::event::LogEvent;
 use wire::record::NodeRecord;
 use wire::{
-    ChunkRequeued, ChunkSignaled, ClientKey, ErrorCode, Instant, JobId, Kind, OutputRead, PeerId, Role, SessionReply,
-    TimerTable, ToMaster, WallTime,
+    ChunkRequeued, ChunkSignaled, ClientKey, ErrorCode, Instant, JobId, Kind, NodeId, OutputRead, PeerId, Role,
+    SessionReply, TimerTable, ToMaster, WallTime,
 };
 
 use crate::config::CoreConfig;
@@ -303,6 +303,12 @@ impl Core {
     /// True if this master leads and has applied all earlier entries.
     pub fn is_ready(&self) -> bool {
         self.leading_since.is_some()
+    }
+
+    /// True while a new leader gives this node time to send its first message. Until then it does not count as lost.
+    fn awaits_contact(&self, node: NodeId, now: Instant) -> bool {
+        self.presence.last_contact(node).is_none()
+            && self.leading_since.is_some_and(|since| now.since(since) < self.config.timings.grace_ms)
     }
 
     /// Index of the last entry in the log, which may not be committed.

@@ -40,10 +40,8 @@ impl Core {
         let is_leader = record.node == self.config.node;
         let is_learner = self.state.members.get(&record.node) == Some(&Membership::Learner);
         let grace = self.config.timings.grace_ms;
-        // A new leader gives a node time to send its first message before it reports the node as lost.
-        let has_no_contact = self.presence.last_contact(record.node).is_none()
-            && self.leading_since.is_some_and(|since| now.since(since) < grace);
-        let is_up = is_leader || has_no_contact || self.presence.is_alive(record.node, now, grace);
+        let is_up =
+            is_leader || self.awaits_contact(record.node, now) || self.presence.is_alive(record.node, now, grace);
         let epoch = &self.state.epoch;
         NodeRecord {
             state: if is_up { record.state } else { NodeState::Lost },
