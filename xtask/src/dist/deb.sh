@@ -1,4 +1,6 @@
 # A Debian package. It starts no service: `zg server init --service` and `zg join --service` do.
+# With a tilde, 0.2.0~dev sorts before 0.2.0.
+version=$(echo "$version" | tr - "~")
 sh -eu xtask/src/dist/prefix.sh "$work/usr"
 gzip "$work"/usr/share/man/man1/*
 mkdir "$work/DEBIAN"

@@ -1,4 +1,6 @@
 # The wheel of the Python package, with the program added as a script.
+# Python spells 0.2.0-dev as 0.2.0.dev0.
+version=$(echo "$version" | sed "s/-dev$/.dev0/")
 cp -r python "$work/source"
 rm -rf "$work/source/build"
 python -m pip wheel --quiet --no-deps --no-build-isolation --wheel-dir "$work" "$work/source"

@@ -12,7 +12,7 @@ import threading
 from site_of_test import REPOSITORY, run, stop, until
 
 NODE = "10.99.0.1"
-ALLOC = "zg alloc kubernetes --image ziggurat:0.1.0 --cpus 1 --mem 1G --time 1m --max 3 --idle 10s --interval 2s"
+ALLOC = "zg alloc kubernetes --image ziggurat:0.2.0-dev --cpus 1 --mem 1G --time 1m --max 3 --idle 10s --interval 2s"
 
 
 def prepare(site):
