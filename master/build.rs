@@ -1,49 +1,75 @@
 //! Names this build: the version, and a hash of everything that decides what a log entry does.
+//!
+//! Two masters with the same name must apply the log alike. So a dependency whose sources cannot
+//! be found fails the build; it is never left out of the hash.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
+use toml::{Table, Value};
 
 fn main() {
     std::env::set_current_dir("..").expect("this crate is in the workspace");
-    let mut sources = vec!["Cargo.lock".to_owned()];
-    add_crate("master", &mut sources);
-    sources.sort();
+    println!("cargo::rerun-if-changed=../Cargo.toml");
+    let workspace = read_manifest("Cargo.toml");
+
+    let mut sources = BTreeSet::from(["Cargo.lock".to_owned()]);
+    add_crate("master", &workspace["workspace"]["dependencies"], &mut sources);
+
     let mut hasher = Sha256::new();
     for source in sources {
         println!("cargo::rerun-if-changed=../{source}");
         add_files(Path::new(&source), &mut hasher);
     }
+
     let hash: String = hasher.finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect();
     println!("cargo::rustc-env=BUILD_NAME={}+{hash}", env!("CARGO_PKG_VERSION"));
 }
 
-/// Lists the sources of a crate of the workspace, and of those that it depends on.
-fn add_crate(name: &str, sources: &mut Vec<String>) {
-    let manifest = format!("{name}/Cargo.toml");
-    let Some(text) = fs::read_to_string(&manifest).ok().filter(|_| !sources.contains(&manifest)) else { return };
-    sources.extend([manifest, format!("{name}/src")]);
-    let dependencies = text.lines().skip_while(|line| *line != "[dependencies]").skip(1);
-    for line in dependencies.take_while(|line| !line.starts_with('[')) {
-        if let Some(name) = line.split(['.', ' ']).next().filter(|name| !name.is_empty()) {
-            add_crate(name, sources);
+fn read_manifest(path: &str) -> Table {
+    let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("cannot read {path}: {error}"));
+    text.parse().unwrap_or_else(|error| panic!("cannot parse {path}: {error}"))
+}
+
+/// Lists the sources of the crate in `folder`, and of the workspace's crates that it depends on.
+/// `declared` is the table `workspace.dependencies`.
+fn add_crate(folder: &str, declared: &Value, sources: &mut BTreeSet<String>) {
+    let path = format!("{folder}/Cargo.toml");
+    let manifest = read_manifest(&path);
+    assert!(!manifest.contains_key("target"), "{path}: the build's hash would omit [target]; use [dependencies]");
+    sources.insert(path.clone());
+    sources.insert(format!("{folder}/src"));
+
+    let dependencies = manifest.get("dependencies").and_then(Value::as_table);
+    for (name, dependency) in dependencies.into_iter().flatten() {
+        assert!(
+            dependency.get("workspace").is_some(),
+            "{path}: the build's hash would omit `{name}`; declare it in [workspace.dependencies]"
+        );
+
+        // Packages without a path come from a registry, and Cargo.lock has their checksums.
+        if let Some(folder) = declared[name].get("path").and_then(Value::as_str) {
+            add_crate(folder, declared, sources);
         }
     }
 }
 
 fn add_files(path: &Path, hasher: &mut Sha256) {
-    if path.is_dir() {
-        let mut children: Vec<_> = fs::read_dir(path).expect("it is readable").flatten().map(|it| it.path()).collect();
-        children.sort();
-        // Editors leave other files here.
-        let is_source = |child: &&std::path::PathBuf| child.is_dir() || child.extension().is_some_and(|it| it == "rs");
-        for child in children.iter().filter(is_source) {
-            add_files(child, hasher);
-        }
+    if !path.is_dir() {
+        let bytes = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
+        hasher.update(format!("{} {}\n", path.display(), bytes.len()));
+        hasher.update(bytes);
         return;
     }
-    let bytes = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
-    hasher.update(format!("{} {}\n", path.display(), bytes.len()));
-    hasher.update(bytes);
+
+    let entries = fs::read_dir(path).expect("it is readable");
+    let children: BTreeSet<_> = entries.map(|entry| entry.expect("it is readable").path()).collect();
+    for child in children {
+        // Editors leave other files here.
+        if child.is_dir() || child.extension().is_some_and(|extension| extension == "rs") {
+            add_files(&child, hasher);
+        }
+    }
 }
