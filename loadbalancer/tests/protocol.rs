@@ -1,6 +1,6 @@
 //! Assignments, inventories, retracts, kills and losses between a load balancer and its workers.
 //!
-//! `sim/tests` runs whole scenarios with the real cores of workers and masters. The tests here check individual
+//! `crates/sim/tests` runs whole scenarios with the real cores of workers and masters. The tests here check individual
 //! decisions of the load balancer.
 
 use crate::scenario::*;

@@ -1,0 +1,127 @@
+//! This version restores the backup of every release, and then answers as that release did. It may add fields.
+//!
+//! `cargo xtask release` sets `RECORD_RELEASE` to the folder that gets the backup and the answers of this version.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Map, Value, json};
+
+use crate::dev::{PATH, run};
+use crate::processes::Process;
+use crate::servers::Operator;
+
+/// Commands that fill most tables. Their words are separated by `|`.
+const HISTORY: &[&str] = &[
+    "user|add|ann",
+    "user|add|bob",
+    "--cluster|ann|login|ann.invitation",
+    "user|remove|bob",
+    "user|limit|ann|--cpus|3",
+    "cluster|pool|matlab=2",
+    "budget|set|ann|1000|cpu-hours",
+    "--cluster|ann|token|new|--for|never",
+    "run|--no-input|--name|sweep|--param|x=1-12|--tag|kind=sweep|--shell|echo {x} >out; echo {x}",
+    "--cluster|ann|run|--no-input|--cache|--resource|matlab=1|--mem|64M|--|echo|ann",
+    "job|share|1|ann",
+    "run|--no-input|--ignore-failures|--retries|1|--retry-wait|1ms|--shell|echo wrong >&2; exit 3",
+    "submit|--no-input|--hold|--array|1-4|--time-limit|1h|--input|job:1|--secret|WORD|--shell|cat sweep/*$ZG_CHUNK/out; echo $WORD",
+    "submit|--no-input|--after|ok:4|--array|1-3|--|true",
+    "job|cancel|5.2",
+    "ledger|account|issue|ann|7 ZIG",
+];
+/// The commands whose answers are recorded.
+const QUESTIONS: &[&str] = &[
+    "job list --all --all-users",
+    "job info 1",
+    "job info 2",
+    "job info 3",
+    "job info 4",
+    "job info 5",
+    "chunk list 1",
+    "chunk list 3",
+    "chunk list 5",
+    "job ls 1",
+    "secret list",
+    "cluster pool",
+    "ledger statement ann",
+];
+/// Fields that depend on the time or the machine. Only their presence counts.
+const CHANGING: &[&str] = &["status", "nodes"];
+
+/// Fails unless `new` has all fields of `old`, with equal values unless `is_exact` is false.
+fn expect_within(old: &Value, new: &Value, is_exact: bool, place: &str) {
+    match (old, new) {
+        (Value::Object(old), Value::Object(new)) => {
+            for (key, value) in old {
+                let found = new.get(key).unwrap_or_else(|| panic!("{place}.{key} is missing"));
+                expect_within(value, found, is_exact && !CHANGING.contains(&&**key), &format!("{place}.{key}"));
+            }
+        }
+        (Value::Array(old), Value::Array(new)) if !is_exact || old.len() == new.len() => {
+            for (old, new) in old.iter().zip(new) {
+                expect_within(old, new, is_exact, &format!("{place}[]"));
+            }
+        }
+        _ => assert!(!is_exact || old == new, "{place} was {old}, and is {new}"),
+    }
+}
+
+fn json(me: &Operator, line: &str) -> Value {
+    serde_json::from_str(&me.says(&format!("--json {line}"))).expect("JSON")
+}
+
+fn start_worker(me: &Operator, name: &str) -> Process {
+    me.says("invite worker");
+    me.start(name, &format!("join worker.invitation --dir {name} --name {name} --trust-all-accounts"))
+}
+
+fn record(folder: &Path) {
+    let me = Operator::apart();
+    let _server = me.start("a", "server init --dir a --name first --address 127.0.0.1");
+    me.expect_up(3);
+    let mut worker = start_worker(&me, "w");
+    me.expect_up(4);
+    fs::write(me.home().join("word"), "sesame").expect("written");
+    run(me.command("secret set WORD").stdin(fs::File::open(me.home().join("word")).expect("open"))).expect_success();
+    for line in HISTORY {
+        let (first, rest) = line.split_once('|').expect("several words");
+        // Jobs keep their environment, and that of this test must not become part of a release.
+        let mut command = me.command(first);
+        command.env_clear().env("HOME", me.home()).env("PATH", PATH).env("XDG_RUNTIME_DIR", "/nonexistent");
+        run(command.args(rest.split('|'))).expect_success();
+    }
+    me.says("node drain w --wait");
+    worker.stop();
+    let questions = QUESTIONS.iter().chain(&["status", "node list"]);
+    let answers: Map<String, Value> = questions.map(|line| ((*line).to_owned(), json(&me, line))).collect();
+    fs::write(folder.join("answers.json"), format!("{:#}\n", json!(answers))).expect("written");
+    run(me.command("backup --files").arg(folder.join("cluster.backup"))).expect_success();
+}
+
+#[test]
+fn the_clusters_of_all_releases_go_on() {
+    if let Some(folder) = std::env::var_os("RECORD_RELEASE") {
+        record(Path::new(&folder));
+    }
+    let releases = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/releases")).expect("listed");
+    for folder in releases.flatten().map(|entry| entry.path()).filter(|path| path.is_dir()) {
+        let me = Operator::apart();
+        fs::copy(folder.join("cluster.backup"), me.home().join("saved")).expect("copied");
+        me.says("restore saved --dir a --address 127.0.0.1");
+        let _server = me.start("a", "server run --dir a");
+        me.expect_logged("a", "-storage registered");
+        me.says("node forget --force first-storage");
+        me.says("restore --files saved");
+        let answers: Map<String, Value> =
+            serde_json::from_slice(&fs::read(folder.join("answers.json")).expect("read")).expect("JSON");
+        for (line, old) in &answers {
+            expect_within(old, &json(&me, line), true, &format!("{folder:?}: zg {line}: "));
+        }
+        me.says("ledger audit --accept-restore");
+        let _worker = start_worker(&me, "new");
+        me.says("job release 4");
+        me.says("job wait 4");
+        assert_eq!(me.says("job logs 4.3"), "3\nsesame\n");
+    }
+}

@@ -1,0 +1,327 @@
+"""Uses the web page in a real browser, as a person does.
+
+Elements are found by the role and name that a screen reader announces, so a button without a name fails here, as does
+every error in the browser's console.
+
+usage: page.py URL TOKEN IMAGE FOLDER GATEWAY
+
+IMAGE is the archive of a container image, or empty where no containers run. FOLDER holds the browser's profile.
+GATEWAY is the gateway's pid; the last step kills it. The variable ZG holds the path of zg, for submitting jobs.
+"""
+
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from selenium.common.exceptions import StaleElementReferenceException
+from selenium.webdriver import Chrome, ChromeOptions
+from selenium.webdriver.chrome.service import Service
+
+PATIENCE = 30
+TAGS = {"button": "button", "link": "a", "field": "input, textarea", "dialog": "dialog[open]", "table": "table"}
+FLAGS = [
+    "headless=new",
+    "disable-gpu",
+    "disable-quic",
+    "no-first-run",
+    "disable-background-networking",
+    "disable-component-update",
+    "disable-sync",
+    "window-size=1440,900",
+]
+
+# Withholds the responses whose URL matches an argument until `deliver()`, and collects the jobs that the gateway reports.
+SLOW_NETWORK = """
+    const [pattern, isOpen] = arguments;
+    const [original, source] = [fetch, new EventSource('api/v1/events')];
+    const { promise, resolve } = Promise.withResolvers();
+    Object.assign(window, { withheld: 0, reported: [] });
+    window.deliver = () => {
+      window.fetch = original;
+      source.close();
+      resolve();
+    };
+    window.fetch = async (url, options) => {
+      const response = await original(url, options);
+      if (url.includes(pattern)) {
+        withheld += 1;
+        await promise;
+      }
+      return response;
+    };
+    source.addEventListener('job', ({ data }) => reported.push(JSON.parse(data)));
+    source.onopen = () => isOpen();
+"""
+
+
+class Person:
+    def __init__(self, folder):
+        options = ChromeOptions()
+        options.binary_location = "/usr/bin/chromium"
+        # Chromium's sandbox does not work as root.
+        sandbox = ["no-sandbox"] if os.geteuid() == 0 else []
+        for flag in [*FLAGS, *sandbox, f"user-data-dir={folder}"]:
+            options.add_argument(f"--{flag}")
+        options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
+        self.browser = Chrome(service=Service("/usr/bin/chromedriver"), options=options)
+
+    def until(self, what, look):
+        """Repeats `look` until it returns something."""
+        end = time.monotonic() + PATIENCE
+        while time.monotonic() < end:
+            try:
+                if seen := look():
+                    return seen
+            except StaleElementReferenceException:
+                pass  # The page was updated meanwhile.
+            time.sleep(0.05)
+        raise AssertionError(f"there is no {what} at {self.browser.current_url}:\n{self.text()}")
+
+    def text(self):
+        return self.browser.find_element("css selector", "body").text
+
+    def find(self, role, name):
+        named = lambda: [it for it in self.browser.find_elements("css selector", TAGS[role]) if it.accessible_name == name]
+        return self.until(f"{role} '{name}'", named)[0]
+
+    def press(self, role, name):
+        self.until(f"{role} '{name}' that stays", lambda: self.find(role, name).click() or True)
+
+    def click(self, selector):
+        found = lambda: self.browser.find_elements("css selector", selector)
+        self.until(selector, lambda: any(it.click() or True for it in found()))
+
+    def fill(self, **fields):
+        for name, text in fields.items():
+            field = self.find("field", name.replace("_", " "))
+            field.clear()
+            field.send_keys(text)
+
+    def sees(self, *texts):
+        """Waits until the page shows all of these texts at the same time."""
+        self.until(" and ".join(texts), lambda: all(text in self.text() for text in texts))
+
+    def rows(self, table):
+        return [row.text for row in self.find("table", table).find_elements("css selector", "tbody tr")]
+
+    def complaints(self):
+        return [f"{entry['level']}: {entry['message']}" for entry in self.browser.get_log("browser")]
+
+
+def zg(*words):
+    return subprocess.run([os.environ["ZG"], *words], check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def signs_in(person, url, token):
+    person.browser.get(url)
+    person.find("dialog", "Access token")
+    person.fill(Token=token)
+    person.press("button", "Sign in")
+    person.sees("Workers", "worker2", "No jobs yet")
+    # The browser logs the first request, which had no token, as refused.
+    refused = person.complaints()
+    assert refused and all("401" in complaint for complaint in refused), refused
+
+
+def runs_an_image(person, image):
+    person.press("link", "Files")
+    person.find("field", "Upload files").send_keys(image)
+    person.sees("image.tar", "Copy address")
+    address = person.browser.find_element("css selector", "[aria-live] code").text
+
+    person.press("link", "Tasks")
+    person.fill(Image=f"file:{address}", Name="hello")
+    person.press("button", "Register")
+    person.sees("Tasks hello", "ready")
+    person.fill(Times="5", Command="sh -c 'sleep 3; echo said $ZG_CHUNK'")
+    person.press("button", "Run")
+    person.sees("Job 1 hello", "running")
+    person.sees("Job 1 hello", "5 finished")
+    chunks = lambda: [row for row in person.rows("Results") if "finished" in row and "worker" in row]
+    person.until("five results", lambda: len(chunks()) == 5)
+
+    person.press("link", "task 1")
+    person.until("finished run", lambda: [row.split()[0] for row in person.rows("Runs") if "finished" in row] == ["1"])
+    person.fill(New_image="example.invalid/hello")
+    person.press("button", "Refresh")
+    person.sees("Tasks hello", "ready", "the previous image stays", f"file:{address}")
+    person.press("button", "Remove")
+    person.press("button", "Remove task")
+    person.sees("No images yet")
+    person.press("link", "1")
+
+
+def submits_a_job_and_follows_its_output(person):
+    person.press("link", "Run")
+    person.fill(Command="sh -c 'for i in 1 2 3; do echo line $i; sleep 0.3; done'", Name="talk")
+    person.press("button", "Submit")
+    person.sees("talk", "line 1\nline 2\nline 3", "finished")
+
+
+def looks_at_what_a_job_made(person):
+    person.press("link", "Run")
+    picture = '<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30"><rect width="40" height="30"/></svg>'
+    table = 'name,said\\nalice,"well, yes"\\n'
+    person.fill(Command=f"sh -c 'echo \"$1\" > picture.svg; printf \"$2\" > table.csv' sh '{picture}' '{table}'")
+    person.press("button", "Submit")
+    person.sees("finished", "picture.svg", "table.csv")
+    width = "return document.querySelector('.gallery img')?.naturalWidth"
+    person.until("picture", lambda: person.browser.execute_script(width) == 40)
+    person.click("details summary")
+    assert person.until("table", lambda: person.rows("table.csv")) == ["alice well, yes"]
+
+
+def reads_the_log_of_each_attempt(person):
+    person.press("link", "Run")
+    person.click("details summary")
+    script = "printf '10%%\\r100%%\\n\\033[31mred\\033[0m\\n'; echo try $ZG_ATTEMPT; test $ZG_ATTEMPT = 2"
+    person.fill(Command=f'sh -c "{script}"', Retries="1")
+    person.press("button", "Submit")
+    person.sees("finished", "\n100%\nred\ntry 2")
+    red = lambda: [it.text for it in person.browser.find_elements("css selector", "pre .colour1")]
+    assert person.until("coloured text", red) == ["red"]
+    person.click("select option[value='1']")
+    person.sees("\n100%\nred\ntry 1")
+    person.fill(Search_the_log="TRY")
+    log = person.browser.find_element("css selector", "pre")
+    person.until("filtered log", lambda: log.text == "try 1")
+
+
+def submits_a_job_again_with_a_change(person):
+    person.press("link", "Submit again")
+    person.until("the retries", lambda: person.find("field", "Retries").get_attribute("value") == "1")
+    command = person.find("field", "Command").get_attribute("value")
+    assert command.startswith("sh -c '") and "$ZG_ATTEMPT" in command, command
+    person.fill(Command="sh -c 'echo $MODE; exit $ZG_CHUNK'", Environment="MODE=fast", Other_fields='{"priority": 5')
+    person.press("button", "Submit")  # The browser refuses this: a brace is missing.
+    person.fill(Other_fields='{"priority": 5}')
+    person.sees("zg submit --priority 5 --retries 1 --env MODE=fast -- sh -c")
+    person.press("button", "Submit")
+    person.sees("fast", "finished")
+
+
+def looks_at_a_graph(person):
+    zg("submit", "--file", "map.toml")
+    person.press("link", "Jobs")
+    person.until("finished graph", lambda: any("graph of 3 jobs operator finished" in row for row in person.rows("Jobs, newest first")))
+    row = next(row for row in person.rows("Jobs, newest first") if "graph of 3 jobs" in row)
+    number = int(row.split()[0])
+    assert not any("join" in row for row in person.rows("Jobs, newest first"))
+    person.find("field", "Search jobs").send_keys("join")
+    person.until("job of the graph", lambda: any("join" in row for row in person.rows("Jobs, newest first")))
+    person.click("select option[value='failed']")
+    person.sees("No matching jobs.")
+    person.press("link", "Jobs")
+    person.press("link", f"{number}")
+    person.sees(f"Graph {number}", "finished")
+    assert len(person.rows("Jobs of the graph")) == 3
+    lines = person.browser.find_elements("css selector", ".graph .line")
+    assert len(lines) == 2
+    person.press("link", f"Job {number + 2} part, finished")
+    person.sees("Part of graph", "Starts after", f"success of {number + 1}")
+
+
+def sees_a_job_end_while_a_response_is_under_way(person):
+    browser = person.browser
+    in_a_list = lambda name: re.search(f"{name}.* finished", person.text())
+    on_its_page = lambda name: "\nfinished\n" in person.text()
+    cases = [
+        ("jobs/{}", "result/", on_its_page),
+        ("jobs/{}/0", "/chunks", on_its_page),
+        ("jobs", "/jobs", in_a_list),
+        ("", "/jobs", in_a_list),
+    ]
+    for case, (view, withheld, is_shown) in enumerate(cases):
+        name = f"slow{case}"
+        number = int(zg("submit", "--hold", "--name", name, "--", "true").split()[1])
+        browser.execute_async_script(SLOW_NETWORK, withheld)
+        browser.execute_script(f"location.hash = '#/{view.format(number)}'")
+        person.until("response", lambda: browser.execute_script("return withheld"))
+        zg("job", "release", f"{number}")
+        has_ended = f"return reported.some((job) => job.number === {number} && job.state === 'finished')"
+        person.until("event", lambda: browser.execute_script(has_ended))
+        browser.execute_script("deliver()")
+        person.until("view", lambda: not browser.find_elements("css selector", "main[aria-busy]"))
+        person.until(f"end of {name}", lambda: is_shown(name))
+
+
+def sees_the_last_minutes_after_a_reload(person):
+    person.press("link", "Ziggurat")
+    samples = "return document.querySelector('.plot path')?.getAttribute('d').split('H').length ?? 0"
+    person.until("plot", lambda: person.browser.execute_script(samples) > 6)
+    # Without events, the page cannot collect new samples.
+    block = lambda urls: person.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": urls})
+    person.browser.execute_cdp_cmd("Network.enable", {})
+    block(["*/api/v1/events"])
+    person.browser.refresh()
+    person.until("earlier plot", lambda: person.browser.execute_script(samples) > 6)
+    block([])
+    person.browser.refresh()
+    assert all("api/v1/events" in complaint for complaint in person.complaints())
+
+
+def cancels_a_job(person):
+    person.press("link", "Run")
+    person.fill(Command="sleep 1000", Array="1-40")
+    person.press("button", "Submit")
+    person.press("button", "Hold")
+    person.sees("it is held")
+    person.press("button", "Release")
+    person.press("button", "Cancel")
+    person.press("button", "Cancel job")
+    person.sees("40 canceled")
+
+
+def opens_every_view(person):
+    for name in ["Jobs", "Files", "Tasks", "Ledger"]:
+        person.press("link", name)
+        person.until(f"view {name}", lambda: person.browser.title == f"{name} · Ziggurat")
+    assert any("operator" in row for row in person.rows("Accounts"))
+    for name in ["Protocols", "Workers for sale", "Agreements", "Reservations"]:
+        person.press("link", name)
+        person.sees(f"No {name.lower()} yet")
+    # The other views are not in the menu. Their modules must at least load.
+    names = [path.name for path in (Path(__file__).parents[2] / "crates/gateway/src/page").glob("*.js")]
+    assert "nodes.js" in names
+    load = "return Promise.all(arguments[0].map((name) => import(new URL(name, document.querySelector('script[src]').src))))"
+    person.browser.execute_script(f"{load}.then(() => null)", names)
+
+
+def sees_that_the_gateway_is_down_and_later_the_result(person, gateway):
+    person.press("link", "Run")
+    person.fill(Command="sleep 3", Array="1-2")
+    person.press("button", "Submit")
+    person.sees("2 running")
+    os.kill(int(gateway), signal.SIGKILL)
+    person.sees("The gateway is not responding. Reconnecting…")
+    person.sees("2 finished")
+    person.until("end of trouble", lambda: "is not responding" not in person.text())
+
+
+def main(url, token, image, folder, gateway):
+    person = Person(folder)
+    try:
+        signs_in(person, url, token)
+        if image:
+            runs_an_image(person, image)
+        submits_a_job_and_follows_its_output(person)
+        looks_at_what_a_job_made(person)
+        reads_the_log_of_each_attempt(person)
+        submits_a_job_again_with_a_change(person)
+        looks_at_a_graph(person)
+        sees_a_job_end_while_a_response_is_under_way(person)
+        sees_the_last_minutes_after_a_reload(person)
+        opens_every_view(person)
+        cancels_a_job(person)
+        assert not (complaints := person.complaints()), complaints
+        sees_that_the_gateway_is_down_and_later_the_result(person, gateway)
+    finally:
+        person.browser.quit()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,118 @@
+"""Applies examples/kubernetes to a real Kubernetes node, and gets further workers from it with `zg alloc`.
+
+The node has neither cluster DNS nor a storage class. This script answers for the servers' names, and makes their volumes.
+"""
+
+import json
+import re
+import shutil
+import socket
+import threading
+
+from site_of_test import REPOSITORY, run, stop, until
+
+NODE = "10.99.0.1"
+ALLOC = "zg alloc kubernetes --image ziggurat:0.2.0-dev --cpus 1 --mem 1G --time 1m --max 3 --idle 10s --interval 2s"
+
+
+def prepare(site):
+    return site.conda("kubernetes", "kubernetes-server", "kubernetes-node", "kubernetes-client", "etcd")
+
+
+def start_node(site):
+    root = site.shell("node", KUBECONFIG=str(site.folder / "node/kubeconfig"))
+    root.variables["PATH"] += f":{prepare(site)}/bin"
+    shutil.copy(REPOSITORY / "tests/deploy/kubernetes-node.sh", root.home)
+    root.start("node", f"bash kubernetes-node.sh {site.package('*-image.tar')} {NODE}")
+    until("the node is ready", lambda: " Ready " in root.attempt("kubectl get nodes")[1])
+    until("pods can be made", lambda: root.attempt("kubectl get serviceaccount default")[0] == 0)
+    return root
+
+
+def serve_names(root):
+    """Answers DNS queries for POD.ziggurat.default.svc with the address of the pod."""
+    addresses, server = {}, socket.socket(type=socket.SOCK_DGRAM)
+    server.bind((NODE, 53))
+
+    def follow():
+        while True:
+            _, listed = root.attempt("sleep 1; kubectl get pods -o custom-columns=:.metadata.name,:.status.podIP")
+            addresses.update(re.findall(r"^(\S+) +([0-9.]+)$", listed, re.M))
+
+    def answer():
+        while True:
+            query, client = server.recvfrom(512)
+            end = query.index(0, 12) + 5
+            pod, is_ipv4 = query[13:13 + query[12]].decode(), query[end - 4:end - 2] == b"\0\1"
+            record = b"\xc0\x0c\0\1\0\1\0\0\0\0\0\4" + socket.inet_aton(addresses[pod]) if is_ipv4 and pod in addresses else b""
+            server.sendto(query[:2] + b"\x81\x80\0\1\0" + bytes([bool(record), 0, 0, 0, 0]) + query[12:end] + record, client)
+
+    for work in [follow, answer]:
+        threading.Thread(target=work, daemon=True).start()
+
+
+def check(site):
+    run("ip", "address", "add", f"{NODE}/32", "dev", "lo")
+    site.replace_file("/etc/resolv.conf", f"nameserver {NODE}\n")
+    root = start_node(site)
+    serve_names(root)
+    for number in range(3):
+        spec = {"capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"],
+                "hostPath": {"path": f"{site.folder}/volume{number}", "type": "DirectoryOrCreate"}}
+        volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": f"v{number}"}, "spec": spec}
+        root.ok(f"echo '{json.dumps(volume)}' | kubectl create --filename -")
+    try:
+        deployment(root)
+        allocations(root)
+    finally:
+        root.attempt("kubectl get pods -o wide >pods.txt; kubectl logs --prefix --tail=200 --selector app.kubernetes.io/name >logs.txt")
+        root.attempt("kubectl delete statefulsets,deployments,pods --all --timeout 100s")
+
+
+def deployment(root):
+    shutil.copytree(REPOSITORY / "examples", root.home / "examples")
+    manual = re.findall(r"^```\n(.*?)^```", (REPOSITORY / "doc/kubernetes.md").read_text(), re.M | re.S)
+    for block in (block for block in manual if "kubectl" in block and "port-forward" not in block):
+        root.ok(block)
+    until("three servers and two workers are up", lambda: len(root.nodes()) == 11)
+    assert {(node["cpus"], node["memory_bytes"], node["sandbox"]) for node in root.nodes("worker")} == {(2, 4 << 30, "full")}
+    root.ok("mkdir -p job; cd job; echo kept >data; zg run --name before --array 1-20 --input data -- cp data result")
+
+    # The servers are deleted together, so only their volumes have the data. All get new addresses.
+    before = {node["id"] for node in root.nodes() if node["role"] != "worker"}
+    root.ok(r"for file in ../volume*/server/master/settings.toml; do printf '[timings]\nguest_silence_ms = 30000\n' >>$file; done")
+    root.ok("kubectl delete pods --selector app.kubernetes.io/name=ziggurat-server")
+    until("all are back", lambda: len(root.nodes()) == 11)
+    assert before == {node["id"] for node in root.nodes() if node["role"] != "worker"}
+    assert root.ok("cd job; zg run --input job:before -- sh -c 'cat before/*/result'") == "kept\n" * 20
+    root.ok("kubectl scale deployment ziggurat-worker --replicas 0")
+    until("the workers have left", lambda: not root.nodes("worker", None))
+
+
+def allocations(root):
+    pods = lambda: root.ok("kubectl get pods --selector app.kubernetes.io/managed-by=zg-alloc --output name").split()
+    root.ok("cd job; zg submit --name work --array 1-2000 --cpus 0.25 --input data --shell 'sleep 0.2; test -s data && echo $ZG_CHUNK'")
+    wrong = root.start("wrong", f"{ALLOC} --program /nowhere/zg")
+    until("it shows the log of a failed pod", lambda: "/nowhere/zg: not found" in root.log("wrong"))
+    stop(wrong)
+    until("its pods are gone", lambda: not pods())
+
+    allocator = root.start("alloc", ALLOC)
+    busy = lambda: [node for node in root.nodes("worker") if node["chunks_running"]]
+    pod_of = lambda node: node["name"].rsplit("-", 1)[0]
+    until("a pod runs chunks", busy)
+    allocator.kill()
+    allocator = root.start("alloc", ALLOC)
+    until("it has found its workers", lambda: root.log("alloc").count("ready:") == 2 and "runs the worker" in root.log("alloc").split("ready:")[2])
+    deleted = pod_of(until("a pod runs chunks", busy)[0])
+    root.ok(f"kubectl delete pod {deleted}")
+    killed = until("another pod runs chunks", lambda: [pod for pod in map(pod_of, busy()) if pod != deleted])[0]
+    ask = f"kubectl get pod {killed} -o jsonpath='{{.status.containerStatuses[0].containerID}}'"
+    container = until("Kubernetes knows its container", lambda: root.ok(ask))
+    root.ok(f"ctr --address c.sock --namespace k8s.io tasks kill --signal KILL {container.split('//')[1]}")
+    repeated = root.expect_once_each("work", 2000)
+    until("no pod is left", lambda: not pods())
+    stop(allocator)
+    until("the masters have forgotten the killed worker", lambda: not root.nodes("worker", None))
+    assert repeated > 0
+    print(f"kubernetes: {root.log('alloc').count('submitted')} pods, {repeated} chunks ran again")
